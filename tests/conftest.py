@@ -21,6 +21,7 @@ from tests.guards import is_guard
 from tests.postgres import database_url as database_url
 from tests.postgres import postgres as postgres
 from tests.promises import PROPERTY, Measured
+from tests.sources import sources_stay_as_they_are as sources_stay_as_they_are
 
 IN_CI = os.environ.get("CI", "").lower() in {"1", "true", "yes"}
 

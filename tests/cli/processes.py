@@ -18,7 +18,7 @@ from typing import Any
 from unittest import mock
 
 from strew.cli.main import main
-from tests import forks
+from tests import forks, sources
 
 PATIENCE_S = 90.0
 """Longer than anything here takes on a busy machine; a hang fails the test."""
@@ -92,6 +92,7 @@ class Running:
         self, *words: str, env: dict[str, str], cwd: Path, wrapped: Sequence[str] = ()
     ) -> None:
         self.events: Events = []
+        self._source = sources.Watch.of_command(words, cwd)
         self.process = _started([*words, "--json"], env, cwd, wrapped)
         self.errors = ""
         self._threads = [
@@ -105,6 +106,7 @@ class Running:
         assert self.process.stdout is not None
         for line in self.process.stdout:
             self.events.append(json.loads(line))
+        self._source.end()
 
     def _read_errors(self) -> None:
         assert self.process.stderr is not None
@@ -178,6 +180,7 @@ class Done:
 
 def run(*words: str, env: dict[str, str], cwd: Path, wrapped: Sequence[str] = ()) -> Done:
     """Run a command to its end, as a process. `wrapped` is put before it."""
+    source = sources.Watch.of_command(words, cwd)
     process = _started(words, env, cwd, wrapped)
     pipes = [pipe for pipe in (process.stdout, process.stderr) if pipe is not None]
     with ThreadPoolExecutor(len(pipes)) as pool:
@@ -188,6 +191,7 @@ def run(*words: str, env: dict[str, str], cwd: Path, wrapped: Sequence[str] = ()
             process.kill()
     for pipe in pipes:
         pipe.close()
+    source.end()
     return Done(code, out.result(), err.result())
 
 

@@ -79,7 +79,7 @@ def test_all_sources_give_the_same_files(
     for found in (manifest_of(folder, selection), excerpt.manifest({}), remote):
         assert {entry.path for entry in found.entries} == paths
     assert excerpt.is_whole == (remote.mark == "mark") == (expected == ALL)
-    assert size_of(folder, selection) == len(set(leaves) - {"empty"})
+    assert size_of(folder, KeptAttributes(selection=selection)) == len(set(leaves) - {"empty"})
 
 
 @pytest.mark.parametrize("pattern", ["*.h5", "onnx/*.onnx", "fp16/m.onnx", "a.bin/", "model/a.bin"])

@@ -103,7 +103,7 @@ async def test_a_sharer_is_the_origin_until_its_file_is_found_changed():
         assert source.process.swarms.serves_all(source.ticket.artifact)
         os.truncate("m/w.bin", 1)
         source.process.store.verify(source.manifest.id)
-        with pytest.raises(InputChangedError, match="changed while it was shared"):
+        with pytest.raises(InputChangedError, match=r"m/w\.bin' changed"):
             await source.watch()
 
 

@@ -9,9 +9,9 @@ import pytest
 
 from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError
+from strew.store.chunks.copy import ReadableCopy
 from strew.store.disk import DiskStore
 from strew.store.index import collection
-from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import Index
 from strew.store.index.manifests import ManifestFiles
 from tests.store.makers import write_file
@@ -53,7 +53,7 @@ def assert_is_gone(store: DiskStore, artifact: ArtifactId) -> None:
 
 
 @pytest.mark.parametrize(
-    ("owner", "step"), [(ManifestFiles, "get"), (Index, "marks"), (Catalogue, "open_complete")]
+    ("owner", "step"), [(ManifestFiles, "get"), (Index, "marks"), (ReadableCopy, "set_signatures")]
 )
 def test_an_artifact_that_is_deleted_while_it_is_opened_is_not_found(
     store: DiskStore, artifact: ArtifactId, monkeypatch: pytest.MonkeyPatch, owner: type, step: str

@@ -155,7 +155,8 @@ def test_a_file_that_changed_after_the_scan(tmp_path: Path, change: str) -> None
         path.write_bytes((tmp_path / "old").read_bytes())
     else:
         path.unlink()
-    with pytest.raises(InputChangedError, match="changed while it was read"):
+    how = "was removed" if change == "removed" else "changed"
+    with pytest.raises(InputChangedError, match=f"/f' {how} while it was read"):
         read_manifest(source, None)
 
 

@@ -1,6 +1,7 @@
 """Shares a file, a folder or what is at an address: the first node of a ticket's fleet.
 
-The source is published at that node as `strew push` does it. A path is served from where it is.
+The source is published at that node as `strew push` does it. A path is served from where it is, and
+is only read.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ from strew.client.output.listener import Listener
 from strew.client.push.known_digests import known_digests
 from strew.client.push.last_push import LastPush, last_push
 from strew.client.push.push import Push, is_path, run_push, spool_input
-from strew.client.push.upload import LocalInput, ingested
+from strew.client.push.upload import LocalInput, ingested, require_unchanged, without_own_folders
 from strew.client.remote_sources import check_scheme, is_address
 from strew.client.tickets.fleet import NAME, TicketFleet, all_interfaces, fleet_settings, hosts_of
 from strew.client.tickets.ticket import Ticket
@@ -32,7 +33,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.paths import broken_name_rule
 from strew.content.reference import BUCKET_SCHEMES, LOCALHOST, Address
-from strew.errors import InputChangedError, UsageError, quoted
+from strew.errors import UsageError, quoted
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.listening import ALL_V4, ALL_V6
 from strew.protocol.prefetches import is_image_address
@@ -102,13 +103,10 @@ class Shared:
 
     async def watch(self) -> Never:
         """Run until cancelled. Raises InputChangedError once the files were modified, as no machine
-        could complete them any more."""
-        while self.process.store.bitfield(self.manifest.id).complete:
+        could complete them any more, and DiskError if they cannot be read."""
+        while True:
+            await require_unchanged(self.process.store, self.manifest.id)
             await asyncio.sleep(LOOK_EVERY_S)
-        raise InputChangedError(
-            f"{self.manifest.name!r} changed while it was shared",
-            hint="start again when no program writes to it",
-        )
 
 
 @asynccontextmanager
@@ -137,10 +135,10 @@ async def shared(request: Share, own: Settings, out: Listener) -> AsyncIterator[
             known = None
             if request.remembers and is_path(source):
                 known = await in_thread(known_digests, own, path, reads_all=request.reads_all)
-            local = await stack.enter_async_context(
-                ingested(path, folder / "store", out, push.kept, known=known)
-            )
-            store, push = local.store, Push(source=str(path), name=push.name, kept=push.kept)
+            kept = await in_thread(without_own_folders, push.kept, own)
+            reading = ingested(path, folder / "store", out, kept, known=known)
+            local = structs.replace(await stack.enter_async_context(reading), is_at_origin=True)
+            store, push = local.store, Push(source=str(path), name=push.name, kept=kept)
             store.pin(local.manifest.id)  # this process is the origin
         vault = await in_thread(Vault, folder)
         fleet = TicketFleet(key, settings, Confinement(str(NAME)))

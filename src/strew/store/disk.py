@@ -7,7 +7,8 @@
     FOLDER/held/cache/   cached artifacts
     FOLDER/reserve       space for a start on a full disk
 
-A published artifact is served from its original path, a downloaded one from its target.
+A published artifact is served from its original path, which is only read (`Source`). A downloaded
+one is served from its target.
 """
 
 import contextlib
@@ -25,12 +26,13 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, InUseError, NotFoundError, StrewError, UsageError
 from strew.store.cache.cache import Cache, promote
 from strew.store.cache.records import RecordFiles
-from strew.store.chunks.copy import LocalCopy, OldVersion, SpareWriter
+from strew.store.chunks.copy import LocalCopy, OldVersion, ReadableCopy, SpareWriter
 from strew.store.chunks.intake import ProvisionalWriter
-from strew.store.chunks.placement import Placement
-from strew.store.chunks.provisional import ProvisionalCopy, UnhashedFile
+from strew.store.chunks.placement import Files, Placement
+from strew.store.chunks.provisional import ProvisionalCopy
 from strew.store.chunks.reader import FileReader
 from strew.store.chunks.seals import Sealer
+from strew.store.chunks.source import Source, UnhashedFile
 from strew.store.chunks.states import STATES, CopyState
 from strew.store.compat.earlier_names import rename_earlier
 from strew.store.index import collection
@@ -140,9 +142,15 @@ class DiskStore:
         source, sealer = scan(path, None, kept), Sealer()
         manifest = Manifest.provisional(source.entry, (), sealer.key)
         self._catalogue.manifest_files.add(manifest, durable=False)
-        placement = Placement(self._catalogue.pool, source.root, source.is_tree)
-        self._catalogue.serve(UnhashedFile(manifest, placement, sealer))
+        files = Files(self._catalogue.pool, source.root, source.is_tree)
+        self._catalogue.serve(UnhashedFile(manifest, files, sealer))
         return manifest
+
+    def require_source(self, artifact: ArtifactId) -> None:
+        """Check that no chunk was lost of what `ingest` has read. Raises InputChangedError if a
+        file has changed since, and DiskError if it cannot be read any more."""
+        if isinstance(source := self._catalogue.places(artifact)[0], Source):
+            source.require_all_chunks()
 
     def has_alike(self, name: str, size_bytes: int) -> bool:
         """Whether the store has any part of an artifact with this name or this size."""
@@ -179,12 +187,15 @@ class DiskStore:
         if known is not None and known.root == source.root:
             kind = known.kind
         catalogue.drop_download(manifest.id)
-        placement = Placement(
-            catalogue.pool, source.root, source.is_tree, follows_links=source.follows_links
-        )
-        if kind == "held":  # nobody else has it
-            shape.flush(placement, manifest)
-        copy = catalogue.open_complete(manifest, placement, kind, source.signatures())
+        copy: ReadableCopy
+        if kind == "external":
+            files = Files(catalogue.pool, source.root, source.is_tree, source.follows_links)
+            copy = catalogue.open_source(manifest, files, source.signatures())
+        else:
+            placement = Placement(catalogue.pool, source.root, source.is_tree)
+            if kind == "held":  # nobody else has it
+                shape.flush(placement, manifest)
+            copy = catalogue.open_complete(manifest, placement, kind, source.signatures())
         catalogue.record_complete(copy, pinned=True)
         catalogue.index.set_notes(manifest.id, source.notes)
 
@@ -203,7 +214,8 @@ class DiskStore:
         unknown. Chunks that it has at another place count, and `finish` copies them. If the target
         or a partial download has disappeared, it is created again. Files at `target` that the store
         did not install are never deleted: `finish` moves them aside, see `notes`. A damaged
-        artifact at `target` (None: anywhere) is repaired in place.
+        artifact at `target` (None: anywhere) is repaired in place. A source never is: without a
+        target, the store downloads a copy of its own.
 
         The files of the `provisional` artifact, if it is here, are taken over as far as they fit
         the manifest, and it is deleted. It takes no more chunks, also after an error. With `cached`
@@ -212,7 +224,8 @@ class DiskStore:
         one is copied there.
 
         Raises UsageError if the artifact is being downloaded to another target, NoRoomError if it
-        does not fit, and DiskError if its files cannot be created."""
+        does not fit, DiskError if its files cannot be created, and InputChangedError if the target
+        is a source that has changed."""
         catalogue, artifact = self._catalogue, manifest.id
         assert target is None or not cached, target
         assert provisional is None or not manifest.is_provisional, manifest
@@ -230,14 +243,17 @@ class DiskStore:
                 copy.recheck_changed_files()
                 if target is None and not cached and copy.have.complete:
                     promote(catalogue, artifact)
-                if target is None and (cached or artifact not in catalogue.replaced):
+                if isinstance(copy, Source) and not copy.have.complete:
+                    if copy.root == root:
+                        copy.require_all_chunks()
+                elif target is None and (cached or artifact not in catalogue.replaced):
                     root = copy.root
             download = self._open_download(artifact, root if target or copy else None)
             if download is None and (copy is None or copy.root != root):
                 self._record_placed(copy)
                 kind: Kind = "held" if target is None else "installed"
                 download = self._begin_at(manifest, root, kind, conversion)
-            elif download is None and copy is not None and _is_damaged(copy):
+            elif download is None and isinstance(copy, LocalCopy) and _is_damaged(copy):
                 self._record_placed(copy)
                 repair.begin(copy)
             if download is not None:
@@ -282,10 +298,10 @@ class DiskStore:
         NotFoundError if that was not begun."""
         self._ranges.confirm(provisional)
 
-    def _copy_in_place(self, artifact: ArtifactId) -> LocalCopy | None:
+    def _copy_in_place(self, artifact: ArtifactId) -> ReadableCopy | None:
         """The copy that is in its place, unless its file or folder is gone."""
-        copy = self._catalogue.known(artifact)
-        if copy is None or kind_at(copy.root) == ("dir" if copy.placement.is_tree else "file"):
+        copy = self._catalogue.readable(artifact)
+        if copy is None or kind_at(copy.root) == ("dir" if copy.files.is_tree else "file"):
             return copy
         self._catalogue.close_copy(artifact)
         return None
@@ -315,9 +331,9 @@ class DiskStore:
             return download
         return None
 
-    def _record_placed(self, copy: LocalCopy | None) -> None:
+    def _record_placed(self, copy: ReadableCopy | None) -> None:
         """End an installation that an error interrupted after the swap."""
-        if copy is not None and copy.state is CopyState.PLACED:
+        if isinstance(copy, LocalCopy) and copy.state is CopyState.PLACED:
             installing.install(self._catalogue, copy)
 
     def reuse(
@@ -338,7 +354,9 @@ class DiskStore:
         after `finish` (strew.store.reuse.borrowing)."""
         catalogue = self._catalogue
         copy = catalogue.places(artifact)[-1]
-        if not STATES[copy.state].takes_chunks or isinstance(copy, ProvisionalCopy):
+        if not isinstance(copy, LocalCopy) or isinstance(copy, ProvisionalCopy):
+            return 0
+        if not STATES[copy.state].takes_chunks:
             return 0
         return reuse(
             copy,
@@ -362,18 +380,18 @@ class DiskStore:
         Raises IntegrityError if the digest, length or seal is wrong, and UnknownReaderError if the
         seal's key was not accepted; nothing is written then. Raises DiskError if the write
         fails."""
-        return self._catalogue.places(artifact)[-1].put(index, data)
+        return self._catalogue.writable(artifact).put(index, data)
 
     def open_writer(self, artifact: ArtifactId, index: int) -> ChunkWriter:
         """A writer for a chunk that arrives in slices. Several writers for one chunk are
         allowed."""
-        return self._catalogue.places(artifact)[-1].open_writer(index, str(self.folder))
+        return self._catalogue.writable(artifact).open_writer(index, str(self.folder))
 
     def open_collector(
         self, artifact: ArtifactId, index: int, size_bytes: int, put: Callable[[bytes], bool]
     ) -> ChunkWriter:
         """A writer for the record of a chunk that arrives in slices. Its `commit` calls `put`."""
-        copy = self._catalogue.places(artifact)[-1]
+        copy = self._catalogue.writable(artifact)
         return SpareWriter(copy, index, size_bytes, put, str(self.folder))
 
     def reader(self, artifact: ArtifactId, index: int) -> FileReader:
@@ -383,7 +401,7 @@ class DiskStore:
 
     def read(self, artifact: ArtifactId, index: int) -> bytes:
         """The data of a chunk. Raises NotFoundError if the store does not have it."""
-        return self._catalogue.read(artifact, index, LocalCopy.read)
+        return self._catalogue.read(artifact, index, ReadableCopy.read)
 
     def read_unverified(
         self, artifact: ArtifactId, offset_bytes: int, length_bytes: int
@@ -391,7 +409,7 @@ class DiskStore:
         """What is in the place of a range of a complete artifact, even if it was edited. Raises
         NotFoundError if some of it cannot be read."""
         copy = self._catalogue.places(artifact)[0]
-        return copy.placement.read_range(copy.manifest, offset_bytes, length_bytes)
+        return copy.files.read_range(copy.manifest, offset_bytes, length_bytes)
 
     def recheck(self, artifact: ArtifactId, index: int) -> bool:
         """Hash a chunk again. If it is damaged, it counts as missing, and False is returned."""
@@ -403,7 +421,11 @@ class DiskStore:
         `finish`."""
         with self._changing(artifact, "flush"):
             *sources, copy = self._catalogue.places(artifact)
-            if copy.is_hidden and not isinstance(copy, ProvisionalCopy):
+            if (
+                isinstance(copy, LocalCopy)
+                and copy.is_hidden
+                and not isinstance(copy, ProvisionalCopy)
+            ):
                 for source in sources:
                     installing.copy_chunks(source, copy)
                 if copy.have.complete:
@@ -425,7 +447,7 @@ class DiskStore:
             *sources, copy = self._catalogue.places(artifact)
             if isinstance(copy, ProvisionalCopy):
                 raise UsageError(f"{artifact} is provisional: only its final artifact is installed")
-            if copy.state is not CopyState.COMPLETE:
+            if isinstance(copy, LocalCopy) and copy.state is not CopyState.COMPLETE:
                 for source in sources:
                     installing.copy_chunks(source, copy)
                 installing.require_all_chunks(copy)
@@ -438,7 +460,7 @@ class DiskStore:
                 )
             elif not kind_at(copy.root):
                 raise DiskError(f"{copy.root!r} was removed", hint="it is downloaded again")
-            if copy.placement.loans is not None:
+            if copy.files.loans is not None:
                 self._repayment.schedule(artifact)
             if copy.is_cached and self._catalogue.row(artifact).stays:
                 promote(self._catalogue, artifact)
@@ -468,7 +490,7 @@ class DiskStore:
         """Cancel a download and delete its data. A complete artifact is kept."""
         with self._changing(artifact, "remove"):
             row = self._catalogue.row(artifact)
-            if row.state == "partial" or self._catalogue.known(artifact) is None:
+            if row.state == "partial" or self._catalogue.readable(artifact) is None:
                 self._catalogue.forget(row)
             else:
                 self._catalogue.drop_download(artifact)
@@ -540,7 +562,7 @@ class DiskStore:
     def discrepancies(self, artifact: ArtifactId) -> list[str]:
         """Differences in modes, links, folders and files from the manifest, a line each."""
         copy = self._catalogue.places(artifact)[0]
-        return shape.discrepancies(copy.placement, copy.manifest)
+        return shape.discrepancies(copy.files, copy.manifest)
 
     def pin(self, artifact: ArtifactId) -> None:
         """Protect the artifact from `gc`, because this machine is its origin. A cached artifact
@@ -590,7 +612,9 @@ class DiskStore:
         Do not download their chunks again: they stay as they are until the next version, which
         keeps a copy beside it. For an artifact that is a single file, the path is its name."""
         copy = self._catalogue.places(artifact)[0]
-        return () if copy.is_hidden else repair.edited_files(copy)
+        return (
+            repair.edited_files(copy) if isinstance(copy, LocalCopy) and not copy.is_hidden else ()
+        )
 
     def intact_file(self, artifact: ArtifactId, entry_index: int) -> os.stat_result | None:
         """The status of a regular file at the artifact's path, if all of it was verified there, and

@@ -6,7 +6,7 @@ import threading
 from strew.content.digest import ArtifactId, digest_of
 from strew.errors import InputChangedError, NotFoundError, UsageError
 from strew.limits.bounded import BoundedMap
-from strew.store.chunks.copy import LocalCopy, lost_chunk
+from strew.store.chunks.copy import ReadableCopy, lost_chunk
 from strew.store.chunks.states import CopyState
 from strew.store.index.catalogue import Catalogue
 from strew.store.reuse.conversion import Converted
@@ -83,7 +83,7 @@ class Ranges:
             if is_checked and not (low and continues) and not places[-1].recheck(index):
                 raise lost_chunk(artifact, index)
             with (
-                self._catalogue.read(artifact, index, LocalCopy.data_reader) as reader,
+                self._catalogue.read(artifact, index, ReadableCopy.data_reader) as reader,
                 as_disk_errors("read", places[-1].root),
             ):
                 for fd, file_offset_bytes, count in reader.spans_within(low, high):

@@ -27,7 +27,14 @@ from strew.client.push.images import name_for, withdraw_outdated
 from strew.client.push.last_push import last_push
 from strew.client.push.notice import UploadNotice
 from strew.client.push.tracker_steps import HandedOver, Pushing, until_answered
-from strew.client.push.upload import LocalInput, check, ingested, is_intact_at, upload
+from strew.client.push.upload import (
+    LocalInput,
+    check,
+    ingested,
+    is_intact_at,
+    upload,
+    without_own_folders,
+)
 from strew.client.release.rollout import require_staging
 from strew.client.release.waves import WaveRule
 from strew.client.remote_sources import (
@@ -311,7 +318,7 @@ async def _ingested(
     out: Listener,
 ) -> AsyncIterator[LocalInput]:
     """A path or standard input, to be uploaded while the context is open."""
-    source, kept = request.source, request.kept
+    source = request.source
     need_bytes = 0 if isinstance(source, str) else request.size_bytes or size_of_input(source)
     with temporary_folder(settings.data, need_bytes, settings.keep_free) as folder:
         if isinstance(source, str):
@@ -320,7 +327,8 @@ async def _ingested(
             path = folder / "input" / name.name.rpartition("/")[2]
             await check(tracker, name, path, 0, signatory)
             await spool_input(source, path, request, settings)
-        size_bytes, starts_early = await in_detached_thread(size_of, path, kept.selection), False
+        kept = await in_detached_thread(without_own_folders, request.kept, settings)
+        size_bytes, starts_early = await in_detached_thread(size_of, path, kept), False
         if size_bytes is not None:
             checked = await check(tracker, name, path.absolute(), size_bytes, signatory)
             reads_newest = checked.manifest_format >= NEWEST_FORMAT

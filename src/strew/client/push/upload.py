@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -21,7 +23,9 @@ from strew.client.connection import listen_towards, warn_of_node_certificate
 from strew.client.fleet import waiting
 from strew.client.keyring import keyring_for
 from strew.client.loading import without_collection
+from strew.client.machine.kept import KEPT
 from strew.client.machine.key_lookup import fleet_key
+from strew.client.machine.state_folder import state_folder
 from strew.client.output.listener import (
     Listener,
     TransferListener,
@@ -47,7 +51,9 @@ from strew.errors import (
 from strew.limits.backoff import Backoff
 from strew.net.paths import is_own_address
 from strew.protocol.messages import Dial
+from strew.settings.config import default_data_folder
 from strew.settings.settings import Settings
+from strew.store.ingest.own_folders import OwnFolders
 from strew.store.ingest.scanning import PLAIN, KeptAttributes, pattern_warnings
 from strew.tasks import in_thread
 
@@ -84,6 +90,8 @@ class LocalInput(msgspec.Struct, frozen=True):
     last: LastPush | None = None
     begun_s: float | None = None
     """When it began to travel unhashed (`head_start`), by the event loop's clock."""
+    is_at_origin: bool = False
+    """Whether the store is the origin's own, so that there is nothing to upload."""
 
 
 class Uploaded(NamedTuple):
@@ -105,6 +113,14 @@ async def check(
     except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
         await client.node()
         return CheckReport(free_bytes=0)
+
+
+def without_own_folders(kept: KeptAttributes, settings: Settings) -> KeptAttributes:
+    """How a command with these settings reads its source."""
+    default, data = default_data_folder(os.environ, "client"), settings.data
+    folders = [default and default.parent, data, state_folder(data)]
+    folders += [data and data / name for name in KEPT]  # the source may be the data folder
+    return replace(kept, own_folders=OwnFolders(filter(None, folders)))
 
 
 @asynccontextmanager
@@ -133,6 +149,8 @@ async def ingested(
         progress.close()
         for note in store.notes(manifest.id):
             out.note(note)
+        for own in sorted(kept.own_folders.found if kept.own_folders else ()):
+            out.warn(f"{own!r} is left out: it is a data folder of strew")
         if kept.selection:
             for warning in await in_thread(pattern_warnings, path, manifest.name, kept):
                 out.warn(warning)
@@ -164,6 +182,8 @@ async def upload(
     InputChangedError.
     """
     manifest = source.manifest
+    if source.is_at_origin:
+        return Uploaded()
     known = (await client.node()).swarms.get(manifest.id, {})
     if known.get("complete") and known.get("state") != "fetching":
         if not await is_intact_at(client, manifest.id, manifest.size_bytes, notice.name, out):
@@ -267,11 +287,7 @@ async def _wait_for_origin(
     while report.stage != "done":
         if report.stage == "failed":
             raise _refusal(client, report)
-        if not source.store.bitfield(manifest.id).complete:
-            raise InputChangedError(
-                f"{manifest.name!r} changed during the upload",
-                hint="publish it when no program writes to it",
-            )
+        await require_unchanged(source.store, manifest.id)
         if notice.is_due(manifest.size_bytes):
             await notice.give(manifest)
         if agent.port.links:
@@ -294,6 +310,14 @@ async def _wait_for_origin(
     )
     progress.update(manifest.name, whole)
     return report
+
+
+async def require_unchanged(store: DiskStore, artifact: ArtifactId) -> None:
+    """Raises InputChangedError if a source has lost a chunk because a file was modified, and
+    DiskError if one cannot be read any more. No machine could complete the artifact then."""
+    if not store.bitfield(artifact).complete:
+        await in_thread(store.require_source, artifact)
+        raise InputChangedError(f"the stored copy of {artifact} was damaged", hint="try again")
 
 
 def _pauses(report: TransferReport) -> Backoff:

@@ -74,7 +74,7 @@ class Spool:
         Raises UsageError if no file can have the name."""
         catalogue, manifest = self._catalogue, self.manifest()
         with as_disk_errors("write", self._path), catalogue.lock_for(manifest.id):
-            known = catalogue.known(manifest.id)
+            known = catalogue.readable(manifest.id)
             if known is None or known.is_cached or not kind_at(known.root):
                 self._record(manifest)
         return manifest

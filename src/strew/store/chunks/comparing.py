@@ -7,7 +7,7 @@ from functools import partial
 
 from strew.content.digest import Digest, digest_of
 from strew.content.manifest import Manifest
-from strew.store.chunks.placement import Placement
+from strew.store.chunks.placement import Files
 from strew.store.system.cores import in_order, readers_for
 
 RUN_BYTES = 8 * 1024 * 1024
@@ -21,7 +21,7 @@ Expected = Callable[[int], Digest | None]
 
 
 def compare(
-    placement: Placement,
+    files: Files,
     manifest: Manifest,
     indexes: Iterable[int],
     expected: Expected | None = None,
@@ -32,7 +32,7 @@ def compare(
     longest_bytes = max((manifest.lengths[index] for run in runs for index in run), default=0)
     threads = min(readers_for(longest_bytes), len(runs))
     buffers = [memoryview(bytearray(longest_bytes)) for _ in range(threads)]
-    compare_run = partial(_compare_run, placement, manifest, expected or manifest.digest, buffers)
+    compare_run = partial(_compare_run, files, manifest, expected or manifest.digest, buffers)
     with closing(in_order(compare_run, runs, threads)) as results:
         for run, good in zip(runs, results, strict=True):
             yield from zip(run, good, strict=True)
@@ -53,25 +53,25 @@ def runs_of(manifest: Manifest, indexes: Iterable[int]) -> Iterator[list[int]]:
 
 
 def _compare_run(
-    placement: Placement,
+    files: Files,
     manifest: Manifest,
     expected: Expected,
     buffers: list[memoryview],
     run: list[int],
 ) -> list[bool | None]:
     buffer = buffers.pop()
-    good = [_is_there(placement, manifest, index, expected(index), buffer) for index in run]
+    good = [_is_there(files, manifest, index, expected(index), buffer) for index in run]
     buffers.append(buffer)
     return good
 
 
 def _is_there(
-    placement: Placement, manifest: Manifest, index: int, digest: Digest | None, buffer: memoryview
+    files: Files, manifest: Manifest, index: int, digest: Digest | None, buffer: memoryview
 ) -> bool | None:
     chunk = buffer[: manifest.lengths[index]]
     for _ in range(2):  # some disks read at the second try what they could not at the first
         try:
-            is_whole = placement.read_into(manifest, index, chunk)
+            is_whole = files.read_into(manifest, index, chunk)
         except OSError as error:
             if error.errno in GONE:
                 return False

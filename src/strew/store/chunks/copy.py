@@ -27,7 +27,7 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, IntegrityError, NotFoundError, StrewError, UsageError
 from strew.store.chunks.claims import ClaimList
 from strew.store.chunks.comparing import GONE, compare
-from strew.store.chunks.placement import Placement, doubt, is_signed, sign
+from strew.store.chunks.placement import Files, Placement, doubt, is_signed, sign
 from strew.store.chunks.reader import FileReader
 from strew.store.chunks.states import STATES, CopyEvent, CopyState
 from strew.store.system.linux import memfd_create
@@ -58,26 +58,25 @@ class OldVersion(NamedTuple):
     shared: "array[int] | None" = None
 
 
-class LocalCopy:
-    """Adds, reads and verifies the chunks of an artifact at one place.
+class ReadableCopy:
+    """Reads and verifies the chunks of an artifact at one place, and cannot change its files.
 
-    `root` is the place, and `kind` says whose it is. `placement.root` is where the files are
-    now."""
+    `root` is the place, and `kind` says whose it is. `files.root` is where the files are now."""
 
     def __init__(
         self,
         manifest: Manifest,
-        placement: Placement,
+        files: Files,
         *,
         root: str,
         kind: Kind,
         state: CopyState,
         load_manifest: Callable[[ArtifactId], Manifest],
-        on_loss: Callable[["LocalCopy"], None],
+        on_loss: Callable[["ReadableCopy"], None],
     ) -> None:
         """`on_loss` is called after chunks were lost."""
         self.artifact = manifest.id
-        self.placement = placement
+        self.files = files
         self.root = root
         self.kind: Kind = kind
         self.is_cached = False
@@ -89,27 +88,13 @@ class LocalCopy:
         """Chunks of `have` that are hashed again before they are sent."""
         self.signatures: array[int] | None = None
         """How the files looked when they were last hashed; None until the copy is verified."""
-        self.notes: list[str] = []
-        """Messages for the user about its installation."""
         self.write_s = 0.0
         """The time that this process has spent writing its chunks."""
-        self.claims: ClaimList | None = None
-        """The list of chunks of its `.part`."""
-        self.part_inode = 0
-        self.shares_with: ArtifactId | None = None
-        """The version to whose files its `.part` has links."""
-        self.replaced: OldVersion | None = None
-        """While it is placed: what is deleted once it is recorded."""
-        self.repair_lock = -1
-        """While it is repaired: the descriptor from `repair.lock`."""
-        self.rewritten: set[int] = set()
-        """While it is repaired: entries that were written to, and have kept their times."""
         self.lock = threading.Lock()
         self._signed_anew: set[int] = set()
         """Entries whose signature is that of a file which changed after the installation."""
         self._sends_files: bool | None = None
         """Whether sendfile(2) can read from its disk; None if that was not tried."""
-        self._writers: dict[int, PlaceWriter | None] = {}
         self._load_manifest = load_manifest
         self._on_loss = on_loss
         self._manifest = manifest if self.is_hidden else None
@@ -125,6 +110,269 @@ class LocalCopy:
     def is_hidden(self) -> bool:
         """Whether its files are in a `.part`."""
         return STATES[self.state].is_hidden
+
+    def reader(self, index: int) -> FileReader:
+        """Open the files of a chunk for sending. Raises NotFoundError if the chunk is missing or
+        damaged."""
+        return self.data_reader(index)
+
+    def data_reader(self, index: int) -> FileReader:
+        """A reader of a chunk without its seal."""
+        manifest = self.manifest
+        for _ in range(_READER_TRIES):
+            self._require(index)
+            if index in self.unsure and not self.recheck(index):
+                break
+            spans = manifest.spans(index)
+            is_sent = len(spans) <= SPANS_MAX and self.files.shared is None
+            if not is_sent or self._sends_files is False:
+                return FileReader.from_bytes(self.read(index))
+            reader = FileReader(self.files)
+            if self._open_borrowed(index, reader) or self._open_spans(manifest, spans, reader):
+                if self._sends_files is None:
+                    self._sends_files = can_send(reader.spans[0][0])
+                if self._sends_files:
+                    return reader
+            reader.close()
+        raise lost_chunk(self.artifact, index)
+
+    def intact_file(self, entry_index: int) -> os.stat_result | None:
+        """The status of a regular file, if all of it was verified and nobody has written to it
+        since."""
+        manifest = self.manifest
+        try:
+            status = self.files.stat(manifest.entries[entry_index].path)
+        except OSError:
+            return None
+        chunks = manifest.chunks_of_file(entry_index)
+        with self.lock:
+            is_intact = (
+                self.state is CopyState.COMPLETE
+                and self.files.loans is None
+                and self.signatures is not None
+                and is_signed(self.signatures, entry_index, status)
+                and entry_index not in self._signed_anew
+                and all(index in self.have and index not in self.unsure for index in chunks)
+            )
+        return status if is_intact else None
+
+    def _open_borrowed(self, index: int, reader: FileReader) -> bool:
+        """Open the file that lends a chunk; False if it is not borrowed."""
+        try:
+            borrowed = self.files.acquire_borrowed(index)
+        except OSError as error:
+            if error.errno not in GONE:
+                raise disk_error(error, "open", self.files.root) from None
+            self.lose([index])
+            raise lost_chunk(self.artifact, index) from None
+        if borrowed is not None:
+            reader.add(*borrowed, self.manifest.lengths[index])
+        return borrowed is not None
+
+    def _open_spans(self, manifest: Manifest, spans: list[Span], reader: FileReader) -> bool:
+        """Open a chunk's files; False if one is gone or changed (its chunks are lost or unsure)."""
+        for entry_index, offset_bytes, length_bytes in spans:
+            try:
+                file = self.files.acquire(manifest, entry_index)
+            except OSError as error:
+                if error.errno not in GONE:
+                    reader.close()
+                    raise disk_error(error, "open", self.files.root) from None
+                self._lose_file(manifest, entry_index)
+                return False
+            reader.add(file, offset_bytes, length_bytes)
+            # a file with loans is still written to, which changes its signature
+            if self.signatures is not None and self.files.loans is None:
+                status = os.fstat(file.fd)
+                if not is_signed(self.signatures, entry_index, status):
+                    self._recheck_file_later(manifest, entry_index, status)
+                    return False
+        return True
+
+    def read(self, index: int) -> bytes:
+        """The data of a chunk, verified if it lies where others may write. Raises NotFoundError if
+        the chunk is missing or damaged."""
+        is_private = self.is_hidden and self.files.shared is None
+        self._require(index)
+        manifest = self.manifest
+        buffer = bytearray(manifest.lengths[index])
+        if not self.read_into(index, memoryview(buffer)) or (
+            not is_private and digest_of(buffer) != manifest.digest(index)
+        ):
+            self.lose([index])
+            raise lost_chunk(self.artifact, index)
+        return bytes(buffer)
+
+    def recheck(self, index: int) -> bool:
+        """Hash a chunk again. If it is damaged, it counts as missing, and False is returned."""
+        return not self.recheck_all([index]) and index in self.have
+
+    def recheck_all(
+        self, indexes: Iterable[int], on_progress: Callable[[int], None] | None = None
+    ) -> list[int]:
+        """Hash chunks anew; those that are wrong are lost and returned."""
+        manifest = self.manifest
+        wrong = []
+        for index, good in self.check(manifest, indexes):
+            if not good:
+                wrong.append(index)
+            elif index in self.unsure:
+                with self.lock:
+                    self.unsure.discard(index)
+            if on_progress is not None:
+                on_progress(manifest.lengths[index])
+        if wrong:
+            self.lose(wrong)
+        return wrong
+
+    def check(
+        self, manifest: Manifest, indexes: Iterable[int]
+    ) -> Iterator[tuple[int, bool | None]]:
+        """Compare chunks on disk with their digests; see `compare`."""
+        return compare(self.files, manifest, indexes)
+
+    def lose(self, indexes: Iterable[int]) -> None:
+        """Count these chunks as missing until they are written again."""
+        with self.lock:
+            for index in indexes:
+                if self.have.discard(index):
+                    self._withdraw(index)
+                self.unsure.discard(index)
+                if (loans := self.files.loans) is not None:
+                    loans.chunks.pop(index, None)
+        self._on_loss(self)
+
+    def _withdraw(self, index: int) -> None:
+        """A chunk was lost. The caller has the lock."""
+
+    def recheck_changed_files(self) -> list[int]:
+        """Hash again all chunks of files that no longer look as signed; returns the lost ones."""
+        if self.signatures is None:
+            return []
+        manifest = self.manifest
+        self.files.close_files()  # users may have replaced those that are open
+        for entry_index, entry in enumerate(manifest.entries):
+            if entry.kind != "file":
+                continue
+            try:
+                status = self.files.stat(entry.path)
+            except OSError:
+                self._lose_file(manifest, entry_index)
+                continue
+            if not is_signed(self.signatures, entry_index, status):
+                self._recheck_file_later(manifest, entry_index, status)
+        return self.recheck_unsure()
+
+    def lose_missing_files(self, paths: Iterable[str]) -> None:
+        """Lose the chunks of those of these files that are not there."""
+        for path in paths:
+            try:
+                self.files.stat(path)
+            except OSError:
+                self._lose_file(self.manifest, self.manifest.find(path))
+
+    def lacks(self, entry_index: int) -> bool:
+        """Whether a chunk of a file is missing."""
+        return any(index not in self.have for index in self.manifest.chunks_of_file(entry_index))
+
+    def set_signatures(self, signatures: "array[int]") -> None:
+        """Take the signatures of files that were just verified."""
+        self.signatures = signatures
+        self._signed_anew.clear()
+
+    def recheck_unsure(self) -> list[int]:
+        """Hash all chunks that are unsure; returns the lost ones."""
+        return self.recheck_all(list(self.unsure))
+
+    def signatures_to_save(self) -> bytes:
+        """The signatures, but none that fits a file with unsure chunks, or with lost ones since it
+        changed, or with borrowed ones: they are to be hashed again."""
+        if self.signatures is None:
+            return b""
+        has_loans = self.files.loans is not None
+        if not self.unsure and not self._signed_anew and not has_loans:
+            return self.signatures.tobytes()
+        words = self.signatures[:]
+        manifest = self.manifest
+        for entry_index, entry in enumerate(manifest.entries):
+            if entry.kind == "file" and any(
+                has_loans
+                or index in self.unsure
+                or (entry_index in self._signed_anew and index not in self.have)
+                for index in manifest.chunks_of_file(entry_index)
+            ):
+                doubt(words, entry_index)
+        return words.tobytes()
+
+    def _require(self, index: int) -> None:
+        if index not in self.have:
+            raise NotFoundError(f"chunk {index} of {self.artifact} is not here")
+
+    def read_into(self, index: int, buffer: memoryview) -> bool:
+        """Read what is in the place of a chunk, unverified; False if that is not possible."""
+        try:
+            return self.files.read_into(self.manifest, index, buffer)
+        except OSError:  # vanished, became a folder, unreadable sector: not there, in any case
+            return False
+
+    def _recheck_file_later(
+        self, manifest: Manifest, entry_index: int, status: os.stat_result
+    ) -> None:
+        assert self.signatures is not None
+        with self.lock:
+            sign(self.signatures, entry_index, status)
+            self._signed_anew.add(entry_index)
+            chunks = manifest.chunks_of_file(entry_index)
+            self.unsure.update(index for index in chunks if index in self.have)
+
+    def _lose_file(self, manifest: Manifest, entry_index: int) -> None:
+        self.lose(manifest.chunks_of_file(entry_index))
+
+    def close(self) -> None:
+        """Close its files."""
+        self.files.close_files()
+
+
+class LocalCopy(ReadableCopy):
+    """A copy at a place of the store or at a target, to which chunks can be added."""
+
+    def __init__(
+        self,
+        manifest: Manifest,
+        placement: Placement,
+        *,
+        root: str,
+        kind: Kind,
+        state: CopyState,
+        load_manifest: Callable[[ArtifactId], Manifest],
+        on_loss: Callable[[ReadableCopy], None],
+    ) -> None:
+        assert kind != "external", root  # that is a `Source`
+        super().__init__(  # spelled out: mypyc passes **keywords on wrongly
+            manifest,
+            placement,
+            root=root,
+            kind=kind,
+            state=state,
+            load_manifest=load_manifest,
+            on_loss=on_loss,
+        )
+        self.placement = placement
+        """`files`, with the means to write."""
+        self.notes: list[str] = []
+        """Messages for the user about its installation."""
+        self.claims: ClaimList | None = None
+        """The list of chunks of its `.part`."""
+        self.part_inode = 0
+        self.shares_with: ArtifactId | None = None
+        """The version to whose files its `.part` has links."""
+        self.replaced: OldVersion | None = None
+        """While it is placed: what is deleted once it is recorded."""
+        self.repair_lock = -1
+        """While it is repaired: the descriptor from `repair.lock`."""
+        self.rewritten: set[int] = set()
+        """While it is repaired: entries that were written to, and have kept their times."""
+        self._writers: dict[int, PlaceWriter | None] = {}
 
     def advance(self, event: CopyEvent) -> None:
         """Change the state. Raises KeyError if the table has no such transition."""
@@ -259,229 +507,23 @@ class LocalCopy:
                 del self._writers[index]
             return verified and self.have.add(index)
 
-    def reader(self, index: int) -> FileReader:
-        """Open the files of a chunk for sending. Raises NotFoundError if the chunk is missing or
-        damaged."""
-        return self.data_reader(index)
-
-    def data_reader(self, index: int) -> FileReader:
-        """A reader of a chunk without its seal."""
-        manifest = self.manifest
-        for _ in range(_READER_TRIES):
-            self._require(index)
-            if index in self.unsure and not self.recheck(index):
-                break
-            spans = manifest.spans(index)
-            is_sent = len(spans) <= SPANS_MAX and self.placement.shared is None
-            if not is_sent or self._sends_files is False:
-                return FileReader.from_bytes(self.read(index))
-            reader = FileReader(self.placement)
-            if self._open_borrowed(index, reader) or self._open_spans(manifest, spans, reader):
-                if self._sends_files is None:
-                    self._sends_files = can_send(reader.spans[0][0])
-                if self._sends_files:
-                    return reader
-            reader.close()
-        raise lost_chunk(self.artifact, index)
-
-    def intact_file(self, entry_index: int) -> os.stat_result | None:
-        """The status of a regular file, if all of it was verified and nobody has written to it
-        since."""
-        manifest = self.manifest
-        try:
-            status = self.placement.stat(manifest.entries[entry_index].path)
-        except OSError:
-            return None
-        chunks = manifest.chunks_of_file(entry_index)
-        with self.lock:
-            is_intact = (
-                self.state is CopyState.COMPLETE
-                and self.placement.loans is None
-                and self.signatures is not None
-                and is_signed(self.signatures, entry_index, status)
-                and entry_index not in self._signed_anew
-                and all(index in self.have and index not in self.unsure for index in chunks)
-            )
-        return status if is_intact else None
-
-    def _open_borrowed(self, index: int, reader: FileReader) -> bool:
-        """Open the file that lends a chunk; False if it is not borrowed."""
-        try:
-            borrowed = self.placement.acquire_borrowed(index)
-        except OSError as error:
-            if error.errno not in GONE:
-                raise disk_error(error, "open", self.placement.root) from None
-            self.lose([index])
-            raise lost_chunk(self.artifact, index) from None
-        if borrowed is not None:
-            reader.add(*borrowed, self.manifest.lengths[index])
-        return borrowed is not None
-
-    def _open_spans(self, manifest: Manifest, spans: list[Span], reader: FileReader) -> bool:
-        """Open a chunk's files; False if one is gone or changed (its chunks are lost or unsure)."""
-        for entry_index, offset_bytes, length_bytes in spans:
-            try:
-                file = self.placement.acquire(manifest, entry_index)
-            except OSError as error:
-                if error.errno not in GONE:
-                    reader.close()
-                    raise disk_error(error, "open", self.placement.root) from None
-                self._lose_file(manifest, entry_index)
-                return False
-            reader.add(file, offset_bytes, length_bytes)
-            # a file with loans is still written to, which changes its signature
-            if self.signatures is not None and self.placement.loans is None:
-                status = os.fstat(file.fd)
-                if not is_signed(self.signatures, entry_index, status):
-                    self._recheck_file_later(manifest, entry_index, status)
-                    return False
-        return True
-
-    def read(self, index: int) -> bytes:
-        """The data of a chunk, verified if it lies where others may write. Raises NotFoundError if
-        the chunk is missing or damaged."""
-        is_private = self.is_hidden and self.placement.shared is None
-        self._require(index)
-        manifest = self.manifest
-        buffer = bytearray(manifest.lengths[index])
-        if not self.read_into(index, memoryview(buffer)) or (
-            not is_private and digest_of(buffer) != manifest.digest(index)
-        ):
-            self.lose([index])
-            raise lost_chunk(self.artifact, index)
-        return bytes(buffer)
-
-    def recheck(self, index: int) -> bool:
-        """Hash a chunk again. If it is damaged, it counts as missing, and False is returned."""
-        return not self.recheck_all([index]) and index in self.have
-
-    def recheck_all(
-        self, indexes: Iterable[int], on_progress: Callable[[int], None] | None = None
-    ) -> list[int]:
-        """Hash chunks anew; those that are wrong are lost and returned."""
-        manifest = self.manifest
-        wrong = []
-        for index, good in self.check(manifest, indexes):
-            if not good:
-                wrong.append(index)
-            elif index in self.unsure:
-                with self.lock:
-                    self.unsure.discard(index)
-            if on_progress is not None:
-                on_progress(manifest.lengths[index])
-        if wrong:
-            self.lose(wrong)
-        return wrong
-
-    def check(
-        self, manifest: Manifest, indexes: Iterable[int]
-    ) -> Iterator[tuple[int, bool | None]]:
-        """Compare chunks on disk with their digests; see `compare`."""
-        return compare(self.placement, manifest, indexes)
-
-    def lose(self, indexes: Iterable[int]) -> None:
-        """Count these chunks as missing until they are written again."""
-        with self.lock:
-            for index in indexes:
-                if self.have.discard(index) and self.claims is not None:
-                    self.claims.withdraw(index)
-                self.unsure.discard(index)
-                if (loans := self.placement.loans) is not None:
-                    loans.chunks.pop(index, None)
-        self._on_loss(self)
-
-    def recheck_changed_files(self) -> list[int]:
-        """Hash again all chunks of files that no longer look as signed; returns the lost ones."""
-        if self.signatures is None:
-            return []
-        manifest = self.manifest
-        self.placement.close_files()  # users may have replaced those that are open
-        for entry_index, entry in enumerate(manifest.entries):
-            if entry.kind != "file":
-                continue
-            try:
-                status = self.placement.stat(entry.path)
-            except OSError:
-                self._lose_file(manifest, entry_index)
-                continue
-            if not is_signed(self.signatures, entry_index, status):
-                self._recheck_file_later(manifest, entry_index, status)
-        return self.recheck_unsure()
-
-    def lose_missing_files(self, paths: Iterable[str]) -> None:
-        """Lose the chunks of those of these files that are not there."""
-        for path in paths:
-            try:
-                self.placement.stat(path)
-            except OSError:
-                self._lose_file(self.manifest, self.manifest.find(path))
-
-    def lacks(self, entry_index: int) -> bool:
-        """Whether a chunk of a file is missing."""
-        return any(index not in self.have for index in self.manifest.chunks_of_file(entry_index))
-
-    def set_signatures(self, signatures: "array[int]") -> None:
-        """Take the signatures of files that were just verified."""
-        self.signatures = signatures
-        self._signed_anew.clear()
-        self.rewritten.clear()
-
     def note(self, line: str) -> None:
         """Add a message for the user, unless it is there already."""
         if line not in self.notes:
             self.notes.append(line)
 
-    def recheck_unsure(self) -> list[int]:
-        """Hash all chunks that are unsure; returns the lost ones."""
-        return self.recheck_all(list(self.unsure))
-
-    def signatures_to_save(self) -> bytes:
-        """The signatures, but none that fits a file with unsure chunks, or with lost ones since it
-        changed, or with borrowed ones: they are to be hashed again."""
-        if self.signatures is None:
-            return b""
-        has_loans = self.placement.loans is not None
-        if not self.unsure and not self._signed_anew and not has_loans:
-            return self.signatures.tobytes()
-        words = self.signatures[:]
-        manifest = self.manifest
-        for entry_index, entry in enumerate(manifest.entries):
-            if entry.kind == "file" and any(
-                has_loans
-                or index in self.unsure
-                or (entry_index in self._signed_anew and index not in self.have)
-                for index in manifest.chunks_of_file(entry_index)
-            ):
-                doubt(words, entry_index)
-        return words.tobytes()
-
     def _require_writable(self) -> None:
         if not STATES[self.state].takes_chunks:
             raise UsageError(f"{self.artifact} is complete: it takes no chunks")
 
-    def _require(self, index: int) -> None:
-        if index not in self.have:
-            raise NotFoundError(f"chunk {index} of {self.artifact} is not here")
+    def _withdraw(self, index: int) -> None:
+        if self.claims is not None:
+            self.claims.withdraw(index)
 
-    def read_into(self, index: int, buffer: memoryview) -> bool:
-        """Read what is in the place of a chunk, unverified; False if that is not possible."""
-        try:
-            return self.placement.read_into(self.manifest, index, buffer)
-        except OSError:  # vanished, became a folder, unreadable sector: not there, in any case
-            return False
-
-    def _recheck_file_later(
-        self, manifest: Manifest, entry_index: int, status: os.stat_result
-    ) -> None:
-        assert self.signatures is not None
-        with self.lock:
-            sign(self.signatures, entry_index, status)
-            self._signed_anew.add(entry_index)
-            chunks = manifest.chunks_of_file(entry_index)
-            self.unsure.update(index for index in chunks if index in self.have)
-
-    def _lose_file(self, manifest: Manifest, entry_index: int) -> None:
-        self.lose(manifest.chunks_of_file(entry_index))
+    def set_signatures(self, signatures: "array[int]") -> None:
+        """Take the signatures of files that were just verified."""
+        super().set_signatures(signatures)
+        self.rewritten.clear()
 
     def close(self) -> None:
         """Close its files; a partial one can be resumed."""

@@ -1,7 +1,7 @@
 """The files of an artifact on disk: a single file, or a folder whose files are the content in
 order.
 
-A placement opens the files below its root without following links. It does not verify content.
+The files below the root are opened without following links. Nothing here verifies content.
 """
 
 import contextlib
@@ -43,29 +43,25 @@ _NO_SIGNATURE = (0,) * SIGNATURE_WORDS
 _WORD = (1 << 64) - 1  # times before 1970 are negative
 
 
-class Placement:
-    """Reads and writes ranges of an artifact's content. Its methods raise OSError if a file is
-    missing or the disk fails.
+class Files:
+    """Reads ranges of an artifact's content, and cannot change it. Its methods raise OSError if a
+    file is missing or the disk fails.
 
-    `root` is the absolute path of the file or folder, without links. Open descriptors stay valid
-    when it is renamed, see `moving`."""
+    `root` is the absolute path of the file or folder, without links."""
 
     __slots__ = (
         "_follows_links",
         "_moving",
         "_owner",
         "_pool",
-        "awaited",
         "is_tree",
         "loans",
-        "promise",
-        "room",
         "root",
         "shared",
     )
 
     def __init__(
-        self, pool: FilePool, root: str, is_tree: bool, *, follows_links: bool = False
+        self, pool: FilePool, root: str, is_tree: bool, follows_links: bool = False
     ) -> None:
         """`follows_links`: a published folder may have links where its manifest has files."""
         self._follows_links = follows_links
@@ -76,78 +72,20 @@ class Placement:
         self.is_tree = is_tree
         self.shared: array[int] | None = None
         """Signatures of the files that it shares with another version, see `Linker`."""
-        self.awaited: bytearray | None = None
-        """1 for each file of a `.part` that is created when its content comes."""
         self.loans: Loans | None = None
         """Chunks that are read from other files."""
-        self.room: Room = UNLIMITED
-        """What admits its writes."""
-        self.promise: Promise | None = None
-        """The space that its files were admitted with, and have not allocated yet."""
 
     @property
     def folder(self) -> str:
         """The folder that the file or folder lies in."""
         return os.path.dirname(self.root)
 
-    @contextlib.contextmanager
-    def admitting(
-        self, manifest: Manifest, is_written: Callable[[int], bool], *, is_new: bool = False
-    ) -> Iterator[None]:
-        """Admit the files that the caller creates inside the context. `is_written` selects them by
-        their entries; if the placement `is_new`, none exists yet. Raises KeptFreeError if they do
-        not fit."""
-        if not self.room.is_limited:
-            yield
-            return
-        self.release_space()
-        size_bytes = self.unallocated_bytes(manifest, is_written, is_new=is_new)
-        left_bytes = partial(self.unallocated_bytes, manifest, is_written)
-        with self.room.admitting(self.folder, size_bytes, left_bytes) as self.promise:
-            yield
-
-    def unallocated_bytes(
-        self, manifest: Manifest, is_written: Callable[[int], bool], *, is_new: bool = False
-    ) -> int:
-        """The space that the selected files will still take, in whole blocks of the disk."""
-        block_bytes, total_bytes = block_bytes_at(self.folder), 0
-        for index, entry in enumerate(manifest.entries):
-            if entry.kind == "dir" and is_new:
-                total_bytes += block_bytes
-            elif entry.kind == "file" and is_written(index):
-                size_bytes = -(-entry.data_bytes // block_bytes) * block_bytes
-                if not is_new and not (self.awaited is not None and self.awaited[index]):
-                    with contextlib.suppress(OSError):  # it is missing
-                        taken_bytes = allocated_bytes(self.stat(entry.path))
-                        is_whole = taken_bytes >= entry.data_bytes
-                        size_bytes = 0 if is_whole else size_bytes - taken_bytes
-                total_bytes += size_bytes
-        self.close_files()  # the caller may replace the folders that were opened
-        return total_bytes
-
-    def release_space(self) -> None:
-        """Give up the space that was promised to its files."""
-        if self.promise is not None:
-            self.promise.left_bytes = 0
-
-    def _writing(
-        self, manifest: Manifest, span: Span, fd: int | None
-    ) -> contextlib.AbstractContextManager[None]:
-        """Check a write to an open file, or to a new one, unless all its space is allocated."""
-        if not self.room.is_limited:
-            return contextlib.nullcontext()
-        entry_index, _, size_bytes = span
-        file_bytes = manifest.entries[entry_index].size_bytes
-        if fd is not None and allocated_bytes(os.fstat(fd)) >= file_bytes:
-            return contextlib.nullcontext()
-        return self.room.writing(self.folder, size_bytes, self.promise)
-
-    def acquire(self, manifest: Manifest, entry_index: int, *, writing: bool = False) -> OpenFile:
-        """Open a regular file of the manifest. Must be followed by `release`."""
+    def acquire(self, manifest: Manifest, entry_index: int) -> OpenFile:
+        """Open a regular file of the manifest for reading. Must be followed by `release`."""
         return self._pool.acquire(
             self._owner,
-            (entry_index, writing),
-            lambda: self._open(manifest.entries[entry_index].path, _WRITE if writing else _READ),
+            (entry_index, False),
+            lambda: self._open(manifest.entries[entry_index].path, _READ),
         )
 
     @contextlib.contextmanager
@@ -187,87 +125,6 @@ class Placement:
     def close_files(self) -> None:
         """Close all files, or as soon as they are released."""
         self._pool.forget(self._owner)
-
-    @contextlib.contextmanager
-    def moving(self) -> Iterator[None]:
-        """Prevent opening files, so that the caller can change `root`."""
-        with self._moving:
-            yield
-
-    def write(
-        self,
-        manifest: Manifest,
-        offset_bytes: int,
-        data: memoryview,
-        *,
-        keeps_times: bool = False,
-    ) -> None:
-        """Write a range of the content. `keeps_times`: see `keeping_time`."""
-        position, parents = 0, _Parents(self)
-        try:
-            for span in manifest.spans_of(offset_bytes, len(data)):
-                piece = data[position : position + span.length_bytes]
-                position += span.length_bytes
-                self._write_span(manifest, span, piece, parents, keeps_times)
-        finally:
-            parents.close()
-
-    def _write_span(
-        self,
-        manifest: Manifest,
-        span: Span,
-        piece: memoryview,
-        parents: "_Parents",
-        keeps_times: bool,
-    ) -> None:
-        entry_index, inside_bytes, length_bytes = span
-        if self.is_shared(entry_index):
-            if self._has(manifest, entry_index, piece, inside_bytes):
-                return
-            self.copy_shared(manifest, entry_index)
-        if self.awaited is not None and self.awaited[entry_index]:
-            entry = manifest.entries[entry_index]
-            with self._writing(manifest, span, None):
-                if self._create(parents, entry, entry_index, piece, inside_bytes):
-                    return
-        file = self.acquire(manifest, entry_index, writing=True)
-        try:
-            if self.room.is_limited or keeps_times:
-                with (
-                    self._writing(manifest, span, file.fd),
-                    keeping_time(file.fd) if keeps_times else contextlib.nullcontext(),
-                ):
-                    write_all(file.fd, piece, inside_bytes)
-            else:
-                write_all(file.fd, piece, inside_bytes)
-            self._pool.wrote(file, length_bytes)
-        finally:
-            self._pool.release(file)
-
-    def _create(
-        self,
-        parents: "_Parents",
-        entry: Entry,
-        entry_index: int,
-        piece: memoryview,
-        inside_bytes: int,
-    ) -> bool:
-        """Create an awaited file with a piece of its content; False if it is there by now."""
-        folder, _, name = entry.path.rpartition("/")
-        mode = entry.mode & MODE_MASK | 0o600
-        try:
-            fd = os.open(name, _CREATE, mode, dir_fd=parents.fd(folder))
-        except FileExistsError:
-            return False
-        try:
-            assert self.awaited is not None
-            self.awaited[entry_index] = 0
-            if stat.S_IMODE(os.fstat(fd).st_mode) != mode:  # because of the umask
-                give_open_mode(fd, mode)
-            write_all(fd, piece, inside_bytes)
-        finally:
-            os.close(fd)
-        return True
 
     def read_into(self, manifest: Manifest, index: int, buffer: memoryview) -> bool:
         """Read a chunk into the buffer; False if a file is too short."""
@@ -328,59 +185,6 @@ class Placement:
         """Open a folder below the root. Must be followed by `release`."""
         with self._moving:
             return self._acquire_folder(path)
-
-    def shared_inodes(self) -> "array[int]":
-        """Inodes of all shared files, in order."""
-        return array("Q", sorted(filter(None, (self.shared or ())[1::SIGNATURE_WORDS])))
-
-    def _has(
-        self, manifest: Manifest, entry_index: int, piece: memoryview, inside_bytes: int
-    ) -> bool:
-        """Whether a shared file has this content already."""
-        with self.opened(manifest, entry_index) as fd:
-            return os.pread(fd, len(piece), inside_bytes) == piece
-
-    def copy_shared(self, manifest: Manifest, entry_index: int) -> None:
-        """Replace a shared file by a copy. One that was edited still counts as shared, so that
-        `installing.verify` finds it."""
-        entry = manifest.entries[entry_index]
-        folder, _, name = entry.path.rpartition("/")
-        if not self.is_shared(entry_index):
-            return
-        # `_moving`: nobody may miss the file meanwhile
-        with self.room.taking(self.folder, entry.data_bytes), self._moving:
-            if self.shared is None or not self.is_shared(entry_index):
-                return
-            old = self._open(entry.path, _READ)
-            parent = self._acquire_folder(folder)
-            try:
-                os.unlink(name, dir_fd=parent.fd)
-                try:
-                    new = os.open(name, _WRITE | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent.fd)
-                    try:
-                        give_open_mode(new, entry.mode & MODE_MASK | 0o600)
-                        os.ftruncate(new, entry.size_bytes)
-                        for offset, length in entry.extents or ((0, entry.size_bytes),):
-                            copy_range(old, new, offset, length)
-                    finally:
-                        os.close(new)
-                except OSError:  # such as a full disk: the next attempt needs the whole file
-                    with contextlib.suppress(OSError):
-                        os.unlink(name, dir_fd=parent.fd)
-                    with contextlib.suppress(OSError):
-                        os.link(f"/proc/self/fd/{old}", name, dst_dir_fd=parent.fd)
-                    raise
-                if is_signed(self.shared, entry_index, os.fstat(old)):
-                    unsign(self.shared, entry_index)
-            finally:
-                self._pool.release(parent)
-                os.close(old)
-            for writing in (False, True):
-                self._pool.forget(self._owner, (entry_index, writing))
-
-    def is_shared(self, entry_index: int) -> bool:
-        """Whether another version has the same file, so that nothing may be written to it."""
-        return self.shared is not None and self.shared[entry_index * SIGNATURE_WORDS + 1] != 0
 
     def stat(self, path: str) -> os.stat_result:
         """lstat(2) of an entry."""
@@ -481,10 +285,216 @@ class Placement:
                 self._pool.release(parent)
 
 
+class Placement(Files):
+    """Files that strew may also write to. Open descriptors stay valid when the root is renamed, see
+    `moving`."""
+
+    __slots__ = ("awaited", "promise", "room")
+
+    def __init__(self, pool: FilePool, root: str, is_tree: bool) -> None:
+        super().__init__(pool, root, is_tree)
+        self.awaited: bytearray | None = None
+        """1 for each file of a `.part` that is created when its content comes."""
+        self.room: Room = UNLIMITED
+        """What admits its writes."""
+        self.promise: Promise | None = None
+        """The space that its files were admitted with, and have not allocated yet."""
+
+    @contextlib.contextmanager
+    def admitting(
+        self, manifest: Manifest, is_written: Callable[[int], bool], *, is_new: bool = False
+    ) -> Iterator[None]:
+        """Admit the files that the caller creates inside the context. `is_written` selects them by
+        their entries; if the placement `is_new`, none exists yet. Raises KeptFreeError if they do
+        not fit."""
+        if not self.room.is_limited:
+            yield
+            return
+        self.release_space()
+        size_bytes = self.unallocated_bytes(manifest, is_written, is_new=is_new)
+        left_bytes = partial(self.unallocated_bytes, manifest, is_written)
+        with self.room.admitting(self.folder, size_bytes, left_bytes) as self.promise:
+            yield
+
+    def unallocated_bytes(
+        self, manifest: Manifest, is_written: Callable[[int], bool], *, is_new: bool = False
+    ) -> int:
+        """The space that the selected files will still take, in whole blocks of the disk."""
+        block_bytes, total_bytes = block_bytes_at(self.folder), 0
+        for index, entry in enumerate(manifest.entries):
+            if entry.kind == "dir" and is_new:
+                total_bytes += block_bytes
+            elif entry.kind == "file" and is_written(index):
+                size_bytes = -(-entry.data_bytes // block_bytes) * block_bytes
+                if not is_new and not (self.awaited is not None and self.awaited[index]):
+                    with contextlib.suppress(OSError):  # it is missing
+                        taken_bytes = allocated_bytes(self.stat(entry.path))
+                        is_whole = taken_bytes >= entry.data_bytes
+                        size_bytes = 0 if is_whole else size_bytes - taken_bytes
+                total_bytes += size_bytes
+        self.close_files()  # the caller may replace the folders that were opened
+        return total_bytes
+
+    def release_space(self) -> None:
+        """Give up the space that was promised to its files."""
+        if self.promise is not None:
+            self.promise.left_bytes = 0
+
+    def _writing(
+        self, manifest: Manifest, span: Span, fd: int | None
+    ) -> contextlib.AbstractContextManager[None]:
+        """Check a write to an open file, or to a new one, unless all its space is allocated."""
+        if not self.room.is_limited:
+            return contextlib.nullcontext()
+        entry_index, _, size_bytes = span
+        file_bytes = manifest.entries[entry_index].size_bytes
+        if fd is not None and allocated_bytes(os.fstat(fd)) >= file_bytes:
+            return contextlib.nullcontext()
+        return self.room.writing(self.folder, size_bytes, self.promise)
+
+    @contextlib.contextmanager
+    def moving(self) -> Iterator[None]:
+        """Prevent opening files, so that the caller can change `root`."""
+        with self._moving:
+            yield
+
+    def write(
+        self,
+        manifest: Manifest,
+        offset_bytes: int,
+        data: memoryview,
+        *,
+        keeps_times: bool = False,
+    ) -> None:
+        """Write a range of the content. `keeps_times`: see `keeping_time`."""
+        position, parents = 0, _Parents(self)
+        try:
+            for span in manifest.spans_of(offset_bytes, len(data)):
+                piece = data[position : position + span.length_bytes]
+                position += span.length_bytes
+                self._write_span(manifest, span, piece, parents, keeps_times)
+        finally:
+            parents.close()
+
+    def _write_span(
+        self,
+        manifest: Manifest,
+        span: Span,
+        piece: memoryview,
+        parents: "_Parents",
+        keeps_times: bool,
+    ) -> None:
+        entry_index, inside_bytes, length_bytes = span
+        if self.is_shared(entry_index):
+            if self._has(manifest, entry_index, piece, inside_bytes):
+                return
+            self.copy_shared(manifest, entry_index)
+        if self.awaited is not None and self.awaited[entry_index]:
+            entry = manifest.entries[entry_index]
+            with self._writing(manifest, span, None):
+                if self._create(parents, entry, entry_index, piece, inside_bytes):
+                    return
+        file = self._pool.acquire(
+            self._owner,
+            (entry_index, True),
+            lambda: self._open(manifest.entries[entry_index].path, _WRITE),
+        )
+        try:
+            if self.room.is_limited or keeps_times:
+                with (
+                    self._writing(manifest, span, file.fd),
+                    keeping_time(file.fd) if keeps_times else contextlib.nullcontext(),
+                ):
+                    write_all(file.fd, piece, inside_bytes)
+            else:
+                write_all(file.fd, piece, inside_bytes)
+            self._pool.wrote(file, length_bytes)
+        finally:
+            self._pool.release(file)
+
+    def _create(
+        self,
+        parents: "_Parents",
+        entry: Entry,
+        entry_index: int,
+        piece: memoryview,
+        inside_bytes: int,
+    ) -> bool:
+        """Create an awaited file with a piece of its content; False if it is there by now."""
+        folder, _, name = entry.path.rpartition("/")
+        mode = entry.mode & MODE_MASK | 0o600
+        try:
+            fd = os.open(name, _CREATE, mode, dir_fd=parents.fd(folder))
+        except FileExistsError:
+            return False
+        try:
+            assert self.awaited is not None
+            self.awaited[entry_index] = 0
+            if stat.S_IMODE(os.fstat(fd).st_mode) != mode:  # because of the umask
+                give_open_mode(fd, mode)
+            write_all(fd, piece, inside_bytes)
+        finally:
+            os.close(fd)
+        return True
+
+    def shared_inodes(self) -> "array[int]":
+        """Inodes of all shared files, in order."""
+        return array("Q", sorted(filter(None, (self.shared or ())[1::SIGNATURE_WORDS])))
+
+    def _has(
+        self, manifest: Manifest, entry_index: int, piece: memoryview, inside_bytes: int
+    ) -> bool:
+        """Whether a shared file has this content already."""
+        with self.opened(manifest, entry_index) as fd:
+            return os.pread(fd, len(piece), inside_bytes) == piece
+
+    def copy_shared(self, manifest: Manifest, entry_index: int) -> None:
+        """Replace a shared file by a copy. One that was edited still counts as shared, so that
+        `installing.verify` finds it."""
+        entry = manifest.entries[entry_index]
+        folder, _, name = entry.path.rpartition("/")
+        if not self.is_shared(entry_index):
+            return
+        # `_moving`: nobody may miss the file meanwhile
+        with self.room.taking(self.folder, entry.data_bytes), self._moving:
+            if self.shared is None or not self.is_shared(entry_index):
+                return
+            old = self._open(entry.path, _READ)
+            parent = self._acquire_folder(folder)
+            try:
+                os.unlink(name, dir_fd=parent.fd)
+                try:
+                    new = os.open(name, _WRITE | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent.fd)
+                    try:
+                        give_open_mode(new, entry.mode & MODE_MASK | 0o600)
+                        os.ftruncate(new, entry.size_bytes)
+                        for offset, length in entry.extents or ((0, entry.size_bytes),):
+                            copy_range(old, new, offset, length)
+                    finally:
+                        os.close(new)
+                except OSError:  # such as a full disk: the next attempt needs the whole file
+                    with contextlib.suppress(OSError):
+                        os.unlink(name, dir_fd=parent.fd)
+                    with contextlib.suppress(OSError):
+                        os.link(f"/proc/self/fd/{old}", name, dst_dir_fd=parent.fd)
+                    raise
+                if is_signed(self.shared, entry_index, os.fstat(old)):
+                    unsign(self.shared, entry_index)
+            finally:
+                self._pool.release(parent)
+                os.close(old)
+            for writing in (False, True):
+                self._pool.forget(self._owner, (entry_index, writing))
+
+    def is_shared(self, entry_index: int) -> bool:
+        """Whether another version has the same file, so that nothing may be written to it."""
+        return self.shared is not None and self.shared[entry_index * SIGNATURE_WORDS + 1] != 0
+
+
 class _Parents:
     """The open folder of a file. Consecutive files mostly lie in the same."""
 
-    def __init__(self, placement: Placement) -> None:
+    def __init__(self, placement: Files) -> None:
         self._placement = placement
         self._path = ""
         self._folder: OpenFile | None = None

@@ -10,10 +10,10 @@ from strew.content.digest import ArtifactId, Digest, digest_of
 from strew.content.manifest import SEAL_BYTES, Manifest
 from strew.errors import NotFoundError
 from strew.store.chunks.comparing import compare
-from strew.store.chunks.copy import LocalCopy, lost_chunk, wrong_bytes
+from strew.store.chunks.copy import LocalCopy, ReadableCopy, wrong_bytes
 from strew.store.chunks.placement import Placement
 from strew.store.chunks.reader import FileReader
-from strew.store.chunks.seals import Sealer, UnknownReaderError, signer_of
+from strew.store.chunks.seals import UnknownReaderError, signer_of
 from strew.store.chunks.states import CopyState
 from strew.store.values import Kind
 
@@ -30,7 +30,7 @@ class ProvisionalCopy(LocalCopy):
         kind: Kind,
         state: CopyState,
         load_manifest: Callable[[ArtifactId], Manifest],
-        on_loss: Callable[[LocalCopy], None],
+        on_loss: Callable[[ReadableCopy], None],
     ) -> None:
         super().__init__(  # spelled out: mypyc passes **keywords on wrongly
             manifest,
@@ -112,35 +112,3 @@ class ProvisionalCopy(LocalCopy):
     ) -> Iterator[tuple[int, bool | None]]:
         """Compare chunks on disk with the digests that were sealed."""
         return compare(self.placement, manifest, indexes, self.digests.get)
-
-
-class UnhashedFile(LocalCopy):
-    """A publisher's file as a provisional artifact. Each chunk is sealed when it is sent."""
-
-    def __init__(self, manifest: Manifest, placement: Placement, sealer: Sealer) -> None:
-        super().__init__(
-            manifest,
-            placement,
-            root=placement.root,
-            kind="external",
-            state=CopyState.COMPLETE,
-            load_manifest=lambda artifact: manifest,
-            on_loss=lambda copy: None,
-        )
-        self._sealer = sealer
-
-    def reader(self, index: int) -> FileReader:
-        """Read a chunk for sending, followed by its seal. Raises NotFoundError if it is gone."""
-        data = bytearray(self.manifest.lengths[index])
-        if not self.read_into(index, memoryview(data)):
-            self.lose([index])
-            raise lost_chunk(self.artifact, index)
-        reader = FileReader.from_bytes(bytes(data))
-        reader.add_bytes(self._sealer.seal(self.artifact, index, digest_of(data)))
-        return reader
-
-    def check(
-        self, manifest: Manifest, indexes: Iterable[int]
-    ) -> Iterator[tuple[int, bool | None]]:
-        """There is no digest to compare with: the final manifest judges these bytes."""
-        return iter([(index, True) for index in indexes])

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from strew.content.manifest import Manifest
-from strew.store.chunks.placement import Placement
+from strew.store.chunks.placement import Files
 from strew.store.system.linux import memfd_create
 from strew.store.system.pool import FilePool, OpenFile
 from strew.store.system.posix import disk_error
@@ -19,7 +19,7 @@ class FileReader:
 
     __slots__ = ("_files", "_memory_fds", "_placement", "spans")
 
-    def __init__(self, placement: Placement | None) -> None:
+    def __init__(self, placement: Files | None) -> None:
         self.spans: list[tuple[int, int, int]] = []
         self._placement = placement
         self._files: list[OpenFile] = []
@@ -73,8 +73,8 @@ class FileReader:
 
 
 def range_reader(manifest: Manifest, path: Path) -> Callable[[int, int], bytearray]:
-    """`Placement.read_range` for the file or folder at a path. It leaves no file open."""
-    placement = Placement(FilePool(0), str(path), manifest.is_tree)
+    """`Files.read_range` for the file or folder at a path. It leaves no file open."""
+    placement = Files(FilePool(0), str(path), manifest.is_tree)
 
     def read(offset_bytes: int, length_bytes: int) -> bytearray:
         try:

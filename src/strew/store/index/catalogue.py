@@ -22,11 +22,12 @@ from strew import clocks
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.errors import NoRoomError, NotFoundError, PeerError, StrewError
-from strew.store.chunks.copy import LocalCopy, OldVersion
+from strew.errors import NoRoomError, NotFoundError, PeerError, StrewError, UsageError
+from strew.store.chunks.copy import LocalCopy, OldVersion, ReadableCopy
 from strew.store.chunks.loans import Loans
-from strew.store.chunks.placement import SIGNATURE_WORDS, Placement
+from strew.store.chunks.placement import SIGNATURE_WORDS, Files, Placement
 from strew.store.chunks.provisional import ProvisionalCopy
+from strew.store.chunks.source import Source
 from strew.store.chunks.states import CopyState
 from strew.store.index import collection
 from strew.store.index.database import (
@@ -80,7 +81,7 @@ class Catalogue:
         self.room = room
         self.own_folder = own_folder_in(folder)
         self.cache_folder = f"{self.own_folder}/{CACHE_FOLDER}"
-        self.copies: dict[ArtifactId, LocalCopy] = {}
+        self.copies: dict[ArtifactId, ReadableCopy] = {}
         """Copies that are in their place, as far as they were used."""
         self.downloads: dict[ArtifactId, LocalCopy] = {}
         """Copies in a `.part`."""
@@ -92,7 +93,7 @@ class Catalogue:
         self._locks: weakref.WeakValueDictionary[ArtifactId, threading.Lock] = (
             weakref.WeakValueDictionary()
         )
-        self._open_cached: deque[LocalCopy] = deque()
+        self._open_cached: deque[ReadableCopy] = deque()
         self.index = Index(folder / STATE_FILE)
         self.pool = FilePool()
         self.manifest_files = ManifestFiles(folder / "manifests", self.index.cached_manifest)
@@ -135,6 +136,12 @@ class Catalogue:
         copy = self._open(manifest, placement, placement.root, kind, CopyState.COMPLETE)
         copy.set_signatures(signatures)
         return copy
+
+    def open_source(self, manifest: Manifest, files: Files, signatures: "array[int]") -> Source:
+        """A publisher's files; they are not recorded yet."""
+        source = Source(manifest, files, self.manifest_files.get, self._save_loss)
+        source.set_signatures(signatures)
+        return source
 
     def open_part(
         self, manifest: Manifest, root: str, kind: Kind, linker: Linker | None = None
@@ -197,7 +204,13 @@ class Catalogue:
         return copy
 
     def known(self, artifact: ArtifactId) -> LocalCopy | None:
-        """The copy that is in its place. One from the index is then kept in memory."""
+        """The copy that is in its place, if strew may change it."""
+        copy = self.readable(artifact)
+        return copy if isinstance(copy, LocalCopy) else None
+
+    def readable(self, artifact: ArtifactId) -> ReadableCopy | None:
+        """The copy or the source that is in its place. One from the index is then kept in
+        memory."""
         copy = self.copies.get(artifact)
         if copy is not None:
             return copy
@@ -210,20 +223,23 @@ class Catalogue:
             return None
         saved, lost = self.index.marks(artifact)
         if not saved and not self._is_current(row):  # the marks were deleted with the entry
-            return self.known(artifact)
+            return self.readable(artifact)
         signatures = array("Q", bytes(len(saved)) if row.is_cached else saved)  # see `cache`
         assert len(signatures) == SIGNATURE_WORDS * len(manifest.entries), len(signatures)
-        placement = Placement(self.pool, row.root, row.is_tree)
-        copy = self.open_complete(manifest, placement, row.kind, signatures)
+        if row.kind == "external":
+            copy = self.open_source(manifest, Files(self.pool, row.root, row.is_tree), signatures)
+        else:
+            placement = Placement(self.pool, row.root, row.is_tree)
+            copy = self.open_complete(manifest, placement, row.kind, signatures)
         if lost:
             count = row.chunk_count
             copy.have = Bitfield(count, copy.have.bits & ~Bitfield.from_wire(lost, count).bits)
         if row.kind == "held":
             with as_disk_errors("read", row.root):
-                placement.loans = Loans.load(row.root, manifest)
-            if placement.loans is not None:  # instead of a comparison with the signature
+                loans = copy.files.loans = Loans.load(row.root, manifest)
+            if loans is not None:  # instead of a comparison with the signature
                 # also chunks that a released version, which knows no loans, has marked as lost
-                copy.have.update(placement.loans.chunks)
+                copy.have.update(loans.chunks)
                 copy.unsure = copy.have.copy()
         with self._lock:
             if artifact in self.downloads:  # it began because these files are gone
@@ -231,7 +247,7 @@ class Catalogue:
             if is_current := self._is_current(row):
                 copy = self.copies.setdefault(artifact, copy)
         if not is_current:
-            return self.known(artifact)
+            return self.readable(artifact)
         self._limit_open_cached(copy)
         return copy
 
@@ -240,7 +256,7 @@ class Catalogue:
         now = self.index.get(row.artifact)
         return now is not None and (now.state, now.root) == (row.state, row.root)
 
-    def _limit_open_cached(self, opened: LocalCopy) -> None:
+    def _limit_open_cached(self, opened: ReadableCopy) -> None:
         if not opened.is_cached:
             return
         with self._lock:
@@ -258,25 +274,33 @@ class Catalogue:
         copy = self.known(row.artifact)
         return copy if copy is not None and copy.root == row.root else None
 
-    def places(self, artifact: ArtifactId) -> tuple[LocalCopy, ...]:
+    def places(self, artifact: ArtifactId) -> tuple[ReadableCopy, ...]:
         """The one or two open places of an artifact; a download comes last. Raises NotFoundError if
         it has none."""
         download = self.downloads.get(artifact)
-        copy = self.known(artifact) if download is None else self.copies.get(artifact)
+        copy = self.readable(artifact) if download is None else self.copies.get(artifact)
         if copy is None:
             if download is None:
                 raise unknown(artifact)
             return (download,)
         return (copy,) if download is None or download is copy else (copy, download)
 
-    def place_of_chunk(self, artifact: ArtifactId, index: int) -> LocalCopy:
+    def writable(self, artifact: ArtifactId) -> LocalCopy:
+        """The place to which chunks of an artifact go. Raises NotFoundError if it has no place, and
+        UsageError if it has only a source."""
+        copy = self.places(artifact)[-1]
+        if not isinstance(copy, LocalCopy):
+            raise UsageError(f"{artifact} is served from {copy.root!r}: it takes no chunks")
+        return copy
+
+    def place_of_chunk(self, artifact: ArtifactId, index: int) -> ReadableCopy:
         """The place from which a chunk is read. Raises NotFoundError if the artifact is not in the
         store."""
         places = self.places(artifact)
         return places[-1] if index in places[-1].have else places[0]
 
     def read(
-        self, artifact: ArtifactId, index: int, read: Callable[[LocalCopy, int], Chunk]
+        self, artifact: ArtifactId, index: int, read: Callable[[ReadableCopy, int], Chunk]
     ) -> Chunk:
         """Call `read` for the place that has a chunk. Raises NotFoundError if no place has the
         chunk."""
@@ -322,7 +346,7 @@ class Catalogue:
             self.index.save(row, manifest=manifest.raw if is_cached else b"")
         self.close_copy(manifest.id)
 
-    def serve(self, copy: LocalCopy) -> None:
+    def serve(self, copy: ReadableCopy) -> None:
         """Serve an artifact from a copy that is in its place, and from no other."""
         with self._lock:
             earlier = self.copies.get(copy.artifact)
@@ -332,7 +356,7 @@ class Catalogue:
         if self.downloads.get(copy.artifact) is copy:
             self.downloads.pop(copy.artifact, None)
 
-    def record_complete(self, copy: LocalCopy, *, pinned: bool = False) -> None:
+    def record_complete(self, copy: ReadableCopy, *, pinned: bool = False) -> None:
         """Save a copy that is in its place in the index. A pin remains; with `pinned` it gets one.
 
         Then what it replaces is given up: a place of the artifact that was strew's own, and entries
@@ -368,7 +392,7 @@ class Catalogue:
             if mount is not None and self.index.mount_of(folder) != (mount.point, mount.source):
                 self.index.set_mount(folder, mount.point, mount.source)
 
-    def _record_cached(self, copy: LocalCopy) -> None:
+    def _record_cached(self, copy: ReadableCopy) -> None:
         manifest = copy.manifest
         row = IndexRow.from_manifest(manifest, "complete", "held", copy.root, is_cached=True)
         signatures = copy.signatures_to_save()
@@ -468,7 +492,7 @@ class Catalogue:
     def is_repairing_at(self, root: str) -> bool:
         """Whether this process has the lock of a repair at a path."""
         copies = (self.copies.get(row.artifact) for row in self.index.rooted_at(root))
-        return any(copy is not None and copy.repair_lock >= 0 for copy in copies)
+        return any(isinstance(copy, LocalCopy) and copy.repair_lock >= 0 for copy in copies)
 
     def stored(self, rows: Sequence[IndexRow]) -> list[StoredArtifact]:
         """Describe the artifacts of index rows for callers of the store."""
@@ -493,7 +517,7 @@ class Catalogue:
             have_chunks=have_chunks,
             state=row.state,
             kind=row.kind,
-            path=Path(row.root) if copy is None or copy.placement.loans is None else None,
+            path=Path(row.root) if copy is None or copy.files.loans is None else None,
             pinned=row.pinned,
             added_unix_s=row.added_unix_s,
             kept=row.kept,
@@ -560,7 +584,7 @@ class Catalogue:
         self.pool.close()
         self.index.close()
 
-    def _save_loss(self, copy: LocalCopy) -> None:
+    def _save_loss(self, copy: ReadableCopy) -> None:
         if self.copies.get(copy.artifact) is copy and copy.state is not CopyState.PLACED:
             self.index.save_marks(copy.artifact, copy.signatures_to_save(), _lost(copy))
 
@@ -584,7 +608,7 @@ def unknown(artifact: ArtifactId) -> NotFoundError:
     return NotFoundError(f"{artifact} is not in the store")
 
 
-def _lost(copy: LocalCopy) -> bytes:
+def _lost(copy: ReadableCopy) -> bytes:
     """The lost chunks of a complete copy, encoded; empty if there are none."""
     if copy.have.complete:
         return b""

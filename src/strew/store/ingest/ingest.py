@@ -8,9 +8,10 @@ from functools import partial
 from strew.content.chunker import ChunkerParams, params_for
 from strew.content.listing import Span
 from strew.content.manifest import Manifest
+from strew.store.chunks.source import changed
 from strew.store.ingest.cutting import Cutting
 from strew.store.ingest.known import KnownDigests
-from strew.store.ingest.scanning import ScannedInput, changed
+from strew.store.ingest.scanning import ScannedInput
 from strew.store.system.folders import OPEN_SAFELY, OpenFolders, open_folder
 from strew.store.system.posix import disk_error
 from strew.store.values import ProgressCallback
@@ -152,7 +153,7 @@ class SourceStream:
                 folder, _, name = entry.path.rpartition("/")
                 fd = os.open(name, flags, dir_fd=self._folder_fd(folder))
         except (FileNotFoundError, NotADirectoryError):
-            raise changed(self.path) from None
+            raise changed(self.path, "was removed") from None
         self._file = (index, fd)
         self._is_watched = entry.size_bytes >= _WATCHED_BYTES_MIN
         if self._is_watched:

@@ -10,7 +10,7 @@ import os
 import stat
 from array import array
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import chain, islice, pairwise
 from pathlib import Path
 
@@ -37,8 +37,10 @@ from strew.content.manifest import (
     unpublishable,
 )
 from strew.content.selection import EVERYTHING, Match, Selection, Unmatched
-from strew.errors import CallerError, InputChangedError, NotFoundError, UsageError
+from strew.errors import NotFoundError, UsageError
 from strew.store.chunks.placement import SIGNATURE_WORDS
+from strew.store.chunks.source import changed
+from strew.store.ingest.own_folders import OwnFolders
 from strew.store.system import owners
 from strew.store.system.linux import SEEK_DATA, SEEK_HOLE
 from strew.store.system.posix import disk_error
@@ -65,7 +67,8 @@ class KeptAttributes:
     group, set-uid bits, capabilities and extended attributes. `follows_links`: what links lead to
     is published instead of them. `any_name`: also names with what no terminal shows, which are
     mostly accidents. `format`: the newest that all machines read which will get it. `selection`:
-    the files that are published; the others are not looked at.
+    the files that are published; the others are not looked at. `own_folders` tells
+    which folders are left out because they are strew's.
     """
 
     times: bool | int = False
@@ -74,6 +77,7 @@ class KeptAttributes:
     any_name: bool = False
     format: Format = 2
     selection: Selection = EVERYTHING
+    own_folders: OwnFolders | None = None
 
 
 PLAIN = KeptAttributes()
@@ -169,15 +173,17 @@ class ScannedInput:
 
     def check_unchanged(self) -> None:
         """Compare all files once more: the first may have changed while the last was read. Raises
-        InputChangedError if one has changed."""
+        InputChangedError if one has changed, and DiskError if it cannot be looked at."""
         for index, entry in enumerate(self.entries):
             path = f"{self.root}/{entry.path}" if self.is_tree else self.root
             try:
                 # links that lead nowhere are published as links
                 follows = self.follows_links and entry.kind != "link"
                 status = os.stat(path, follow_symlinks=follows)
-            except OSError:
-                raise changed(path) from None
+            except (FileNotFoundError, NotADirectoryError):
+                raise changed(path, "was removed") from None
+            except OSError as error:
+                raise disk_error(error, "read", path) from None
             start = index * IDENTITY_WORDS
             if entry.kind == "dir":
                 known = self.identities[start], self.identities[start + 1]
@@ -197,6 +203,7 @@ def scan(
     something cannot be published, NotFoundError if the path does not exist or nothing in it is
     selected, and DiskError if it cannot be read."""
     name = name if name is not None else Path(os.path.abspath(path)).name
+    looking: _Looking | None = None
     try:
         real = os.path.realpath(path, strict=True)
         status = os.stat(real)
@@ -221,10 +228,12 @@ def scan(
         if root.kind == "file":
             identities = array("Q", _identity(status))
         source = ScannedInput(real, root, blocks, identities, kept, looking.special)
-    except (FileNotFoundError, NotADirectoryError):
+    except (FileNotFoundError, NotADirectoryError) as error:
+        if looking is not None:  # a folder had listed it
+            raise changed(error.filename or looking.root, "was removed") from None
         raise NotFoundError(f"no such file or folder: {os.fspath(path)!r}") from None
     except OSError as error:
-        raise disk_error(error, "read", path) from None
+        raise disk_error(error, "read", (looking and error.filename) or path) from None
     if source.size_bytes > SIZE_BYTES_MAX:
         raise unpublishable(source.name, f"larger than {SIZE_BYTES_MAX} bytes")
     return source
@@ -303,7 +312,7 @@ class _Looking:
     def _walk(
         self, path: str, real: str, above: tuple[tuple[int, int], ...], match: Match
     ) -> Iterator[tuple[Entry, os.stat_result]]:
-        for name, inner in _selected_in(real, match, follows_links=self.kept.follows_links):
+        for name, inner in _selected_in(real, match, self.kept):
             below, real_below = f"{path}/{name}" if path else name, f"{real}/{name}"
             status = os.lstat(real_below)
             if self.is_wanted is not None and not self.is_wanted(below, status):
@@ -327,9 +336,7 @@ class _Looking:
                     continue
                 inside = self._walk(below, real_below, (*above, key), inner)
                 first = list(islice(inside, 1))
-                if first or (
-                    inner.is_selected and all(map(paths.is_strews, os.listdir(real_below)))
-                ):
+                if first or (inner.is_selected and not _users_in(real_below, self.kept)):
                     yield self.entry_of(below, real_below, status), status
                     yield from chain(first, inside)
             elif not stat.S_ISREG(status.st_mode) and not stat.S_ISLNK(status.st_mode):
@@ -354,19 +361,26 @@ class _Looking:
         self.refused.setdefault(rule, []).append(path)
 
 
-def _selected_in(folder: str, match: Match, *, follows_links: bool) -> list[tuple[str, Match]]:
-    """The names in a folder that are selected or may contain something selected, in order. What
-    strew has put there for an earlier download is never selected."""
+def _selected_in(folder: str, match: Match, kept: KeptAttributes) -> list[tuple[str, Match]]:
+    """The names in a folder that are selected or may contain something selected, in order. strew's
+    own folders, and what it has put there for an earlier download, are never selected."""
     selected = []
     with os.scandir(folder) as found:
         for entry in found:
             if paths.is_strews(entry.name):
                 continue
-            is_folder = _is_folder(entry, follows_links=follows_links)
+            is_folder = _is_folder(entry, follows_links=kept.follows_links)
             inner = match.below(entry.name, is_folder=is_folder)
-            if inner.may_contain if is_folder else inner.is_selected:
+            if not (inner.may_contain if is_folder else inner.is_selected):
+                continue
+            if not (is_folder and kept.own_folders and kept.own_folders.has(entry)):
                 selected.append((entry.name, inner))
     return sorted(selected, key=lambda pair: order_of(pair[0]))
+
+
+def _users_in(folder: str, kept: KeptAttributes) -> bool:
+    """Whether a folder has anything that is not strew's, selected or not."""
+    return bool(_selected_in(folder, EVERYTHING.top(), kept))
 
 
 def pattern_warnings(path: Path, name: str, kept: KeptAttributes) -> tuple[str, ...]:
@@ -401,16 +415,17 @@ def _is_folder(entry: os.DirEntry[str], *, follows_links: bool) -> bool:
     return os.path.isdir(entry) if is_link else entry.is_dir(follow_symlinks=False)
 
 
-def size_of(path: Path, selection: Selection = EVERYTHING) -> int | None:
+def size_of(path: Path, kept: KeptAttributes = PLAIN) -> int | None:
     """Size of a file, or of the selected files in a folder; None if it cannot be read, which fails
     later with a better message."""
     try:
         if not path.is_dir():
             return _stored_bytes(path.stat())
-        size_bytes, folders = 0, [(os.fspath(path), selection.top())]
+        size_bytes, folders = 0, [(os.fspath(path), kept.selection.top())]
+        kept = replace(kept, follows_links=False)
         while folders:
             folder, match = folders.pop()
-            for name, inner in _selected_in(folder, match, follows_links=False):
+            for name, inner in _selected_in(folder, match, kept):
                 status = os.lstat(f"{folder}/{name}")
                 if stat.S_ISDIR(status.st_mode):
                     folders.append((f"{folder}/{name}", inner))
@@ -496,13 +511,6 @@ def _without_times(entry: Entry) -> Entry:
 
 def _identity(status: os.stat_result) -> tuple[int, int, int, int]:
     return status.st_mtime_ns & _WORD, status.st_ino, status.st_size, status.st_ctime_ns & _WORD
-
-
-def changed(path: str) -> CallerError:
-    """The error for a file that changed while it was being published."""
-    return InputChangedError(
-        f"{path!r} changed while it was read", hint="publish it when no program writes to it"
-    )
 
 
 def _kind_name(mode: int) -> str:

@@ -11,7 +11,7 @@ from functools import partial
 
 from strew.content.digest import ArtifactId
 from strew.errors import DiskError, NotFoundError, StrewError, UsageError
-from strew.store.chunks.copy import LocalCopy, OldVersion
+from strew.store.chunks.copy import LocalCopy, OldVersion, ReadableCopy
 from strew.store.chunks.placement import signature, unsign
 from strew.store.chunks.states import CopyEvent, CopyState
 from strew.store.index.catalogue import Catalogue
@@ -192,7 +192,7 @@ def _replacing(catalogue: Catalogue, copy: LocalCopy) -> Iterator[None]:
     except StrewError:
         for former in catalogue.copies.copy().values():
             if former.root == copy.root and former is not copy:
-                former.placement.root = former.root
+                former.files.root = former.root
         raise
 
 
@@ -302,7 +302,7 @@ def copy_into_store(catalogue: Catalogue, artifact: ArtifactId) -> None:
 
 
 def copy_chunks(
-    source: LocalCopy, copy: LocalCopy, is_over: Callable[[], bool] = lambda: False
+    source: ReadableCopy, copy: LocalCopy, is_over: Callable[[], bool] = lambda: False
 ) -> None:
     """Copy missing chunks from another place of the same artifact, as far as they are intact there.
     Raises DiskError if a chunk cannot be written, and InterruptedError if `is_over` returns

@@ -17,7 +17,7 @@ from functools import partial
 
 from strew.content.digest import ArtifactId, digest_of
 from strew.errors import StrewError
-from strew.store.chunks.copy import LocalCopy
+from strew.store.chunks.copy import LocalCopy, ReadableCopy
 from strew.store.chunks.loans import Loans
 from strew.store.chunks.states import CopyState
 from strew.store.index.catalogue import Catalogue
@@ -46,7 +46,7 @@ def can_borrow(copy: LocalCopy) -> bool:
     )
 
 
-def _is_plain_own_file(copy: LocalCopy) -> bool:
+def _is_plain_own_file(copy: ReadableCopy) -> bool:
     manifest = copy.manifest
     if copy.kind != "held" or copy.is_cached or manifest.is_tree:
         return False
@@ -62,12 +62,14 @@ class Borrower:
         self._links: dict[str, int | None] = {}
         """The number of the link to each path; None if it cannot be linked."""
 
-    def borrow(self, index: int, lender: LocalCopy, lender_index: int, buffer: memoryview) -> bool:
+    def borrow(
+        self, index: int, lender: ReadableCopy, lender_index: int, buffer: memoryview
+    ) -> bool:
         """Add a chunk without copying it; False if it must be copied. `buffer` has its length."""
         if lender.state is not CopyState.COMPLETE or not _is_plain_own_file(lender):
             return False
         path, offset_bytes = lender.root, lender.manifest.offset(lender_index)
-        if (loans := lender.placement.loans) and (loan := loans.chunks.get(lender_index)):
+        if (loans := lender.files.loans) and (loan := loans.chunks.get(lender_index)):
             path, offset_bytes = loans.path(loan[0]), loan[1]
         with self._lock:
             if path not in self._links:

@@ -18,7 +18,7 @@ from strew.content.digest import ArtifactId, digest_of
 from strew.content.manifest import Manifest
 from strew.errors import CallerError, DiskError, NotFoundError, PeerError
 from strew.store.chunks.comparing import runs_of
-from strew.store.chunks.copy import LocalCopy
+from strew.store.chunks.copy import LocalCopy, ReadableCopy
 from strew.store.chunks.placement import Placement
 from strew.store.index.database import Index, prefix_of
 from strew.store.ingest.ingest import SourceStream, manifest_of
@@ -29,7 +29,7 @@ from strew.store.system.folders import kind_at
 
 OnChunk = Callable[[int], None]
 OnContent = Callable[[Manifest, Path], None]
-OpenCopy = Callable[[ArtifactId], LocalCopy]
+OpenCopy = Callable[[ArtifactId], ReadableCopy]
 
 THREADS_MAX = 4
 """The most threads that copy. Only one at a time can write to a file, which takes about half of the
@@ -42,7 +42,7 @@ SOURCES_TRIED_MAX = 3
 class _Source(NamedTuple):
     """A chunk of a complete artifact. The reference keeps its manifest in memory."""
 
-    copy: LocalCopy
+    copy: ReadableCopy
     manifest: Manifest
     chunk: int
 
@@ -95,7 +95,7 @@ class Filling:
         """A source for each missing chunk that has one, from the newest artifact."""
         sources: dict[int, _Source] = {}
         found: set[int] = set()
-        opened: dict[ArtifactId, tuple[LocalCopy, Manifest] | None] = {}
+        opened: dict[ArtifactId, tuple[ReadableCopy, Manifest] | None] = {}
         for prefix, artifact, source_index in index.find(self._missing.different()):
             if prefix in found or not self._is_wanted(prefix):
                 continue
@@ -145,7 +145,7 @@ class Filling:
         """Copy chunks, and return those that were added. A source loses the chunks that are damaged
         there."""
         added = []
-        damaged: dict[LocalCopy, list[int]] = {}
+        damaged: dict[ReadableCopy, list[int]] = {}
         for index in run:
             source, data = sources[index], buffer[: self._manifest.lengths[index]]
             if index in self._copy.have or source.chunk not in source.copy.have:

@@ -19,6 +19,9 @@ PREFIX: Final = "strew-push-"
 _RANDOM_CHARS: Final = 8
 """What `tempfile` adds to the prefix. Other folders may be a user's."""
 
+PATTERN: Final = PREFIX + "[a-z0-9_]" * _RANDOM_CHARS
+"""The names of temporary folders, for `glob` and `fnmatch`."""
+
 LOCK: Final = "lock"
 
 UNLOCKED_KEPT_S: Final = 600.0
@@ -50,7 +53,7 @@ def delete_left(beside: Path) -> None:
 def left_in(beside: Path) -> list[Path]:
     """The unlocked folders of this user."""
     left = []
-    for folder in beside.glob(PREFIX + "[a-z0-9_]" * _RANDOM_CHARS):
+    for folder in beside.glob(PATTERN):
         with contextlib.suppress(OSError):
             known = folder.lstat()
             if stat.S_ISDIR(known.st_mode) and known.st_uid == os.getuid() and _is_left(folder):

@@ -16,7 +16,7 @@ from itertools import islice
 from strew.content.listing import Entry
 from strew.content.manifest import MODE_MASK, Manifest
 from strew.errors import DiskError, UsageError
-from strew.store.chunks.placement import Placement, keeping_time
+from strew.store.chunks.placement import Files, Placement, keeping_time
 from strew.store.system import owners
 from strew.store.system.folders import (
     OPEN_FOLDER,
@@ -286,7 +286,7 @@ def flush_folder_at(path: str) -> None:
         os.close(fd)
 
 
-def discrepancies(placement: Placement, manifest: Manifest) -> list[str]:
+def discrepancies(placement: Files, manifest: Manifest) -> list[str]:
     """Differences in types, sizes, modes and links from the manifest; a line each."""
     differ = []
     has_modes = keeps_modes(placement.root)
@@ -307,7 +307,7 @@ def discrepancies(placement: Placement, manifest: Manifest) -> list[str]:
     return differ
 
 
-def _difference(placement: Placement, entry: Entry, *, has_modes: bool) -> str:
+def _difference(placement: Files, entry: Entry, *, has_modes: bool) -> str:
     try:
         status = placement.stat(entry.path)
         target = placement.link_target(entry.path) if stat.S_ISLNK(status.st_mode) else ""
@@ -328,7 +328,7 @@ def _difference(placement: Placement, entry: Entry, *, has_modes: bool) -> str:
     return ""
 
 
-def _difference_of_name(placement: Placement, entry: Entry) -> str:
+def _difference_of_name(placement: Files, entry: Entry) -> str:
     try:
         is_same = placement.is_same_file(entry.path, entry.target)
     except OSError:
