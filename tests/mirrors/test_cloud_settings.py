@@ -58,7 +58,8 @@ class Store:
             expires = {"expires_in": 3600, "expires_on": "4000000000"}
             return web.json_response({"access_token": "issued", **expires})
         headers = {"ETag": '"1"', "Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"}
-        return self.answer(request) or web.Response(body=b"content", headers=headers)
+        answer = self.answer(request)
+        return web.Response(body=b"content", headers=headers) if answer is None else answer
 
     async def shown_for(self, address: str) -> str:
         await look_up(address)
@@ -327,3 +328,22 @@ def test_a_bucket_is_allowed_by_its_name(scheme: str, host: str) -> None:
     with pytest.raises(DeniedError) as refused:
         access.check(Allowed([f"other.{host}", *([host] if scheme != "s3" else [])]))
     assert refused.value.hint.endswith(f" models.{host}")
+
+
+@pytest.mark.parametrize("status", [403, 400])
+async def test_an_empty_object_is_no_file_while_the_listing_below_it_fails(
+    store: Store, status: int
+) -> None:
+    """Azure Data Lake and blobfuse give each folder an empty object of its own name."""
+
+    def answer(request: web.BaseRequest) -> web.Response:
+        headers = {"ETag": '"1"', "Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"}
+        if request.method == "HEAD":
+            return web.Response(headers=headers | {"Content-Length": "0"})
+        return web.Response(status=status)
+
+    store.answer = answer
+    os.environ.update(STORAGE_EMULATOR_HOST=store.url)
+    with pytest.raises(DeniedError if status == 403 else StrewError):
+        await look_up("gs://models/llama")
+    assert store.seen[-1].query["prefix"] == "llama/"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import hashlib
 import importlib.util
 import re
@@ -134,17 +133,15 @@ class _Bucket(msgspec.Struct, frozen=True):
     find_stored: FindStored | None
 
     async def remote(self, address: str) -> Remote:
-        """An empty object with others below it stands for their folder."""
+        """An empty object with others below it stands for their folder. So it is a file only if
+        the store has answered that there are none."""
         _, bucket, key = split(address)
         prefix = key.rstrip("/")
         name = prefix.rpartition("/")[2] or bucket
         single = await self._head(key) if prefix and key == prefix else None
         objects: dict[str, Listed] = {}
-        if single is None:
+        if single is None or not single["size"]:
             objects = await self._below(prefix)
-        elif not single["size"]:
-            with contextlib.suppress(Exception):  # the right to list is not needed for one object
-                objects = await self._below(prefix)
         if single is not None and not objects:
             remote = Remote.file(self._mark([single]), self._file(name, single))
             return replace(remote, released_mark=_version(single))
