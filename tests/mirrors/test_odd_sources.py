@@ -121,9 +121,10 @@ async def test_a_link_that_is_signed_for_one_range_is_replaced_once(
     def sign(asked: BaseHTTPRequestHandler) -> None:
         span = asked.headers.get("Range")
         if asked.path == "/resolve":
-            source.redirects["/resolve"] = f"http://localhost:{source.port}/{len(signed_for)}"
+            link = f"/blob?Signature={len(signed_for)}"
+            source.redirects["/resolve"] = f"http://localhost:{source.port}{link}"
             signed_for.append(span)
-        elif signed_for[int(asked.path[1:])] in (None, span):
+        elif signed_for[int(asked.path.partition("=")[2])] in (None, span):
             asked.path = "/file"
 
     source.before = sign

@@ -19,9 +19,10 @@ from strew.mirrors.sources.description import Description, Expected
 from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.remote import Inline, Remote, RemoteFile
 from strew.mirrors.sources.retries import BRIEF, SourceRefused
+from strew.mirrors.sources.signed_urls import without_signature
 from strew.mirrors.sources.source import NoRanges
 from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
-from strew.mirrors.sources.urls import file_name, without_signature
+from strew.mirrors.sources.urls import file_name
 from strew.mirrors.sources.verifier import Verifier
 from strew.mirrors.sources.web import Location
 from strew.store.ingest.scanning import scan
@@ -151,11 +152,11 @@ async def test_revalidation_reads_nothing(file: Location, server: Server, has_et
 async def test_a_redirect_is_followed_again_only_when_it_has_expired(
     file: Location, server: Server
 ) -> None:
-    server.redirects["/file"], server.files["/my%20file?s=%2F1"] = "/my file?s=%2F1", OLD
+    server.redirects["/file"], server.files["/my%20file?sig=%2F1"] = "/my file?sig=%2F1", OLD
     source = file.source()
     assert await joined(source.read(range_bytes=RANGE_BYTES)) == OLD
     assert [path for _, path, _ in server.requests].count("/file") == 1
-    server.redirects["/file"], server.files = "/signed", {"/signed": OLD}
+    server.redirects["/file"], server.files = "/my file?sig=2", {"/my%20file?sig=2": OLD}
     assert await joined(source.read(CUT)) == OLD[CUT:]
 
 

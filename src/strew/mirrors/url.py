@@ -364,12 +364,15 @@ async def _range_of(source: Source, known: Description, part: ByteRange) -> Piec
     """A part of a content, also from a source that does not send parts."""
     first = part.first
     if known.has_validator:
-        with contextlib.suppress(NoRanges):
+        try:
             async with aclosing(source.read_range(first, part.end)) as pieces:
                 async for piece in pieces:
                     first += len(piece)
                     yield piece
             return
+        except NoRanges:
+            if first != part.first:  # the rest might be of another version
+                raise
     offset = 0
     async with aclosing(source.read()) as pieces:
         async for piece in pieces:

@@ -40,8 +40,8 @@ from strew.mirrors.sources.caching import age_s
 from strew.mirrors.sources.description import Description, unix_s
 from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.retries import SourceRefused
+from strew.mirrors.sources.signed_urls import without_signature
 from strew.mirrors.sources.upstream import status_of
-from strew.mirrors.sources.urls import without_signature
 from strew.mirrors.sources.web import DESCRIBING, REFUSING, Location, headers_in
 
 DESCRIBED_WITHIN_S = 4.0

@@ -19,6 +19,10 @@ file could have been written again within the same second (RFC 9110, section 8.8
 
 VERSION_CHARS = 32
 
+RESOURCE = "Strew-Resource"
+"""Among the headers of a Description that redirects have led to: see signed_urls.resource_at. As a
+header it passes through released nodes unchanged. No program gets it."""
+
 JOINED_CHARS_MAX = 8000
 """Clients refuse a header of more than 8 KiB."""
 
@@ -71,6 +75,7 @@ class Description:
         if not found.has_validator:
             return replace(found, version=secrets.token_hex(VERSION_CHARS // 2))
         marks = f"{found.etag} {found.modified} {'' if size_bytes is None else size_bytes}"
+        marks += f" {found.resource}" if found.resource else ""
         return replace(found, version=hashlib.sha256(marks.encode()).hexdigest()[:VERSION_CHARS])
 
     @property
@@ -80,6 +85,12 @@ class Description:
     @property
     def modified(self) -> str:
         return self.headers.get(hdrs.LAST_MODIFIED, "")
+
+    @property
+    def resource(self) -> str:
+        """Where redirects have led; empty without any. ETag and time say nothing about another
+        resource (RFC 9110, section 8.8.1)."""
+        return self.headers.get(RESOURCE, "")
 
     @property
     def validator(self) -> str:
@@ -112,15 +123,19 @@ class Description:
 
     def has_same_bytes(self, other: Description) -> bool:
         """Whether the other answer is certain to be about this version."""
-        is_named = bool(self.validator and self.validator == other.validator) or bool(
+        is_named = self._shares(other, self.validator, other.validator) or bool(
             self.sha256 and self.sha256 == other.sha256
         )
         return is_named and not self.contradicts(other)
 
     def is_current(self, newer: Description) -> bool:
         """Whether this version may still be used whole. For that a weak ETag is enough."""
-        is_tagged = bool(self.etag) and self.etag == newer.etag and not self.contradicts(newer)
+        is_tagged = self._shares(newer, self.etag, newer.etag) and not self.contradicts(newer)
         return is_tagged or self.has_same_bytes(newer)
+
+    def _shares(self, other: Description, own: str, others: str) -> bool:
+        """Whether both answers give one validator to one resource."""
+        return bool(own) and own == others and self.resource == other.resource
 
     @property
     def _is_settled(self) -> bool:

@@ -3,7 +3,7 @@
 Caches may ignore conditions (RFC 9110, section 13.1.1), so none is relied on. Every answer is
 compared with the first one instead. Bytes of two answers are joined only if
 
-- both have the same strong validator, or
+- both are of one resource, and have the same strong validator, or
 - a digest of the whole is known, which the caller compares (see `verifier`), or
 - the later answer begins at the first byte, and repeats all that was given before.
 """
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Protocol
@@ -215,18 +215,18 @@ class Source:
         validator."""
         turns = turns or Turns()
         is_long = self.size_bytes is None or self.size_bytes - offset > range_bytes
+        given = None if self._expected.digest else _Given(offset, before)
         try:
             if range_bytes and is_long and await self._has_ranges(offset, turns):
-                try:
+                with suppress(NoRanges):
                     ranges = self._ranges(offset, range_bytes, turns)
                     async with aclosing(in_order(ranges, turns, range_bytes)) as pieces:
                         async for piece in pieces:
                             offset += len(piece)
+                            if given is not None:
+                                given.add(piece)
                             yield piece
                     return
-                except NoRanges:
-                    before = None  # it ends before this offset
-            given = None if self._expected.digest else _Given(offset, before)
             if is_long:  # it waits for the files before it, so it must not have one of their turns
                 turns = Turns()
             async with aclosing(self._span(offset, None, given, LONG, turns)) as pieces:

@@ -25,6 +25,7 @@ from strew.mirrors.sources.description import Description, Expected
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.remote import Remote, RemoteFile
 from strew.mirrors.sources.retries import SourceRefused
+from strew.mirrors.sources.signed_urls import without_signature
 from strew.mirrors.sources.source import FIRST_RANGE_BYTES
 from strew.mirrors.sources.upstream import Upstream
 from strew.mirrors.sources.web import Location
@@ -33,29 +34,6 @@ CHECKED_S = 60.0
 """For so long a signed URL is not checked again. It works this much longer than it is valid."""
 
 REMEMBERED_MAX = 1000
-
-_SIGNING = {
-    # S3 and its likes, Google Cloud Storage
-    "X-Amz-Signature": "X-Amz-(Algorithm|Credential|Date|Expires|SignedHeaders|Security-Token)",
-    "X-Goog-Signature": "X-Goog-(Algorithm|Credential|Date|Expires|SignedHeaders)",
-    # their earlier forms, CloudFront, Cloud CDN
-    "Signature": "Expires|(AWS|OSS)AccessKeyId|GoogleAccessId|x-amz-security-token|Key-Pair-Id"
-    "|KeyName|Policy",
-    # Azure
-    "sig": "s(v|s|rt|p|t|e|ip|pr|r|i|koid|ktid|kt|ke|ks|kv)",
-}
-"""By the parameter that has a signature: the others that belong to it, and select no content."""
-
-
-def without_signature(url: URL) -> URL:
-    """The URL without the parameters of its signature; itself if it has none of a known kind."""
-    pairs = [(pair.partition("=")[0], pair) for pair in url.raw_query_string.split("&")]
-    patterns = [f"{name}|{_SIGNING[name]}" for name in {name for name, _ in pairs} & set(_SIGNING)]
-    if not patterns:
-        return url
-    signing = re.compile("|".join(patterns))
-    query = "&".join(pair for name, pair in pairs if not signing.fullmatch(name))
-    return URL(f"{url.with_query(None)}?{query}".removesuffix("?"), encoded=True)
 
 
 class Urls:
@@ -113,9 +91,11 @@ class Urls:
             released = f"{found.size_bytes} {found.etag} {found.modified} {expected.sha256}"
             is_named = found.has_validator or bool(sha256)
             # a weak ETag cannot join parts, but says that the whole is still current
-            version = released if found.etag and not is_named else found.version
+            version = released + found.resource if found.etag and not is_named else found.version
             remote = Remote.file(f"{address} {version}", file)
-            return replace(remote, released_mark=released if is_named or found.etag else "")
+            # earlier releases did not note where a redirect has led
+            is_known = expected.sha256 or ((is_named or found.etag) and not found.resource)
+            return replace(remote, released_mark=released if is_known else "")
         except BaseException:
             await source.aclose()
             raise

@@ -20,8 +20,15 @@ from yarl import URL
 
 from strew.errors import UnavailableError
 from strew.mirrors.sources.caching import after_redirect, with_max_age
-from strew.mirrors.sources.description import NOTHING_KNOWN, Description, Expected, value_of
+from strew.mirrors.sources.description import (
+    NOTHING_KNOWN,
+    RESOURCE,
+    Description,
+    Expected,
+    value_of,
+)
 from strew.mirrors.sources.retries import BRIEF, BUSY, RATE_LIMIT, Patience, SourceRefused
+from strew.mirrors.sources.signed_urls import resource_at
 from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer, Unchanged
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
 from strew.mirrors.sources.upstream import Follows, unreadable, url_from, without_secrets
@@ -185,8 +192,10 @@ class _Web:
     ) -> SourceAnswer | Unchanged:
         headers = _range(0, end)
         if earlier.etag:
-            return await self._get(headers | {hdrs.IF_NONE_MATCH: earlier.etag})
-        if earlier.has_validator:
+            answer = await self._get(headers | {hdrs.IF_NONE_MATCH: earlier.etag})
+            if isinstance(answer, SourceAnswer) or answer.description.resource == earlier.resource:
+                return answer
+        elif earlier.has_validator:
             # If-Modified-Since would miss an older file that was put back.
             async with AsyncExitStack() as stack:
                 head = await self._response(stack, {}, hdrs.METH_HEAD)
@@ -238,6 +247,8 @@ class _Web:
         is_page = response.status == 304 or _PAGE.match(headers.get(hdrs.CONTENT_TYPE, ""))
         if self._selecting and is_page:
             headers[CONTENT_BASE] = str(response.url.with_query(None))
+        if resource := resource_at(response.url, self._url):
+            headers[RESOURCE] = resource
         return Description.from_answer(size_bytes, headers, _digest_in(response))
 
     def _follows(self, redirect: aiohttp.ClientResponse, _target: URL) -> bool:
