@@ -8,8 +8,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from strew.errors import ConfigurationError, DiskError
+from strew.errors import ConfigurationError, DeniedError, DiskError
 from strew.fleet_key import Role
+from strew.security.access import tokens
 from strew.security.access.tokens import Fault, Grant, id_of
 from strew.security.vault import ADMIN_FILE, TOKENS_FILE, Vault, read_token
 
@@ -80,6 +81,18 @@ def test_an_admin_token_that_does_not_hold_any_more_is_made_anew(tmp_path: Path)
     vault.own_admin_token()
     newer = read_token(tmp_path / ADMIN_FILE)
     assert newer not in (None, token)
+
+
+def test_the_owners_admin_token_is_made_at_the_limit_too(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tokens, "TOKENS_MAX", 1)
+    vault = Vault(tmp_path)
+    vault.make("read")
+    with pytest.raises(DeniedError, match="limit"):
+        vault.make("admin", life_s=0.0)
+    vault.own_admin_token()
+    assert isinstance(vault.check(read_token(tmp_path / ADMIN_FILE) or ""), Grant)
 
 
 def test_a_change_that_cannot_be_kept_does_not_hold(tmp_path: Path) -> None:

@@ -41,7 +41,7 @@ FORMAT_VERSION = 2
 it."""
 
 FILE_BYTES_MAX = 4 << 20
-"""Ten times the size of TOKENS_MAX records; a larger file is not ours."""
+"""Several times the size of a full table; a larger file is not ours."""
 
 
 class Saved(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -100,6 +100,7 @@ class Vault:
         life_s: float | None = None,
         made_by: str = "",
         uses: int = 1,
+        is_owners: bool = False,
     ) -> tuple[Record, str]:
         """Create a token; see Tokens.make."""
         random_bytes = secrets.token_bytes(ID_BYTES + SECRET_BYTES)
@@ -114,6 +115,7 @@ class Vault:
                 made_by=made_by,
                 uses=uses,
                 pin=self.pin,
+                is_owners=is_owners,
             )
 
     def revoke(self, token_id: str) -> Record:
@@ -156,7 +158,7 @@ class Vault:
                 return
             if self.record(id_of(token)) is not None:
                 self.revoke(id_of(token))
-        _, text = self.make("admin", life_s=0.0)
+        _, text = self.make("admin", life_s=0.0, is_owners=True)
         _write(path, (text + "\n").encode())
 
     @contextmanager

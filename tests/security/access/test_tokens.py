@@ -172,6 +172,36 @@ def test_ended_ones_are_forgotten_after_a_week_and_make_room(
     assert tokens.records() == [record]
 
 
+def test_only_valid_tokens_count_for_the_limit(random_bytes: Callable[[], bytes]) -> None:
+    tokens = Tokens()
+    made = [tokens.make("read", NOW, random_bytes(), life_s=60.0)[0] for _ in range(TOKENS_MAX)]
+    tokens.revoke(made[0].id, NOW)
+    tokens.make("join", NOW, random_bytes())
+    with pytest.raises(DeniedError, match="limit of 1000 valid tokens"):
+        tokens.make("join", NOW, random_bytes())
+    tokens.make("join", NOW + 60.0, random_bytes())
+
+
+def test_a_full_table_drops_expired_tokens_first_and_makers_of_valid_ones_last(
+    random_bytes: Callable[[], bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tokens_module, "ENDED_MAX", 5)
+    tokens = Tokens()
+    maker, _ = tokens.make("admin", NOW, random_bytes(), life_s=1.0)
+    made, _ = tokens.make("read", NOW, random_bytes(), made_by=maker.id)
+    revoked, text = tokens.make("read", NOW, random_bytes())
+    tokens.revoke(revoked.id, NOW)
+    jobs = [tokens.make("read", NOW + at, random_bytes(), life_s=1.0)[0] for at in range(20)]
+    assert [record.id for record in tokens.records()] == [
+        record.id for record in (maker, made, revoked, *jobs[-4:])
+    ]
+    assert tokens.check(text, NOW + 20) is Fault.REVOKED
+    for at in range(20, 40):
+        tokens.revoke(tokens.make("read", NOW + at, random_bytes())[0].id, NOW + at)
+    assert tokens.check(text, NOW + 40) is Fault.UNKNOWN
+    assert tokens.record(maker.id) == maker and len(tokens.records()) == 7
+
+
 def test_a_token_without_end_is_never_forgotten(random_bytes: Callable[[], bytes]) -> None:
     tokens = Tokens()
     record, text = tokens.make("admin", NOW, random_bytes(), life_s=0.0)

@@ -78,8 +78,11 @@ JOIN_LIFE_MAX_S = 7 * DAY_S
 last as long as other tokens, because it is built into their image."""
 
 TOKENS_MAX = 1000
-"""Maximum number of records, each about 250 bytes. The whole file is written at each change; more
-is a mistake in a script."""
+"""Maximum number of valid tokens; more is a mistake in a script."""
+
+ENDED_MAX = 1000
+"""Records of ended tokens that are kept, each about 250 bytes. The whole file is written at each
+change."""
 
 SCOPE_CHARS_MAX = PATTERN_CHARS_MAX + 2
 """Total length of the patterns in a scope: one with the maximum length, and its tag."""
@@ -258,12 +261,14 @@ class Tokens:
         made_by: str = "",
         uses: int = 1,
         pin: bytes = b"",
+        is_owners: bool = False,
     ) -> tuple[Record, str]:
         """Create a token. Returns its record and its text, which is stored nowhere.
 
         `random_bytes` are ID_BYTES + SECRET_BYTES bytes. With `life_s` of 0 it does not expire.
-        UsageError: invalid name, scope, lifetime or uses. DeniedError: too many tokens, or the
-        token in `made_by` is not valid.
+        No limit applies to the token that `is_owners`, because others are revoked with it.
+        UsageError: invalid name, scope, lifetime or uses. DeniedError: too many valid tokens, or
+        the token in `made_by` is not valid.
         """
         assert len(random_bytes) == ID_BYTES + SECRET_BYTES
         if scope:
@@ -288,9 +293,10 @@ class Tokens:
                 f"token {made_by} has expired or was revoked", hint="ask for another one"
             )
         self.forget(now)
-        if len(self._records) >= TOKENS_MAX:
+        live = sum(record.state(now) == "live" for record in self._records.values())
+        if live >= TOKENS_MAX and not is_owners:
             raise DeniedError(
-                f"the limit of {TOKENS_MAX} tokens is reached",
+                f"the limit of {TOKENS_MAX} valid tokens is reached",
                 hint="revoke some: 'strew token ls' lists them",
             )
         token_id = random_bytes[:ID_BYTES].hex()
@@ -385,11 +391,28 @@ class Tokens:
         return []
 
     def forget(self, now: float) -> None:
-        """Remove records that became invalid long ago. Those with which others were made are kept:
-        if one turns out to be stolen, the others can still be revoked."""
+        """Remove records that became invalid long ago, and those beyond ENDED_MAX. A token without
+        a record is refused. Those with which others were made are kept: if one turns out to be
+        stolen, the others can still be revoked."""
         makers: set[str] = set()
         for record in reversed(self.records()):  # a token comes before its maker
             if now - record.ended_s(now) > ENDED_KEPT_S and record.id not in makers:
                 del self._records[record.id]
             else:
                 makers.add(record.made_by)
+        self._trim(now)
+
+    def _trim(self, now: float) -> None:
+        """Remove the oldest ended records beyond ENDED_MAX. Expired ones go first, because a backup
+        or a replica of the database cannot revive them. Makers of valid tokens go last."""
+        makers: set[str] = set()
+        ended = []
+        for record in reversed(self.records()):
+            is_live = record.state(now) == "live"
+            if is_live or record.id in makers:
+                makers.add(record.made_by)
+            if not is_live:
+                is_expired = 0 < record.expires_s <= now
+                ended.append((record.id in makers, not is_expired, record.ended_s(now), record.id))
+        for *_, token_id in sorted(ended, reverse=True)[ENDED_MAX:]:
+            del self._records[token_id]
