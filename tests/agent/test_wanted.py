@@ -5,6 +5,7 @@ from contextlib import closing
 
 import pytest
 
+from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.places import (
     FlatPlaces,
     VersionPlaces,
@@ -44,7 +45,7 @@ A, B, C = (artifact_id_of(letter) for letter in (b"a", b"b", b"c"))
 async def test_each_file_has_the_last_version_that_is_followed_and_kept(tmp_path, seed):
     rng, names, surplus, patterns = random.Random(seed), NameIndex(), frozenset(), ("a:*",)
     files = {artifact_id_of(b"%d" % number): f"file{number % 3}" for number in range(9)}
-    wanted, before = Wanted(patterns, FlatPlaces(tmp_path)), {}
+    wanted, before = Wanted(FlatPlaces(tmp_path)), {}
     for version in range(1, 100):
         move, reference = rng.random(), f"{rng.choice('ab')}:{rng.randrange(4)}"
         if move < 0.6:
@@ -55,8 +56,8 @@ async def test_each_file_has_the_last_version_that_is_followed_and_kept(tmp_path
         elif move < 0.9:
             surplus = frozenset(rng.sample(list(files), 2))
         else:
-            wanted.follow(patterns := rng.choice([("a:*",), ("b:*",), ("a:*", "b:*")]))
-        moved = await wanted.update(names, surplus)
+            patterns = rng.choice([("a:*",), ("b:*",), ("a:*", "b:*")])
+        moved = await wanted.update(FollowedNames(names, patterns), surplus)
         expected = {
             record.name: record
             for record in sorted(names.present(), key=lambda record: record.version)
@@ -72,16 +73,17 @@ async def test_each_file_has_the_last_version_that_is_followed_and_kept(tmp_path
 @pytest.mark.parametrize("is_withdrawn", [False, True])
 async def test_no_older_version_replaces_one_whose_name_is_not_known_again(tmp_path, is_withdrawn):
     old, installed = record_of("app:1", A, 1), record_of("app:2", B, 5)
-    wanted, names = Wanted(("app:*",), FlatPlaces(tmp_path)), index_of(old)
-    await wanted.update(names, ())
+    wanted, names = Wanted(FlatPlaces(tmp_path)), index_of(old)
+    followed = FollowedNames(names, ("app:*",))
+    await wanted.update(followed, ())
     wanted.set_earlier({"app": Earlier(5, "app:2")})
-    assert await wanted.update(names, ()) == {"app"} and not wanted.by_place
+    assert await wanted.update(followed, ()) == {"app"} and not wanted.by_place
     names.put(newer := record_of("app:3", C, 9))
-    assert await wanted.update(names, ()) == {"app"} and wanted.by_place == {"app": newer}
+    assert await wanted.update(followed, ()) == {"app"} and wanted.by_place == {"app": newer}
     names.remove("app:3"), names.put(record_of("app:2", C, 3))
-    assert await wanted.update(names, ()) == {"app"} and not wanted.by_place
+    assert await wanted.update(followed, ()) == {"app"} and not wanted.by_place
     names.put(withdrawal_of(installed, 5, 0.0) if is_withdrawn else installed)
-    await wanted.update(names, ())
+    await wanted.update(followed, ())
     assert wanted.by_place == {"app": old if is_withdrawn else installed}
 
 

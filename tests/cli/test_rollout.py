@@ -3,18 +3,20 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import NodeReport
 from strew.client.fleet import waiting
 from strew.client.release.rollout import Rollout
+from strew.client.release.wave_progress import WAIT_FOR_ALL, WaveProgress
 from strew.client.release.waves import parse_share, parse_waves
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.errors import NotFoundError, StrewError, UnavailableError, UsageError
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
-from strew.protocol.releases import Deployment, applies, number_of
+from strew.protocol.releases import Deployment, Release, applies, number_of
 from strew.settings.config import load
 
 ARTIFACT = ArtifactId("blake3:" + "0" * 64)
@@ -69,6 +71,18 @@ def test_a_label_that_no_machine_has_is_refused() -> None:
 def test_what_is_no_share_is_refused(text: str) -> None:
     with pytest.raises(UsageError):
         parse_share(text)
+
+
+def test_a_machine_that_does_not_follow_the_name_is_not_counted() -> None:
+    """A released node reports the NAME if it has the same files under another one."""
+    facts = {"size_bytes": 1, "chunk_count": 1, "published_s": 1.0, "name": "app"}
+    record = Publication(reference="app:current", artifact=ARTIFACT, version=1, **facts)
+    release = Release(name="app", tag="2", artifact=ARTIFACT, version=1)
+    follower = replace(machine(1), deployment=Deployment(layout="releases", releases=(release,)))
+    other = replace(follower, id=machine(2).id, follows=("prod:*",))
+    progress = WaveProgress(record, [], 0.0, WAIT_FOR_ALL)
+    progress.update([follower, other], (), 0.0)
+    assert list(progress.machines) == [follower.id] and progress.done == 1
 
 
 class Tracker(NodeClient):

@@ -1,4 +1,4 @@
-"""Keeps the links INTO/NAME/current on the version that published names say is active.
+"""Keeps the links INTO/NAME/current on the version that followed names say is active.
 
 The link is replaced by one rename, whatever the size of the version. A version that is still being
 downloaded is activated once it is complete; until then the one before stays active.
@@ -17,6 +17,7 @@ from pathlib import Path
 
 from strew import clocks
 from strew.agent.driver import Driver
+from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.hooks import Hooks
 from strew.agent.install.places import CURRENT_LINK, installed_tag, release_folder
 from strew.agent.trust.trusting import Trusting
@@ -26,14 +27,13 @@ from strew.discovery.announce.patterns import name_of
 from strew.errors import DiskError, NotFoundError, StrewError
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
-from strew.protocol.name_index import NameIndex, rank
+from strew.protocol.name_index import rank
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import (
     active_versions,
     applies,
     is_active_name,
     number_of,
-    version_in,
 )
 from strew.security.trust.policy import Floor
 from strew.store.disk import DiskStore
@@ -62,7 +62,7 @@ class Activator:
         self._store = store
         self._trusting = trusting
         self._hooks = hooks
-        self._names: NameIndex | None = None
+        self._names: FollowedNames | None = None
         self._revision: int | None = None
         """The revision of the names at the last `update`."""
         self._active: dict[str, Publication] = {}
@@ -80,14 +80,21 @@ class Activator:
         """By NAME, why its version cannot be activated, as it was logged."""
         self._locks: dict[str, asyncio.Lock] = {}
 
-    def set_wave(self, wave: str) -> None:
-        """This machine's wave may have changed; the next `update` looks at all NAMEs."""
-        self._wave, self._revision = wave, None
+    def apply(self, wave: str, names: FollowedNames) -> None:
+        """This machine's wave or its patterns may have changed. The links of NAMEs that it no
+        longer follows stay as they are. The next `update` looks at all NAMEs."""
+        self._wave, self._names, self._revision = wave, names, None
+        for records in (self._active, self._done):
+            for name, record in list(records.items()):
+                if not names.activates(record.reference):
+                    del records[name]
 
-    def on_name(self, record: Publication, names: NameIndex) -> None:
-        """Activate at once the version that a new record makes active. `names` has all names."""
+    def on_name(self, record: Publication, names: FollowedNames) -> None:
+        """Activate at once the version that a new record makes active."""
         self._names = names
-        if not applies(record.reference, self._wave, self._number):
+        if not (
+            names.has(record.reference) and applies(record.reference, self._wave, self._number)
+        ):
             return
         name = name_of(record.reference)
         known = self._active.get(name)
@@ -97,16 +104,18 @@ class Activator:
                 self._hooks.pushed(name, record)
             self._driver.spawn(self._activate(name))
 
-    async def update(self, names: NameIndex, wanted: Container[str], *, with_links: bool) -> None:
+    async def update(
+        self, names: FollowedNames, wanted: Container[str], *, with_links: bool
+    ) -> None:
         """Compare the links of the NAMEs that have changed with the names; with `with_links`, find
         links that were deleted or changed, too. Only `wanted` artifacts are activated."""
-        changed = names.changed_since(self._revision) if self._revision is not None else None
+        changed = names.changed_since(self._revision)
         self._names, self._revision = names, names.revision
         if changed is None:
-            self._active = active_versions(names.records(), self._wave, self._number)
+            self._active = active_versions(names.pointers(), self._wave, self._number)
         else:
             for name in {name_of(record) for record in changed if is_active_name(record)}:
-                found = active_versions(names.of_name(name), self._wave, self._number)
+                found = active_versions(names.pointers(name), self._wave, self._number)
                 self._active.pop(name, None)
                 self._active |= found
         renamed = (
@@ -146,7 +155,7 @@ class Activator:
         machines are to switch at the same moment."""
         async with self._locks.setdefault(name, asyncio.Lock()):
             record = self._active.get(name)
-            if record is None:
+            if record is None or not self._is_followed(name, record):
                 return
             artifact, now_s = record.artifact, clocks.unix_s()
             try:
@@ -176,19 +185,33 @@ class Activator:
                 self._refused[name] = str(error)
                 self._hooks.refused(name, self._version(name, record), record, str(error))
                 return
+            if not self._is_followed(name, record):
+                return  # the settings have changed meanwhile
             self._done[name] = record
             version = self._versions[name] = self._version(name, record)
             self._hooks.installed(name, version, record, path, urgent=True)
+
+    def _is_followed(self, name: str, record: Publication) -> bool:
+        """Whether this machine follows a pointer, or the version of its NAME that it points to.
+        The same files under another NAME do not count."""
+        names = self._names
+        return names is not None and (
+            names.has(record.reference)
+            or any(name_of(other.reference) == name for other in names.of_artifact(record.artifact))
+        )
 
     async def _is_outdated(self, name: str, record: Publication) -> bool:
         """Whether a newer pointer has set the link of a NAME before the restart, and may still
         count."""
         if self._earlier is None:
             self._earlier = await in_thread(self._accepted_pointers)
+        names = self._names
+        assert names is not None
         for floor in self._earlier.get(name, ()):
-            known = self._names.get(floor.reference) if self._names is not None else None
+            known = next((r for r in names.pointers(name) if r.reference == floor.reference), None)
             if (
                 floor.version > record.version
+                and names.activates(floor.reference)
                 and applies(floor.reference, self._wave, self._number)
                 and floor.key not in self._trusting.trust.revoked
                 and not (known and is_withdrawn(known) and known.version >= floor.version)
@@ -210,8 +233,8 @@ class Activator:
     def _version(self, name: str, record: Publication) -> Name:
         """The name of the version that a record says is active. If it has none, because its tag was
         moved or is not known yet, the one under which it was installed."""
-        named = self._names.of_artifact(record.artifact) if self._names is not None else ()
-        version, tag = version_in(name, named), self._tags.get((name, record.artifact))
+        version = self._names.version_of(record) if self._names is not None else None
+        tag = self._tags.get((name, record.artifact))
         if version is None and tag:
             return Name(name, tag)
         return parse_name((version or record).reference)

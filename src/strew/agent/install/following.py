@@ -28,6 +28,7 @@ from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.agent.install.activating import Activator
 from strew.agent.install.early_downloads import EarlyDownloads
+from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.hooks import Hooks
 from strew.agent.install.places import Places
 from strew.agent.install.wanted import Earlier, Wanted
@@ -35,7 +36,6 @@ from strew.agent.trust.trusting import Trusting
 from strew.content.digest import ArtifactId
 from strew.content.paths import display_name
 from strew.content.reference import parse_name
-from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import DiskError, IntegrityError, StrewError
 from strew.lifecycle.holds import TARGET_RANK, HoldKind
 from strew.limits.backoff import Backoff
@@ -45,8 +45,7 @@ from strew.node import Obtain
 from strew.protocol.messages import StateChanged
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Publication, is_withdrawn
-from strew.protocol.releases import is_pointer, version_in
-from strew.protocol.successors import unheard_successors
+from strew.protocol.releases import is_pointer
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.values import StoredArtifact
@@ -113,7 +112,7 @@ class Follower:
         hooks.on_success = versions.succeeded
         self._due = asyncio.Event()
         self._checking = asyncio.Lock()
-        self._wanted = Wanted(patterns, places)
+        self._wanted = Wanted(places)
         self._wishes: dict[ArtifactId, Wish] = {}
         """The downloads that are under way by a name."""
         self._open: set[str] = set()
@@ -143,20 +142,26 @@ class Follower:
         self._is_idle = not patterns
         """No name has been followed since the start, so there is nothing to check."""
 
+    def _followed(self) -> FollowedNames:
+        """The followed names as they are now."""
+        return FollowedNames(self._names.index(), self._patterns)
+
     # --- events ----------------------------------------------------------------------------------
 
     def apply(self, settings: Settings) -> None:
         """Take over new settings. Downloads of names that are no longer followed are cancelled;
         their installed files stay."""
+        is_changed, self._patterns = settings.follow != self._patterns, settings.follow
+        names = self._followed()
+        if is_changed:
+            self.early.follow(names.patterns)
+            self._refused.retain(lambda publication: names.has(publication.reference))
+            has = names.has if self._activator is None else names.activates
+            self._hooks.keep_followed(lambda record: has(record.reference))
+            self._is_idle = False
         self._hooks.apply(settings)
         if self._activator is not None:
-            self._activator.set_wave(self._hooks.deployment.wave)
-        if settings.follow != self._patterns:
-            patterns = self._patterns = settings.follow
-            self._wanted.follow(patterns)
-            self.early.follow(patterns)
-            self._refused.retain(lambda publication: follows(patterns, publication.reference))
-            self._is_idle = False
+            self._activator.apply(self._hooks.deployment.wave, names)
         self.names_changed()
 
     def on_name(self, obtain: Obtain) -> None:
@@ -167,7 +172,7 @@ class Follower:
             if not is_pointer(record.reference):
                 self._hooks.pushed(record.name, record)
         elif is_pointer(record.reference):
-            self._activator.on_name(record, self._names.index())
+            self._activator.on_name(record, self._followed())
             if record.artifact in self._swarms:
                 return  # it is here
         self._failures.pop(record.artifact, None)
@@ -183,11 +188,7 @@ class Follower:
         known = self._refused.get(reference)
         if known is not None and rank(known) >= rank(publication):
             return
-        if (
-            publication.name
-            and not is_withdrawn(publication)
-            and follows(self._patterns, reference)
-        ):
+        if publication.name and not is_withdrawn(publication) and self._followed().has(reference):
             self._refused[reference] = publication
             self.names_changed()
 
@@ -231,13 +232,10 @@ class Follower:
         replaced = self._hooks.at(publication.name)
         if replaced is not None and replaced != publication.artifact:
             self._swarms.withdraw_report(replaced)  # of its hook, or of edited files
-        named = self._names.index().of_artifact(publication.artifact)
-        version = version_in(name_of(publication.reference), named) or publication
-        pushed = [
-            record
-            for record in named
-            if not is_pointer(record.reference) and follows(self._patterns, record.reference)
-        ]
+        names = self._followed()
+        version = names.version_of(publication) or publication
+        named = names.of_artifact(publication.artifact)
+        pushed = [record for record in named if not is_pointer(record.reference)]
         return self._hooks.installed(
             publication.name,
             parse_name(version.reference),
@@ -254,14 +252,9 @@ class Follower:
                 stored.artifact, stored.path
             )
         # by the names as they are now: the caller may have seen them before the next `check`
-        names = self._names.index()
-        successors = unheard_successors(names, stored.artifact)
-        if any(follows(self._patterns, reference) for reference in successors):
-            return True
-        return any(
-            record.artifact != stored.artifact
-            and follows(self._patterns, record.reference)
-            and not self._versions.is_surplus(record.artifact)
+        names = self._followed()
+        return names.awaits_successor(stored.artifact) or any(
+            record.artifact != stored.artifact and not self._versions.is_surplus(record.artifact)
             for record in self._places.names_at(stored.name, names)
         )
 
@@ -302,9 +295,7 @@ class Follower:
                 self._open |= self._wanted.places_of(lost)
             missing = await self._look(lost, now)
             if self._activator is not None:
-                await self._activator.update(
-                    self._names.index(), self._wanted, with_links=with_files
-                )
+                await self._activator.update(self._followed(), self._wanted, with_links=with_files)
             else:
                 self._hooks.keep_only(self._wanted.by_place.keys())
             self._hooks.correct_reports()
@@ -318,7 +309,7 @@ class Follower:
         revision = names.revision
         await self._versions.update(names)
         self._hooks.report_deleted(self._versions.deleted())
-        moved = await self._wanted.update(names, self._versions.surplus())
+        moved = await self._wanted.update(self._followed(), self._versions.surplus())
         self._open |= moved
         self._cancel_replaced()
         if self._names.index().revision == revision:  # else the next check knows better
@@ -456,7 +447,8 @@ class Follower:
         """The permission to write to the folder, for each name that is followed, trusted, and not
         older than the recorded minimum version. Raises DiskError."""
         good = await self._trusting.begin(publications, clocks.unix_s())
-        followed = [record for record in good if follows(self._patterns, record.reference)]
+        names = self._followed()
+        followed = [record for record in good if names.has(record.reference)]
         under_way = set(self._wishes)
         return await in_thread(self._places.targets, followed, under_way)
 

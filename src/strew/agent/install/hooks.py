@@ -345,6 +345,15 @@ class Hooks:
             if place in self._running:
                 self._withdrawn.add(place)
 
+    def keep_followed(self, is_followed: Callable[[Publication], bool]) -> None:
+        """Run no hook again for what other records have installed. What has ended is remembered,
+        in case their names are followed again."""
+        self._installed = {
+            place: installed
+            for place, installed in self._installed.items()
+            if is_followed(installed.record)
+        }
+
     def _count_failed(self) -> int:
         """For how many places the last hook failed."""
         return sum(bool(ended.problem) for ended in self._ended.values()) if self._hooks else 0

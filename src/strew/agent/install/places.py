@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Protocol
 
 from strew.agent.artifacts.targets import Followed
+from strew.agent.install.followed_names import FollowedNames
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.errors import NotFoundError
 from strew.protocol.name_index import NameIndex
@@ -41,7 +42,7 @@ class Places(Protocol):
     def place_of(self, record: Publication) -> str:
         """The place of the version that a name refers to."""
 
-    def names_at(self, place: str, names: NameIndex) -> Iterable[Publication]:
+    def names_at(self, place: str, names: FollowedNames) -> Iterable[Publication]:
         """The names of what may be at a place, the one that counts first."""
 
     def has(self, path: Path) -> bool:
@@ -70,7 +71,7 @@ class FlatPlaces:
     def place_of(self, record: Publication) -> str:
         return record.name
 
-    def names_at(self, place: str, names: NameIndex) -> Iterable[Publication]:
+    def names_at(self, place: str, names: FollowedNames) -> Iterable[Publication]:
         """The last published one counts. `previous` is published with each activation, just before
         `current`, and only says where to go back to: it counts if there is no other."""
         found = names.of_file(place)
@@ -111,7 +112,7 @@ class VersionPlaces:
     def place_of(self, record: Publication) -> str:
         return record.artifact
 
-    def names_at(self, place: str, names: NameIndex) -> Iterable[Publication]:
+    def names_at(self, place: str, names: FollowedNames) -> Iterable[Publication]:
         """The first name that it got as a version counts."""
         found = names.of_artifact(place)
         return sorted(found, key=lambda record: is_pointer(record.reference))

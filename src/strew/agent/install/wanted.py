@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
+from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.places import Places
 from strew.api.server.turns import LoopTurns
-from strew.discovery.announce.patterns import follows
 from strew.logs import Logger
-from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn
 
 _log = Logger(__name__)
@@ -30,14 +29,15 @@ class Wanted:
     """Keeps track of the version that belongs in each place. `by_place` is valid after each
     `update`."""
 
-    def __init__(self, patterns: tuple[str, ...], places: Places) -> None:
-        self._patterns = patterns
+    def __init__(self, places: Places) -> None:
+        self._patterns: tuple[str, ...] = ()
+        """Those of the last `update`."""
         self._places = places
         self.by_place: dict[str, Publication] = {}
         self._by_artifact: dict[str, str] = {}
         """The place of each artifact in `by_place`: there is one for each file name or artifact."""
         self._named: dict[str, str] = {}
-        """The place of each name that is not withdrawn."""
+        """The place of each followed name that is not withdrawn."""
         self._revision: int | None = None
         self._surplus: Collection[str] = frozenset()
         self._earlier: dict[str, Earlier] = {}
@@ -54,22 +54,18 @@ class Wanted:
         """The places of those of these artifacts that belong in one."""
         return {self._by_artifact[artifact] for artifact in artifacts if artifact in self}
 
-    def follow(self, patterns: tuple[str, ...]) -> None:
-        """Change the patterns; the next `update` looks at all places."""
-        self._patterns, self._revision = patterns, None
-
     def set_earlier(self, earlier: Mapping[str, Earlier]) -> None:
         """Replace what was put in place before a restart."""
         self._due |= self._earlier.keys() | earlier.keys()
         self._earlier = dict(earlier)
 
-    async def update(self, names: NameIndex, surplus: Collection[str]) -> set[str]:
+    async def update(self, names: FollowedNames, surplus: Collection[str]) -> set[str]:
         """Take over changed names; `surplus` are artifacts that are not to be kept. Returns the
         places where something else belongs now, or the same by another record."""
-        changed = names.changed_since(self._revision) if self._revision is not None else None
-        self._revision = names.revision
+        changed = names.changed_since(self._revision if names.patterns == self._patterns else None)
+        self._patterns, self._revision = names.patterns, names.revision
         if changed is None:
-            changed = [*self._named, *(record.reference for record in names.records())]
+            changed = [*self._named, *names.references()]
         due = self._due
         for reference in changed:
             record = names.get(reference)
@@ -101,18 +97,19 @@ class Wanted:
         moved, self._moved = self._moved, set()
         return moved
 
-    def _at(self, place: str, names: NameIndex) -> Publication | None:
+    def _at(self, place: str, names: FollowedNames) -> Publication | None:
         """The record that says what belongs in a place."""
         found = (
             record
             for record in self._places.names_at(place, names)
-            if follows(self._patterns, record.reference) and record.artifact not in self._surplus
+            if record.artifact not in self._surplus
         )
         record = next(found, None)
         earlier = self._earlier.get(place)
         if earlier is not None:
             known = names.get(earlier.reference)
-            if known is not None and known.version >= earlier.version:
+            is_known = known is not None and known.version >= earlier.version
+            if is_known or not names.has(earlier.reference):
                 del self._earlier[place]
             elif record is not None and record.version < earlier.version:
                 _log.warning(

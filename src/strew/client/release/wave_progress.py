@@ -13,7 +13,7 @@ from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
 from strew.client.fleet.waiting import Machine, Roster, StallTimer
 from strew.client.release.waves import ALL, Share, is_in_wave, keeps_versions
-from strew.discovery.announce.patterns import name_of
+from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import PartialError
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
@@ -86,7 +86,7 @@ class WaveProgress(Roster[WaveMachine]):
         downloads = {node.id: node for node in swarm}
         listed = {node.id: node for node in reports if node.deployment is not None}
         for peer, node in listed.items():
-            if peer not in self.machines and keeps_versions(node) and is_in_wave(node, self._tag):
+            if peer not in self.machines and self._is_meant(node):
                 release = self._activated(node)
                 if release is not None and release.state != "running":
                     self.machines[peer] = _awaited_since(node, now)
@@ -98,6 +98,12 @@ class WaveProgress(Roster[WaveMachine]):
                 why = "it does not answer; it activates the version when it is back"
             machine.why, machine.has_failed = why, bool(why)
             machine.is_done = not why and machine.hook_state == "done"
+
+    def _is_meant(self, node: NodeReport) -> bool:
+        """Whether the activation is for a machine. Released nodes also report NAMEs that they do
+        not follow, if they have the same files under another name."""
+        is_follower = follows(node.follows, f"{self._name}:{CURRENT}")
+        return is_follower and keeps_versions(node) and is_in_wave(node, self._tag)
 
     def restart_timeouts(self, now: float) -> None:
         """Give all machines their time again: the tracker has just started, and may miss some."""

@@ -1,0 +1,72 @@
+"""The names on which a node may act: those that match its patterns.
+
+A node knows all names of its fleet, and several may name one artifact. What installs, activates or
+keeps versions, or runs their hooks, reads names only through this view. So a name that the node
+does not follow has no effect there, even if its files are there under another name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from strew.content.digest import ArtifactId
+from strew.discovery.announce.patterns import follows, name_of
+from strew.protocol.name_index import NameIndex
+from strew.protocol.publication import Publication
+from strew.protocol.releases import CURRENT, is_active_name, version_in
+from strew.protocol.successors import unheard_successors
+
+
+class FollowedNames:
+    """The part of an index that `patterns` match. The queries are those of NameIndex."""
+
+    def __init__(self, index: NameIndex, patterns: tuple[str, ...]) -> None:
+        self._index = index
+        self.patterns = patterns
+
+    def has(self, reference: str) -> bool:
+        """Whether a name is followed, even if it is not known."""
+        return follows(self.patterns, reference)
+
+    def activates(self, pointer: str) -> bool:
+        """Whether a pointer may move the link of its NAME. A node that follows NAME:current also
+        takes part in waves."""
+        return self.has(pointer) or self.has(f"{name_of(pointer)}:{CURRENT}")
+
+    @property
+    def revision(self) -> int:
+        return self._index.revision
+
+    def changed_since(self, revision: int | None) -> list[str] | None:
+        """The references of all changes, also of other names. None if all names have to be read."""
+        return self._index.changed_since(revision) if revision is not None else None
+
+    def references(self) -> list[str]:
+        """The references of all known names, followed or not."""
+        return [record.reference for record in self._index.records()]
+
+    def get(self, reference: str) -> Publication | None:
+        return self._index.get(reference) if self.has(reference) else None
+
+    def of_artifact(self, artifact: str) -> list[Publication]:
+        return self._followed(self._index.of_artifact(artifact))
+
+    def of_file(self, name: str) -> list[Publication]:
+        return self._followed(self._index.of_file(name))
+
+    def pointers(self, name: str | None = None) -> list[Publication]:
+        """The pointers that may move the link of a NAME, or of any; withdrawn ones included."""
+        records = self._index.records() if name is None else self._index.of_name(name)
+        return [r for r in records if is_active_name(r.reference) and self.activates(r.reference)]
+
+    def version_of(self, record: Publication) -> Publication | None:
+        """The version of its own NAME that a record refers to. A node that only follows a pointer
+        needs it for the tag."""
+        return version_in(name_of(record.reference), self._index.of_artifact(record.artifact))
+
+    def awaits_successor(self, artifact: ArtifactId) -> bool:
+        """Whether a followed name that is not known yet has replaced a withdrawn artifact."""
+        return any(map(self.has, unheard_successors(self._index, artifact)))
+
+    def _followed(self, records: Iterable[Publication]) -> list[Publication]:
+        return [record for record in records if self.has(record.reference)]
