@@ -36,10 +36,15 @@ async def test_an_artifact_is_served_after_a_restart_and_repaired_when_it_rots(
     node.repairs.resume(stored := node.store.find(artifact))
     assert node.swarms.has_all(artifact) and node.swarms.is_origin(artifact) == is_pinned
     rot(stored.path)
+    node.store.stall("reuse")
     node.repairs.verify(node.store.manifest(artifact))
-    await until(lambda: artifact in node.artifacts.running)
-    kind = HoldKind.REPAIR if is_pinned else HoldKind.REQUEST
-    assert node.artifacts.running[artifact].plan.kinds == {kind}
+    await until(node.store.has_stalled.is_set)
+    has_swarm = artifact in node.swarms  # a download joins one after it has searched this machine
+    node.store.go_on.set()
+    assert not has_swarm
+    transfer = node.artifacts.running[artifact]
+    assert transfer.plan.kinds == {HoldKind.REPAIR if is_pinned else HoldKind.REQUEST}
+    await until(lambda: transfer.stage == "fetching")
     assert node.swarms.lacks(artifact, 0)
 
 
