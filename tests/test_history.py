@@ -10,7 +10,7 @@ from tests.cli.processes import call, until
 from tests.machines import Fleet
 from tests.members import Members
 from tests.test_releases import SIDE_BY_SIDE, active, wait_for, write
-from tests.upgrade.released import FIRST, LAST, released
+from tests.upgrade.released import FIRST, FOURTH, released
 
 pytestmark = pytest.mark.virtual
 
@@ -216,17 +216,19 @@ def test_members_without_a_tracker_share_the_history(tmp_path: Path) -> None:
 
 @pytest.mark.real
 def test_released_nodes_and_commands_take_part(tmp_path: Path) -> None:
-    last = released(tmp_path / "last", LAST)
+    fourth = released(tmp_path / "fourth", FOURTH)
     with Fleet(tmp_path) as fleet:
         first = fleet.node("one", wrapped=released(tmp_path / "first", FIRST), follow="app:[!p]*")
-        old = fleet.node("two", *SIDE_BY_SIDE, "--keep", "1", wrapped=last)
+        old = fleet.node("two", *SIDE_BY_SIDE, "--keep", "1", wrapped=fourth)
         fleet.knows("one", "two")
         for text in "123":
             assert push(fleet, text, text) == 0
         again = fleet.run("push", str(fleet.folder / "input/app.txt"), "app:3", "--wait")
         assert again.code == 0 and "not waited for" in again.err, again.err
         first.restart()  # see tests.upgrade.released
-        assert fleet.start("rollback", "app", wrapped=last).event("result")["reference"] == "app:2"
+        assert (
+            fleet.start("rollback", "app", wrapped=fourth).event("result")["reference"] == "app:2"
+        )
         assert [version for version, _ in history(fleet)] == ["app:2", "app:3", "app:2", "app:1"]
         assert changes(fleet)[-1] == ("activated", "app:2", "127.0.0.1")
         until(lambda: (first.into / "app.txt").read_text() == "2", "0.1.0 to follow")
@@ -238,9 +240,9 @@ def test_released_nodes_and_commands_take_part(tmp_path: Path) -> None:
 def test_a_released_tracker_rolls_back_one_step(tmp_path: Path) -> None:
     class OldFleet(Fleet):
         def start(self, *words: str, wrapped: Any = ()) -> Any:
-            return super().start(*words, wrapped=last if words[0] == "serve" else wrapped)
+            return super().start(*words, wrapped=fourth if words[0] == "serve" else wrapped)
 
-    last = released(tmp_path / "last", LAST)
+    fourth = released(tmp_path / "fourth", FOURTH)
     with OldFleet(tmp_path) as fleet:
         fleet.node("one", *SIDE_BY_SIDE)
         fleet.knows("one")

@@ -26,7 +26,7 @@ from tests.cluster.release import (
     installed,
 )
 from tests.members import make_file
-from tests.upgrade.released import LAST
+from tests.upgrade.released import FOURTH
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
 
@@ -162,12 +162,12 @@ def test_images_come_through_the_mirror_until_it_is_uninstalled(
     assert left == [*kept, "configmap/kube-root-ca.crt"]
 
 
-def test_the_last_release_is_upgraded(
+def test_a_release_is_upgraded(
     cluster: Cluster, release: Release, tmp_path: Path, cache: pytest.Cache
 ) -> None:
     """Its image has the tag that its own guide gave it."""
-    cluster.upload(strew_image(cache, LAST), f"{REPOSITORY}:0.2.0-dev")
-    release.install({"image": {}}, chart=checkout(LAST, tmp_path) / "deploy/helm/strew")
+    cluster.upload(strew_image(cache, FOURTH), f"{REPOSITORY}:0.2.0-dev")
+    release.install({"image": {}}, chart=checkout(FOURTH, tmp_path) / "deploy/helm/strew")
     release.push("model:v7", V7, EVERYWHERE)
     release.give_token("model:*")
     key, version = release.key(), release.strew("--version")

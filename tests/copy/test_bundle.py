@@ -28,7 +28,7 @@ from tests.cli.processes import PATIENCE_S, Done, until
 from tests.copy.networks import ONLY_SSH, STREW, Machine, Networks, open_networks
 from tests.copy.slurm_cluster import SUITES, cluster_of
 from tests.programs import program
-from tests.upgrade.released import LAST, released
+from tests.upgrade.released import FOURTH, released
 from tests.users import OTHER, OWNER, ROOT_ONLY
 
 WEIGHTS = random.Random(1).randbytes(1 << 20)
@@ -160,7 +160,7 @@ def test_a_strew_that_is_older_or_broken_is_passed_over(
     names = ("old", "broken", "foreign")
     old, broken, foreign = (networks.machine(name, setup=script) for name in names)
     own, odd = networks.machine("own"), networks.machine("odd", setup=NO_STREW)
-    version = shlex.join([*released(old.folder / "version", LAST), *STREW])
+    version = shlex.join([*released(old.folder / "version", FOURTH), *STREW])
     for host in (old, foreign):
         write_program(host.folder / ".local/bin/strew", f'exec {version} "$@"')
     write_program(own.folder / ".local/bin/strew", f'exec {shlex.join(STREW)} "$@"')

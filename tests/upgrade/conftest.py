@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.upgrade.released import FIRST, LAST, SECOND, THIRD, released
+from tests.upgrade.released import FIRST, FOURTH, LAST, SECOND, THIRD, released
 
 
 @pytest.fixture(scope="session")
@@ -21,6 +21,12 @@ def second(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
 def third(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     """Words that have a command run the third release, which has no packing, sites or tickets."""
     return released(tmp_path_factory.mktemp("released"), THIRD)
+
+
+@pytest.fixture(scope="session")
+def fourth(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
+    """Words that have a command run the fourth release, which has no lock and no history."""
+    return released(tmp_path_factory.mktemp("released"), FOURTH)
 
 
 @pytest.fixture(scope="session")

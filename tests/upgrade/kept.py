@@ -16,14 +16,18 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import time
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any, Self
 
+import pytest
+
 from strew.fleet import FleetKey
 from strew.security.vault import ADMIN_FILE
-from tests.cli.processes import run
+from tests.cli.processes import Done, run
+from tests.faults.test_clocks import LIBRARIES
 from tests.members import Members
 from tests.mirrors.sources import Source
 from tests.upgrade.released import HERE, released, unpack
@@ -33,6 +37,9 @@ NOT_NEEDED = ("dashboard/static",)
 
 LIFE = "3650d"
 """Of names: the archives are opened for years."""
+
+PACKED_WITHIN_S = 120
+"""How long the processes of an archive may have run after its `expected.json` was written."""
 
 URL_PORT = 17399
 """The nodes know an address outside by its URL, which contains the port."""
@@ -78,6 +85,34 @@ class KeptFleet(Members):
                 token["id"]: [token["role"], token["scope"]] for token in tokens.final["tokens"]
             },
         }
+
+
+class DatedFleet(Members):
+    """A fleet from an archive whose certificates, tokens and parts expire. All its processes and
+    commands have the clock of `age_days` after the archive was made, whatever the year is."""
+
+    def __init__(self, folder: Path, age_days: int = 0) -> None:
+        super().__init__(folder)
+        self.env |= clock_after(folder / "expected.json", age_days)
+
+    def call(self, *words: str) -> Done:
+        """In a process of its own, since the tests keep the real clock."""
+        return self.run(*words, "--json")
+
+
+def clock_after(file: Path, days: int = 0) -> dict[str, str]:
+    """Variables that set the clock of a process to this many days after a file was written."""
+    library = next((path for path in LIBRARIES if path.exists()), None)
+    if library is None:
+        pytest.skip("libfaketime is not installed (make test-tools)")
+    shift_s = round(file.stat().st_mtime + days * 86_400 + PACKED_WITHIN_S - time.time())
+    return {
+        "LD_PRELOAD": str(library),
+        "FAKETIME": f"{shift_s:+}",
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        "NO_FAKE_STAT": "1",
+        "FAKE_UTIME": "0",
+    }
 
 
 def make_tree(folder: Path, version: int) -> Path:

@@ -3,7 +3,7 @@
 An archive holds `src/strew` of a release, or of a commit that is in use, without what no fleet
 needs: simulation, laboratory, demo, and what the dashboard shows.
 
-The releases before LAST have a race: a node may lose the manifest of a version that it replaces,
+The releases before FOURTH have a race: a node may lose the manifest of a version that it replaces,
 and then cannot install that version again until it restarts. So a test restarts such a node before
 a rollback, and does not wait for a node of FIRST that installs `NAME:previous`.
 """
@@ -20,14 +20,15 @@ _ATTRIBUTE = "SCHILY.xattr."
 FIRST = "0.1.0"
 SECOND = "49a1eb0"
 THIRD = "255167a6"
-LAST = "753d1ef8"
+FOURTH = "753d1ef8"
+LAST = "567ffc8b"
 
 
 def unpack(archive: str, folder: Path) -> None:
-    """An archive that lies beside this file."""
+    """An archive that lies beside this file, without links to the machine that made it."""
     with tarfile.open(HERE / archive) as opened:
         opened.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
-        opened.extractall(folder)
+        opened.extractall(folder, [it for it in opened if not os.path.isabs(it.linkname)])
 
 
 def restore_attributes(archive: str, folder: Path) -> None:

@@ -1,4 +1,4 @@
-"""Tickets and `strew cp` between the last release and this version, in both directions."""
+"""Tickets and `strew cp` between releases and this version, in both directions."""
 
 import shlex
 import sys
@@ -16,6 +16,11 @@ FIRST = program(1_000_000)
 SECOND = rebuilt(FIRST)
 
 TODAY = ("env", f"PYTHONPATH={environment(Path())['PYTHONPATH']}")
+
+
+@pytest.fixture(params=["fourth", "last"])
+def release(request: pytest.FixtureRequest) -> tuple[str, ...]:
+    return tuple(request.getfixturevalue(request.param))
 
 
 def cp(folder: Path, sender: Sequence[str], hosts: Sequence[Sequence[str]], *words: str) -> Done:
@@ -39,13 +44,13 @@ def files_in(folder: Path) -> dict[str, bytes]:
 
 @pytest.mark.parametrize("is_sender_old", [True, False], ids=["old sender", "new sender"])
 def test_cp_fills_and_updates_old_and_new_hosts(
-    tmp_path: Path, last: tuple[str, ...], is_sender_old: bool
+    tmp_path: Path, release: tuple[str, ...], is_sender_old: bool
 ) -> None:
-    sender, model = last if is_sender_old else TODAY, tmp_path / "model"
+    sender, model = release if is_sender_old else TODAY, tmp_path / "model"
     model.mkdir()
     (model / "weights").write_bytes(FIRST)
     (model / "dropped").write_text("only in the first version")
-    done = cp(tmp_path, sender, (last, TODAY), "--pack", "always")
+    done = cp(tmp_path, sender, (release, TODAY), "--pack", "always")
     assert done.code == 0, done.out
     for host in ("host0", "host1"):
         assert files_in(tmp_path / host / "to/model") == files_in(model)
@@ -53,7 +58,9 @@ def test_cp_fills_and_updates_old_and_new_hosts(
 
     (model / "weights").write_bytes(SECOND)
     (model / "dropped").unlink()
-    done = cp(tmp_path, sender, (TODAY, last), "--pack", "always")  # each finds the other's files
+    done = cp(
+        tmp_path, sender, (TODAY, release), "--pack", "always"
+    )  # each finds the other's files
     assert done.code == 0, done.out
     for host in ("host0", "host1"):
         assert files_in(tmp_path / host / "to/model") == {"weights": SECOND, "results": b"mine"}
@@ -62,9 +69,9 @@ def test_cp_fills_and_updates_old_and_new_hosts(
 @pytest.mark.parametrize("flags", [(), ("--no-tls",)], ids=["TLS", "no TLS"])
 @pytest.mark.parametrize("is_sharer_old", [True, False], ids=["old sharer", "new sharer"])
 def test_a_ticket_works_with_the_other_version(
-    tmp_path: Path, last: tuple[str, ...], is_sharer_old: bool, flags: tuple[str, ...]
+    tmp_path: Path, release: tuple[str, ...], is_sharer_old: bool, flags: tuple[str, ...]
 ) -> None:
-    giver, taker = (last, TODAY) if is_sharer_old else (TODAY, last)
+    giver, taker = (release, TODAY) if is_sharer_old else (TODAY, release)
     (tmp_path / "weights").write_bytes(FIRST)
     env = environment(tmp_path / "home")
     words = ("share", "weights", "--listen", "127.0.0.1", *flags)

@@ -33,15 +33,15 @@ def test_a_released_server_works_and_sees_no_other_token(
 
 
 def test_read_tokens_beside_released_nodes_and_trackers(
-    tmp_path: Path, old: tuple[str, ...], last: tuple[str, ...]
+    tmp_path: Path, old: tuple[str, ...], fourth: tuple[str, ...]
 ) -> None:
     with Members(tmp_path) as members:
         serve = members.tracker("serve")
-        released = members.tracker("released", wrapped=last)
+        released = members.tracker("released", wrapped=fourth)
         node = members.member("node", by=[released.at, serve.at], follow="app:*")
         olds = [
             members.member(f"old{number}", by=[serve.at], follow="app:*", wrapped=wrapped)
-            for number, wrapped in enumerate((old, last))
+            for number, wrapped in enumerate((old, fourth))
         ]
         unknown, token = new_token(members, released), new_token(members, serve)
         until(lambda: works(node, token), "the token")

@@ -3,7 +3,8 @@
 The archives have more than `kept.py` makes: a command that failed, a revoked token, mirrored
 images, and a node that was killed before app:3. That of 753d1ef8 also has zones, a node that joined
 with a token, the folders of `strew cp` and `strew get`, the copies that they and `strew push` keep
-for patches, and a ticket. `expected.json` in each has the state.
+for patches, and a ticket. That of 567ffc8b also has a history, a merged folder, an interrupted
+download, and the fleet of `test_kept_lock.py`. `expected.json` in each has the state.
 """
 
 import fcntl
@@ -11,6 +12,7 @@ import hashlib
 import json
 import os
 import random
+import struct
 import sys
 import time
 from collections.abc import Iterator, Sequence
@@ -25,8 +27,8 @@ from strew.fleet import FleetKey
 from tests.cli.processes import environment, run, until
 from tests.members import Members, Process, make_file
 from tests.mirrors.sources import Source
-from tests.upgrade.kept import LIFE, relocate
-from tests.upgrade.released import LAST, THIRD, restore_attributes, unpack
+from tests.upgrade.kept import LIFE, DatedFleet, clock_after, relocate
+from tests.upgrade.released import FOURTH, LAST, THIRD, released, restore_attributes, unpack
 
 SOURCE_PORT = 24209
 """Mirrored contents are known by an address with this port."""
@@ -42,6 +44,12 @@ COMMAND = 'echo "$STREW_NAME:$STREW_TAG" >> {log}; test "$STREW_NAME" != bad'
 IN_PLACE = {"flat": ["app:3", "tree:3"], "releases": ["rel:2", "rel:3", "rel:4"]}
 VISIBLE = (*IN_PLACE, "site", "copied", "got")
 
+HISTORY = {
+    "activations": ("reference", "activated_unix_s", "result", "partial", "rolled_back", "removed"),
+    "changes": ("reference", "unix_s", "action", "token", "token_name", "source"),
+}
+"""The fields that `expected.json` has of each entry."""
+
 
 @pytest.fixture
 def _source_port() -> Iterator[None]:
@@ -54,7 +62,7 @@ def _source_port() -> Iterator[None]:
 def unpack_fleet(folder: Path, version: str) -> dict[str, Any]:
     """Put the folders where `Members` looks for them. Returns the expected state."""
     unpack(f"data-{version}.tar.xz", folder)
-    if version == LAST:
+    if version != THIRD:
         restore_attributes(f"data-{version}.tar.xz", folder)
     for path in list((folder / "strew-kept").iterdir()):
         path.rename(folder / path.name)
@@ -142,7 +150,8 @@ def check_mirror(mirror: Process) -> None:
 
 
 def check_tokens(fleet: Members, serve: Process, expected: dict[str, Any]) -> None:
-    if time.time() - (fleet.folder / "expected.json").stat().st_mtime > TOKENS_LIVE_S:
+    age_s = time.time() - (fleet.folder / "expected.json").stat().st_mtime
+    if age_s > TOKENS_LIVE_S and not isinstance(fleet, DatedFleet):
         return
     listed = fleet.call("token", "ls", "--data", str(serve.data)).final["tokens"]
     live = (token for token in listed if token["state"] == "live" and token["role"] != "admin")
@@ -177,24 +186,70 @@ def check_commands(fleet: Members, expected: dict[str, Any]) -> None:
     del fleet.env["STREW_DATA"]
 
 
-@pytest.mark.long
-def test_cp_updates_the_folder_of_the_last_release_and_keeps_the_users_files(
-    tmp_path: Path,
-) -> None:
+def blocks(count: int) -> bytes:
+    """A file of the archive: this many blocks of 4 kB, which all differ."""
+    return b"".join(b"%08d" % number * 512 for number in range(count))
+
+
+def check_history(fleet: Members, name: str, expected: dict[str, Any]) -> None:
+    shown = fleet.call("show", name, "--history").final
+    for kind, keys in HISTORY.items():
+        lines = [" ".join(str(entry[key]) for key in keys) for entry in shown[kind]]
+        assert lines == expected[kind]
+    assert shown["rollback_artifact"] == expected["rollback"]
+
+
+def check_interrupted_download(fleet: Members) -> None:
+    (have,) = (fleet.folder / "resumed").glob("*.have")
+    inode = struct.pack("<Q", have.with_suffix(".part").stat().st_ino)  # no archive keeps it
+    have.write_bytes(inode + have.read_bytes()[len(inode) :])
+    got = fleet.call("get", "slow:1", "-o", "resumed/slow.bin", "--pack", "never").final
+    assert got["reused_bytes"] > 300_000
+    assert (fleet.folder / "resumed/slow.bin").read_bytes() == blocks(700)
+
+
+def cp(folder: Path, source: str, target: str, *flags: str) -> dict[str, Any]:
+    """Copy to a host that is this machine, with the archive's data folder of commands."""
+    env = environment(folder / "home", STREW_DATA=str(folder / "client"))
+    env |= {"STREW_RSH": "sh -c 'exec sh'", "STREW_REMOTE_STREW": f"{sys.executable} -m strew"}
+    env |= clock_after(folder / "expected.json")
+    words = ("cp", source, f"host:{target}", *flags, "--listen", "127.0.0.1", "--json")
+    done = run(*words, env=env, cwd=folder)
+    assert done.code == 0, done.out
+    return done.final
+
+
+def test_cp_merges_into_the_folder_of_the_last_release(tmp_path: Path) -> None:
     unpack_fleet(tmp_path, LAST)
+    many = tmp_path / "merged/many"
+    (mark,) = many.parent.glob(".strew-many-*.mark")
+    mark.rename(mark.with_name(f".strew-many-{many.stat().st_ino:x}.mark"))  # no archive keeps it
+    (tmp_path / "source/many/0").unlink()
+    (tmp_path / "source/many/1").write_text("other\n")
+    assert cp(tmp_path, "source/many", "merged", "--pack", "never")["sent_bytes"] < 1_000_000
+    assert not (many / "0").exists() and (many / "1").read_text() == "other\n"
+    assert (many / "large").read_bytes() == blocks(1100)
+    assert (many / "results").read_text() == "mine\n"
+    assert (many.parent / ".before-strew/first/many/settings").read_text() == "merged/many\n"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", [FOURTH, LAST])
+def test_cp_updates_the_folder_of_a_release_and_keeps_the_users_files(
+    tmp_path: Path, release: str
+) -> None:
+    unpack_fleet(tmp_path, release)
     assert parse_ticket((tmp_path / "ticket").read_text()).addresses == (("127.0.0.1", 24208),)
     for model, version in ((tmp_path / "model", 3), (tmp_path / "plain/model", 2)):
         model.mkdir(parents=True)
         (model / "table.csv").write_bytes(table(6, version))
         (model / "settings").write_text(f"{version}\n")
     (tmp_path / "model/left-out.tmp").write_text("of the source\n")
-    env = environment(tmp_path / "home", STREW_DATA=str(tmp_path / "client"))
-    env |= {"STREW_RSH": "sh -c 'exec sh'", "STREW_REMOTE_STREW": f"{sys.executable} -m strew"}
-    flags = ("--exclude", "*.tmp", "--pack", "always", "--listen", "127.0.0.1", "--json")
+    flags = ("--exclude", "*.tmp", "--pack", "always")
 
-    sent = run("cp", "model", "host:plain", *flags, env=env, cwd=tmp_path).final
+    sent = cp(tmp_path, "model", "plain", *flags)
     assert sent["sent_bytes"] - sent["saved_bytes"] < 10_000, "the kept copy is the base"
-    assert run("cp", "model", "host:copied", *flags, env=env, cwd=tmp_path).code == 0
+    cp(tmp_path, "model", "copied", *flags)
     model = tmp_path / "copied/model"
     assert (model / "table.csv").read_bytes() == table(6, 3)
     assert (model / "settings").read_text() == "3\n"
@@ -206,21 +261,24 @@ def test_cp_updates_the_folder_of_the_last_release_and_keeps_the_users_files(
 @pytest.mark.parametrize(
     ("version", "goes_back"),
     [
-        pytest.param(LAST, False, id="753d1ef8"),
-        pytest.param(LAST, True, id="753d1ef8 and back", marks=pytest.mark.long),
+        pytest.param(LAST, False, id="567ffc8b"),
+        pytest.param(LAST, True, id="567ffc8b and back", marks=pytest.mark.long),
+        pytest.param(FOURTH, True, id="753d1ef8 and back", marks=pytest.mark.long),
         pytest.param(THIRD, True, id="255167a6 and back", marks=pytest.mark.long),
     ],
 )
+@pytest.mark.timeout(900)  # each also waits for the others
 @pytest.mark.usefixtures("_source_port")
 def test_names_files_commands_tokens_and_images_are_as_before(
-    version: str, goes_back: bool, tmp_path: Path, third: tuple[str, ...], last: tuple[str, ...]
+    version: str, goes_back: bool, tmp_path: Path
 ) -> None:
     expected = unpack_fleet(tmp_path, version)
-    with Members(tmp_path) as fleet, Source({}, port=SOURCE_PORT) as source:
+    kind = DatedFleet if version == LAST else Members  # earlier ones have no certificates
+    with kind(tmp_path) as fleet, Source({}, port=SOURCE_PORT) as source:
         source.limited, source.limiting = 1_000_000, (503, {})
         fleet.key = FleetKey.parse((tmp_path / "serve.data/fleet.key").read_text().strip())
         fleet.env |= {"STREW_FLEET_KEY": fleet.key.text, "STREW_NAME_LIFE": LIFE}
-        for wrapped in ((), last if version == LAST else third) if goes_back else ((),):
+        for wrapped in ((), released(tmp_path / version, version)) if goes_back else ((),):
             for process in reversed(fleet.machines.values()):
                 assert process.running.stop() == 0
             serve = start(fleet, wrapped)
@@ -233,6 +291,10 @@ def test_names_files_commands_tokens_and_images_are_as_before(
             if not wrapped:  # after a slow start, a release counts the machine as done
                 until(lambda: fleet.call("status", "bad:1").final.get("failed") == 1, "the count")
         if version == LAST:
+            assert serve.api.json("state")["state"] == expected["encrypted"]
+            check_history(fleet, "rel", expected["history"])
+            check_interrupted_download(fleet)
+        if version != THIRD:
             check_commands(fleet, expected)
         away = fleet.member("away", by=[serve.at], follow="app:*")
         until(lambda: away.shows(tmp_path / "flat/app.bin"), "the node to catch up")

@@ -42,7 +42,7 @@ class Machine:
 
 @pytest.mark.long
 def test_a_released_fleet_is_upgraded_encrypted_locked_and_evicts_without_a_failed_push(
-    tmp_path: Path, last: tuple[str, ...]
+    tmp_path: Path, fourth: tuple[str, ...]
 ) -> None:
     at = f"127.0.0.1:{own_port()}"
     tracker = Machine(tmp_path / "tracker", at, "serve")
@@ -91,8 +91,8 @@ def test_a_released_fleet_is_upgraded_encrypted_locked_and_evicts_without_a_fail
 
     try:
         for machine in (tracker, *nodes):
-            machine.start(last)
-        push(last)
+            machine.start(fourth)
+        push(fourth)
         until(lambda: have_the_last(*nodes), "the first version")
         tracker.start()  # a push cannot outlast the restart of the tracker that it uploads to
         until(lambda: len(tracker.result("status")["nodes_in_clear"]) == 4, "the nodes to return")

@@ -46,7 +46,9 @@ def test_nodes_of_each_version_read_a_source_once(
         assert source.sent_bytes == 3 * SIZE_BYTES
 
 
-@pytest.mark.parametrize("release", ["last", pytest.param("third", marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "release", ["last", *(pytest.param(it, marks=pytest.mark.long) for it in ("fourth", "third"))]
+)
 def test_nodes_of_later_releases_share_a_reading(
     tmp_path: Path, release: str, request: pytest.FixtureRequest
 ) -> None:
@@ -66,13 +68,13 @@ def test_nodes_of_later_releases_share_a_reading(
 @pytest.mark.long
 @pytest.mark.parametrize("is_tracker_released", [False, True])
 def test_a_file_that_may_not_be_stored_reaches_nodes_of_both_versions(
-    tmp_path: Path, last: tuple[str, ...], is_tracker_released: bool
+    tmp_path: Path, fourth: tuple[str, ...], is_tracker_released: bool
 ) -> None:
     with Members(tmp_path) as fleet, Source({}) as source:
         source.headers["Cache-Control"] = "no-store"
-        tracker = fleet.tracker("tracker", wrapped=last if is_tracker_released else ())
+        tracker = fleet.tracker("tracker", wrapped=fourth if is_tracker_released else ())
         new = fleet.member("new", *MIRROR, by=[tracker.at])
-        old = fleet.member("old", *MIRROR, by=[tracker.at], wrapped=last)
+        old = fleet.member("old", *MIRROR, by=[tracker.at], wrapped=fourth)
         fleet.all_know()
         for path, nodes in (("/one", (old, new)), ("/two", (new, old))):
             source.files[path] = content(1)

@@ -11,7 +11,9 @@ from tests.cli.processes import run, until
 from tests.members import Members, Process, make_file
 from tests.packing.contents import program, rebuilt
 
-Mixed = tuple[Members, Process, Process, Process, Process, Process]
+pytestmark = pytest.mark.timeout(900)  # each release is compiled before it starts
+
+Mixed = tuple[Members, Process, Process, Process, Process, Process, Process]
 
 TODAY: tuple[str, ...] = ()
 WITHIN_S = 90.0
@@ -20,6 +22,7 @@ WITHIN_S = 90.0
 @pytest.fixture(
     params=[
         "last tracker",
+        pytest.param("fourth tracker", marks=pytest.mark.long),
         pytest.param("third tracker", marks=pytest.mark.long),
         pytest.param("second tracker", marks=pytest.mark.long),
         pytest.param("first tracker", marks=pytest.mark.long),
@@ -33,15 +36,17 @@ def fleet(
     old: tuple[str, ...],
     second: tuple[str, ...],
     third: tuple[str, ...],
+    fourth: tuple[str, ...],
     last: tuple[str, ...],
 ) -> Iterator[Mixed]:
-    """A fleet, and its nodes: of the first release, the second, the third, the last, and today. All
-    follow app:*."""
+    """A fleet, and its nodes: one of each release in their order, and one of today. All follow
+    app:*."""
     with Members(tmp_path) as members:
         trackers = {
             "first tracker": old,
             "second tracker": second,
             "third tracker": third,
+            "fourth tracker": fourth,
             "last tracker": last,
             "tracker of today": TODAY,
         }
@@ -52,10 +57,11 @@ def fleet(
         by = by or [before.at]
         between = members.member("between", by=by, follow="app:*", wrapped=second)
         later = members.member("later", by=by, follow="app:*", wrapped=third)
+        newer = members.member("newer", by=by, follow="app:*", wrapped=fourth)
         recent = members.member("recent", by=by, follow="app:*", wrapped=last)
         after = members.member("after", by=by, follow="app:*")
         members.all_know()
-        yield members, before, between, later, recent, after
+        yield members, before, between, later, newer, recent, after
 
 
 def push(
@@ -75,11 +81,12 @@ def test_all_versions_publish_and_follow(
     old: tuple[str, ...],
     second: tuple[str, ...],
     third: tuple[str, ...],
+    fourth: tuple[str, ...],
     last: tuple[str, ...],
     tmp_path: Path,
 ) -> None:
     members, *nodes = fleet
-    before, between, _, recent, after = nodes
+    before, between, _, _, recent, after = nodes
 
     def arrives(seed: int, reference: str, version: Sequence[str], receiver: Process) -> None:
         size_bytes = 300_000 if version else LARGE_BYTES  # with a notice
@@ -91,13 +98,14 @@ def test_all_versions_publish_and_follow(
     arrives(2, "app:2", TODAY, receiver=between)
     arrives(3, "app:2", old, receiver=after)
     arrives(4, "app:2", third, receiver=after)
-    arrives(5, "app:2", last, receiver=after)
-    arrives(6, "app:2", TODAY, receiver=recent)
+    arrives(5, "app:2", fourth, receiver=after)
+    arrives(6, "app:2", last, receiver=after)
+    arrives(7, "app:2", TODAY, receiver=recent)
     for node in (before, after):
         assert node.running.stop() == 0
         node.start()
     members.all_know()
-    arrives(7, "app:3", TODAY, receiver=after)
+    arrives(8, "app:3", TODAY, receiver=after)
 
 
 @pytest.mark.long
@@ -146,13 +154,13 @@ def has_content(path: Path, content: bytes) -> bool:
 
 @pytest.mark.long
 def test_released_nodes_take_a_withdrawal_that_names_a_successor(
-    tmp_path, old, second, third, last
+    tmp_path, old, second, third, fourth, last
 ):
     with Members(tmp_path) as members:
         tracker = members.tracker("tracker", "--keep", "1")
         nodes = [
             members.member(f"node{number}", by=[tracker.at], follow="app:*", wrapped=version)
-            for number, version in enumerate((old, second, third, last, TODAY))
+            for number, version in enumerate((old, second, third, fourth, last, TODAY))
         ]
         members.all_know()
         for tag in (1, 2, 3):
