@@ -789,7 +789,7 @@ class DiskStore:
         if target is None:
             return self._catalogue.own_root(manifest.id, manifest.name)
         parent = os.path.realpath(target.parent)
-        if not os.path.isdir(parent):
+        if kind_at(parent) != "dir":
             raise UsageError(
                 f"cannot install {str(target)!r}: {parent!r} is not a folder",
                 hint="create the folder first",

@@ -109,7 +109,9 @@ class ClaimList:
         """The inode of the `.part` that a list belongs to; 0 if there is no list."""
         try:
             fd = os.open(name, os.O_RDONLY | OPEN_SAFELY, dir_fd=folder_fd)
-        except OSError:
+        except OSError as error:
+            if error.errno not in _NOT_OURS:
+                raise
             return 0
         try:
             return int.from_bytes(os.pread(fd, _HEADER_BYTES, 0), "little")
@@ -121,7 +123,9 @@ class ClaimList:
         """Whether a process has the file open for writing."""
         try:  # NFS locks only files that are open for writing
             fd = os.open(name, os.O_RDWR | OPEN_SAFELY, dir_fd=folder_fd)
-        except OSError:
+        except OSError as error:
+            if error.errno not in _NOT_OURS and error.errno not in (errno.EROFS, errno.EPERM):
+                raise
             return False
         try:
             _lock(fd)

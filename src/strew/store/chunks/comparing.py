@@ -9,6 +9,7 @@ from strew.content.digest import Digest, digest_of
 from strew.content.manifest import Manifest
 from strew.store.chunks.placement import Files
 from strew.store.system.cores import in_order, readers_for
+from strew.store.system.posix import disk_error
 
 RUN_BYTES = 8 * 1024 * 1024
 """Chunks that a thread reads in a row. Shorter: handing over costs more than 1 % of the time;
@@ -17,7 +18,16 @@ longer: progress is reported less often."""
 GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EACCES, errno.EISDIR, errno.ESTALE)
 """What opening answers when somebody removed or replaced a file; other errors are the disk's."""
 
+_EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+
 Expected = Callable[[int], Digest | None]
+
+
+def require_answer(error: OSError, files: Files) -> None:
+    """Raises DiskError if an error says nothing about the files, because this process has run out
+    of descriptors or memory. A chunk that is taken for lost then may be the only one."""
+    if error.errno in _EXHAUSTED:
+        raise disk_error(error, "read", files.root) from None
 
 
 def compare(
@@ -27,7 +37,8 @@ def compare(
     expected: Expected | None = None,
 ) -> Iterator[tuple[int, bool | None]]:
     """Each index, in order, and whether its chunk is on disk; None if the disk cannot read it.
-    Changes nothing. `expected` gives the digests, if the manifest does not."""
+    Changes nothing. `expected` gives the digests, if the manifest does not. Raises as
+    `require_answer` does."""
     runs = list(runs_of(manifest, indexes))
     longest_bytes = max((manifest.lengths[index] for run in runs for index in run), default=0)
     threads = min(readers_for(longest_bytes), len(runs))
@@ -75,6 +86,7 @@ def _is_there(
         except OSError as error:
             if error.errno in GONE:
                 return False
+            require_answer(error, files)
         else:
             return is_whole and digest_of(chunk) == digest
     return None

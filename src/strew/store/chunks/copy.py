@@ -26,7 +26,7 @@ from strew.content.listing import Span
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, IntegrityError, NotFoundError, StrewError, UsageError
 from strew.store.chunks.claims import ClaimList
-from strew.store.chunks.comparing import GONE, compare
+from strew.store.chunks.comparing import GONE, compare, require_answer
 from strew.store.chunks.placement import Files, Placement, doubt, is_signed, sign
 from strew.store.chunks.reader import FileReader
 from strew.store.chunks.states import STATES, CopyEvent, CopyState
@@ -256,7 +256,8 @@ class ReadableCopy:
                 continue
             try:
                 status = self.files.stat(entry.path)
-            except OSError:
+            except OSError as error:
+                require_answer(error, self.files)
                 self._lose_file(manifest, entry_index)
                 continue
             if not is_signed(self.signatures, entry_index, status):
@@ -268,7 +269,8 @@ class ReadableCopy:
         for path in paths:
             try:
                 self.files.stat(path)
-            except OSError:
+            except OSError as error:
+                require_answer(error, self.files)
                 self._lose_file(self.manifest, self.manifest.find(path))
 
     def lacks(self, entry_index: int) -> bool:
@@ -312,8 +314,9 @@ class ReadableCopy:
         """Read what is in the place of a chunk, unverified; False if that is not possible."""
         try:
             return self.files.read_into(self.manifest, index, buffer)
-        except OSError:  # vanished, became a folder, unreadable sector: not there, in any case
-            return False
+        except OSError as error:
+            require_answer(error, self.files)
+            return False  # it has vanished or become a folder, or a sector is unreadable
 
     def _recheck_file_later(
         self, manifest: Manifest, entry_index: int, status: os.stat_result

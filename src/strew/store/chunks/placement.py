@@ -136,7 +136,8 @@ class Files:
         """What is in the place of a range of the content, unverified. Raises NotFoundError if some
         of it cannot be read."""
         data, end_bytes = bytearray(length_bytes), offset_bytes + length_bytes
-        with contextlib.suppress(OSError):
+        reason = "a file is too short"
+        try:
             if self.loans is None:
                 spans = manifest.spans_of(offset_bytes, length_bytes)
                 if self._read_spans(manifest, spans, memoryview(data)):
@@ -150,7 +151,9 @@ class Files:
                         break
                 else:
                     return data
-        raise NotFoundError(f"some files of {self.root!r} are missing or too short")
+        except OSError as error:
+            reason = error.strerror or str(error)
+        raise NotFoundError(f"cannot read {self.root!r}: {reason}")
 
     def _read_part(self, manifest: Manifest, index: int, start: int, buffer: memoryview) -> bool:
         """Read the part of a chunk that begins at this offset of the content."""

@@ -112,7 +112,9 @@ def _verdicts(copy: LocalCopy) -> Iterator[tuple[Entry, Ownership]]:
             status = copy.placement.stat(entry.path)
             is_link = stat.S_ISLNK(status.st_mode)
             link_target = copy.placement.link_target(entry.path) if is_link else ""
-        except OSError:
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
+                yield entry, Ownership.UNREADABLE
             continue
         path = entry.path if manifest.is_tree else ""
         if entry.kind == "link" and link_target == entry.target:
