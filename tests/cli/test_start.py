@@ -16,7 +16,6 @@ NEVER = {
     "rich",
     "psycopg",
     "botocore",
-    "obstore",
     "opentelemetry",
     "strew_experiments",
 }

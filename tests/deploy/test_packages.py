@@ -35,7 +35,7 @@ STORY = """
 cd /tmp
 {install} 1/*
 strew --version
-/usr/lib/strew/bin/python -c 'import obstore, strew.mirrors.sources.aws as a; a.access_to("b")'
+/usr/lib/strew/bin/python -c 'import strew.mirrors.sources.aws as a; a.access_to("b")'
 test -s /usr/share/doc/strew/docs/troubleshooting.md
 private() {{ test "$(stat -c '%a %U %G' /etc/strew/*.toml | uniq)" = '600 strew strew'; }}
 private

@@ -288,13 +288,11 @@ def test_a_service_reads_a_bucket_with_the_credentials_in_etc(
             self.do_GET()
 
     service = Service(machines / "a", role, mirror_upstream="127.0.0.1")
-    # the client of buckets does not start without a CA certificate
-    shutil.copy(Issuer(tmp_path / "ca").files("any").ca, service.root / "etc/ca.pem")
     with HTTPServer(("127.0.0.1", 0), Bucket) as bucket:
         file = service.root / "etc/strew/sources.env"
         file.write_text(
             f"AWS_ENDPOINT_URL=http://127.0.0.1:{bucket.server_port}\n"
-            "AWS_ACCESS_KEY_ID=service\nAWS_SECRET_ACCESS_KEY=secret\nSSL_CERT_FILE=/etc/ca.pem\n"
+            "AWS_ACCESS_KEY_ID=service\nAWS_SECRET_ACCESS_KEY=secret\n"
         )
         file.chmod(0o600)
         threading.Thread(target=bucket.serve_forever, args=(0.01,)).start()

@@ -99,7 +99,7 @@ def _put(url: str, text: str = "") -> None:
     subprocess.run([*words, "-H", "Content-Type: text/plain", url], check=True)
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def gs(endpoint: str) -> tuple[Any, dict[str, str]]:
     """A store to write to, and the variables for reading it."""
     from obstore.store import S3Store
@@ -112,7 +112,7 @@ def gs(endpoint: str) -> tuple[Any, dict[str, str]]:
     return store, {"STORAGE_EMULATOR_HOST": endpoint}
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def az() -> Iterator[tuple[Any, dict[str, str]]]:
     """The same for Azurite."""
     stores = pytest.importorskip("obstore.store")

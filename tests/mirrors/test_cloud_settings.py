@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+import base64
 import json
 import os
 import random
 import re
+import ssl
+import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import aclosing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -16,17 +21,17 @@ from unittest import mock
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
-from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from yarl import URL
 
 from strew.errors import ConfigurationError, DeniedError, StrewError
-from strew.mirrors.sources import buckets
-from strew.mirrors.sources.buckets import access_to, at_bucket
+from strew.mirrors.sources import aws, object_stores
+from strew.mirrors.sources.buckets import Buckets, access_to
 from strew.mirrors.sources.remote import Remote
-from strew.mirrors.sources.upstream import Allowed, Upstream
+from strew.mirrors.sources.upstream import Allowed
+from tests.security.certificates.issued import Issuer
 
-obstore = pytest.importorskip("obstore")
 botocore_session = pytest.importorskip("botocore.session")
 
 KEYS = {"AWS_ACCESS_KEY_ID": "variable", "AWS_SECRET_ACCESS_KEY": "made-up"}
@@ -50,11 +55,14 @@ class Store:
     def __init__(self) -> None:
         self.url = ""
         self.seen: list[web.BaseRequest] = []
+        self.forms: list[tuple[web.BaseRequest, dict[str, Any]]] = []
+        """The requests for tokens."""
         self.answer: Callable[[web.BaseRequest], web.Response | None] = lambda _: None
 
     async def handle(self, request: web.BaseRequest) -> web.Response:
         self.seen.append(request)
         if "token" in request.path:
+            self.forms.append((request, dict(await request.post())))
             expires = {"expires_in": 3600, "expires_on": "4000000000"}
             return web.json_response({"access_token": "issued", **expires})
         headers = {"ETag": '"1"', "Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"}
@@ -75,11 +83,15 @@ async def store() -> AsyncIterator[Store]:
 
 
 async def look_up(address: str) -> Remote:
-    upstream = Upstream(Allowed(["127.0.0.1"]), lambda _: None)
-    try:
-        return await at_bucket(upstream, address)
-    finally:
-        await upstream.close()
+    async with aclosing(Buckets(Allowed(["127.0.0.1", "store.test"]))) as buckets:
+        return await buckets.remote(address)
+
+
+async def signed_head(address: str, below: str) -> tuple[str, dict[str, str]]:
+    """The URL and the headers of a request for what is below the URL of a bucket."""
+    access, headers = access_to(address), dict[str, str]()
+    signer = await access.log_in(mock.Mock())
+    return str(signer.sign("HEAD", URL(access.url + below, encoded=True), headers)), headers
 
 
 def printing(path: Path, **values: object) -> Path:
@@ -151,10 +163,9 @@ def request_of_botocore(bucket: str) -> Any:
 
 
 @pytest.mark.parametrize("seed", range(55, 75))
-def test_endpoint_addressing_and_credentials_are_those_of_botocore(
+async def test_endpoint_addressing_and_credentials_are_those_of_botocore(
     seed: int, tmp_path: Path
 ) -> None:
-    """The library reads variables too, so its signed URL is compared, not what strew gives it."""
     chance = random.Random(seed)
     draw_settings(chance, tmp_path)
     bucket = chance.choice(("models", "models", "my_models", "my.models", "Models"))
@@ -162,16 +173,16 @@ def test_endpoint_addressing_and_credentials_are_those_of_botocore(
         with pytest.raises(ConfigurationError, match="AWS settings"):
             access_to(f"s3://{bucket}")
         return
-    ours = URL(obstore.sign(access_to(f"s3://{bucket}").open(), "HEAD", "a/b c", timedelta(1)))
+    url, headers = await signed_head(f"s3://{bucket}", "/a/b%20c")
     reachable = theirs.url.replace(f"{bucket}.192.0.2.1:9000", f"192.0.2.1:9000/{bucket}")
-    assert str(ours.with_query(None)) == reachable
-    key, _, region, *_ = ours.query["X-Amz-Credential"].split("/")
+    assert url == reachable
+    key, _, region, *_ = headers["Authorization"].partition("=")[2].split("/")
     assert re.search(rf"={key}/\d+/{region}/s3/", theirs.headers["Authorization"].decode())
     token = "X-Amz-Security-Token"
-    assert ours.query.get(token, "") == theirs.headers.get(token, b"").decode()
+    assert headers.get(token, "") == theirs.headers.get(token, b"").decode()
 
 
-async def test_variables_of_the_library_and_of_the_command_count_too(store: Store) -> None:
+async def test_variables_of_other_tools_and_of_the_command_count_too(store: Store) -> None:
     os.environ.update(KEYS, AWS_ENDPOINT=store.url, AWS_REGION="own", AWS_DEFAULT_REGION="other")
     assert "/own/s3/" in await store.shown_for("s3://models/a")
     os.environ.update(AWS_SKIP_SIGNATURE="true", AWS_VIRTUAL_HOSTED_STYLE_REQUEST="true")
@@ -191,6 +202,40 @@ async def test_a_bucket_in_another_region_is_found(store: Store, status: int) ->
     assert (await look_up("s3://models/a")).size_bytes == len("content")
 
 
+async def test_an_endpoint_without_tls_is_reached_through_the_proxy(store: Store) -> None:
+    proxy = store.url.replace("//", "//user:word@")
+    os.environ.update(KEYS, AWS_ENDPOINT_URL="http://store.test:9000", HTTP_PROXY=proxy)
+    assert "=variable/" in await store.shown_for("s3://models/a")
+    assert store.seen[0].headers["Host"] == "store.test:9000"
+    assert store.seen[0].headers["Proxy-Authorization"] == "Basic dXNlcjp3b3Jk"
+
+
+async def test_a_redirect_to_another_server_carries_no_credentials(store: Store) -> None:
+    other = Store()
+    async with RawTestServer(other.handle) as server:
+        moved = {"Location": f"http://127.0.0.1:{server.port}/a"}
+        store.answer = lambda _: web.Response(status=302, headers=moved)
+        os.environ.update(KEYS, AWS_ENDPOINT_URL=store.url, AWS_SESSION_TOKEN="t")
+        assert (await look_up("s3://models/a")).size_bytes == len("content")
+    assert not {"authorization", "x-amz-security-token"} & set(
+        map(str.lower, other.seen[0].headers)
+    )
+
+
+async def test_the_authority_in_the_ca_bundle_is_trusted(tmp_path: Path) -> None:
+    files = Issuer(tmp_path / "ca").files("store", "127.0.0.1")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.certificate, files.key)
+    server = RawTestServer(Store().handle)
+    await server.start_server(ssl=context)
+    async with server:
+        os.environ.update(KEYS, AWS_ENDPOINT_URL=f"https://127.0.0.1:{server.port}")
+        with pytest.raises(ConfigurationError, match=r"certificate of 127\.0\.0\.1"):
+            await look_up("s3://models/a")
+        os.environ["AWS_CA_BUNDLE"] = str(files.ca)
+        assert (await look_up("s3://models/a")).size_bytes == len("content")
+
+
 async def test_a_role_needs_neither_a_region_nor_the_command(store: Store, tmp_path: Path) -> None:
     (tmp_path / ".aws/config").write_text(
         "[default]\nrole_arn = arn:aws:iam::123456789012:role/reader\nsource_profile = own\n"
@@ -206,13 +251,33 @@ async def test_a_role_needs_neither_a_region_nor_the_command(store: Store, tmp_p
     assert "=role/" in await store.shown_for("s3://models/a")
 
 
-def test_credentials_are_renewed_before_they_expire(tmp_path: Path) -> None:
+async def test_credentials_are_renewed_before_they_expire(
+    store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(aws, "CREDENTIALS_LAST_S", 0.0)
+    os.environ["AWS_ENDPOINT_URL"] = store.url
     soon = (datetime.now(UTC) + timedelta(minutes=8)).isoformat()
     (tmp_path / ".aws/config").write_text(f"[default]\ncredential_process = {tmp_path}/keys")
-    credentials = access_to("s3://models").credentials
-    for name in ("first", "second"):
-        printing_keys(tmp_path / "keys", name, Expiration=soon)
-        assert credentials and credentials()["access_key_id"] == name
+    printing_keys(tmp_path / "keys", "first", Expiration=soon)
+    async with aclosing(Buckets(Allowed(["127.0.0.1", "store.test"]))) as buckets:
+        remote = await buckets.remote("s3://models/a")
+        printing_keys(tmp_path / "keys", "second", Expiration=soon)
+        assert [piece async for piece in remote.read()] == [b"content"]
+    shown = [request.headers["Authorization"] for request in store.seen]
+    assert "=first/" in shown[0] and "=second/" in shown[1]
+
+
+async def test_a_directory_bucket_is_read_in_a_session(store: Store) -> None:
+    granted = (
+        "<CreateSessionResult><Credentials><AccessKeyId>session</AccessKeyId>"
+        "<SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken>"
+        "<Expiration>2099-01-01T00:00:00Z</Expiration></Credentials></CreateSessionResult>"
+    )
+    store.answer = lambda request: web.Response(text=granted) if request.query else None
+    os.environ.update(KEYS, AWS_ENDPOINT_URL=store.url, AWS_REGION="us-east-1")
+    shown = await store.shown_for("s3://models--use1-az4--x-s3/a")
+    assert re.search(r"=session/\d+/us-east-1/s3express/.*x-amz-s3session-token", shown)
+    assert store.seen[-1].headers["x-amz-s3session-token"] == "t"
 
 
 async def test_a_profile_is_never_ignored(store: Store, tmp_path: Path) -> None:
@@ -242,11 +307,11 @@ async def test_credentials_that_never_come_are_reported(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ended = threading.Event()
-    monkeypatch.setattr(buckets, "CREDENTIALS_WITHIN_S", 0.01)
-    monkeypatch.setattr(buckets.Access, "open", lambda _: ended.wait(60))
-    os.environ.update(STORAGE_EMULATOR_HOST=store.url)
+    monkeypatch.setattr(object_stores, "CREDENTIALS_WITHIN_S", 0.01)
+    monkeypatch.setattr(aws, "_credentials", lambda _: ended.wait(60))
+    os.environ.update(AWS_ENDPOINT_URL=store.url)
     with pytest.raises(ConfigurationError, match="no credentials within"):
-        await look_up("gs://models/a")
+        await look_up("s3://models/a")
     ended.set()
 
 
@@ -264,14 +329,23 @@ async def test_the_default_credentials_of_google(store: Store, tmp_path: Path) -
     (tmp_path / "application_default_credentials.json").write_text('{"type": "external_account"}')
     with pytest.raises(ConfigurationError, match="'external_account'"):
         await look_up("gs://models/a")
+    with mock.patch.dict(os.environ, GOOGLE_SKIP_SIGNATURE="true"):
+        assert await store.shown_for("gs://models/a") == ""
 
-    key = rsa.generate_private_key(65537, 2048).private_bytes(
+    private = rsa.generate_private_key(65537, 2048)
+    key = private.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
     account = {"type": "service_account", "private_key_id": "1", "client_email": "a@b.test"}
     (tmp_path / "key").write_text(json.dumps(account | {"private_key": key.decode()}))
     os.environ["GOOGLE_APPLICATION_CREDENTIALS"] = str(tmp_path / "key")
-    assert (await store.shown_for("gs://models/a")).startswith("Bearer ey")  # it signs its own
+    token = (await store.shown_for("gs://models/a")).removeprefix("Bearer ")  # it signs its own
+    header, claims, signature = (base64.urlsafe_b64decode(f"{part}==") for part in token.split("."))
+    signed = token.rpartition(".")[0].encode()
+    private.public_key().verify(signature, signed, padding.PKCS1v15(), hashes.SHA256())
+    assert json.loads(header) == {"alg": "RS256", "typ": "JWT", "kid": "1"}
+    said = json.loads(claims)
+    assert said["iss"] == said["sub"] == "a@b.test" and said["exp"] - said["iat"] == 3600
     os.environ["STORAGE_EMULATOR_HOST"] = URL(store.url).authority
     assert await store.shown_for("gs://models/a") == ""
 
@@ -302,6 +376,57 @@ async def test_the_credentials_of_azure_from_last_to_first(store: Store, tmp_pat
     assert await store.shown_for(address) == "Bearer login"
     os.environ["AZURE_STORAGE_CONNECTION_STRING"] = f"BlobEndpoint={store.url}/other"
     assert await store.shown_for(address) == "" and store.seen[-1].path_qs == "/other/models/a"
+
+
+def identity_at(kind: str, url: str, folder: Path) -> dict[str, str]:
+    """The variables for an identity whose tokens come from `url`."""
+    account = {"AZURE_STORAGE_ACCOUNT_NAME": "own", "AZURE_STORAGE_ENDPOINT": url}
+    application = {"AZURE_TENANT_ID": "t", "AZURE_CLIENT_ID": "c", "AZURE_AUTHORITY_HOST": url}
+    (folder / "federated").write_text("assertion")
+    federated = {"AZURE_FEDERATED_TOKEN_FILE": str(folder / "federated")}
+    managed = {"IDENTITY_ENDPOINT": f"{url}/token", "AZURE_MSI_ENDPOINT": f"{url}/token"}
+    return {
+        "secret": account | application | {"AZURE_CLIENT_SECRET": "a+b &"},
+        "workload": account | application | federated,
+        "managed": account | managed | {"AZURE_CLIENT_ID": "c", "IDENTITY_HEADER": "h"},
+        "machine": {"GOOGLE_BASE_URL": url, "GCE_METADATA_HOST": URL(url).authority},
+    }[kind]
+
+
+@pytest.mark.parametrize("kind", ["secret", "workload", "managed", "machine"])
+async def test_a_token_is_asked_for_as_another_client_does(
+    kind: str, store: Store, tmp_path: Path
+) -> None:
+    pytest.importorskip("obstore")
+    os.environ.update(identity_at(kind, store.url, tmp_path))
+    scheme, theirs = ("gs", "GCSStore") if kind == "machine" else ("az", "AzureStore")
+    asking = f"from obstore.store import {theirs} as S\n"
+    asking += "S('models', client_options={'allow_http': True}).head('a')"
+    assert not await (await asyncio.create_subprocess_exec(sys.executable, "-c", asking)).wait()
+    assert await store.shown_for(f"{scheme}://models/a") == "Bearer issued"
+    names = ("Metadata", "Metadata-Flavor", "X-Identity-Header", "Content-Type")
+    first, second = (
+        (
+            *(request.method, request.path, form, [request.headers.get(name) for name in names]),
+            {name: text for name, text in request.query.items() if name != "audience"},
+        )
+        for request, form in store.forms
+    )
+    assert first == second
+
+
+async def test_a_user_of_google_is_told_why_no_token_comes(store: Store, tmp_path: Path) -> None:
+    user = {"client_id": "c", "client_secret": "hunter2", "refresh_token": "r"}
+    file = user | {"type": "authorized_user", "token_uri": f"{store.url}/token"}
+    (tmp_path / "user").write_text(json.dumps(file))
+    os.environ.update(GOOGLE_APPLICATION_CREDENTIALS=f"{tmp_path}/user", GOOGLE_BASE_URL=store.url)
+    assert await store.shown_for("gs://models/a") == "Bearer issued"
+    assert store.forms[0][1] == user | {"grant_type": "refresh_token"}
+
+    (tmp_path / "user").write_text(json.dumps(file | {"token_uri": f"{store.url}/revoked"}))
+    store.answer = lambda _: web.json_response({"error": "invalid_grant"}, status=400)
+    with pytest.raises(DeniedError, match=r"127\.0\.0\.1 answered 400 \('invalid_grant'\)"):
+        await look_up("gs://models/a")
 
 
 async def test_an_error_does_not_quote_a_shared_access_signature(store: Store) -> None:

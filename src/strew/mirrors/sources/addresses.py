@@ -9,7 +9,7 @@ from functools import partial
 from strew.content.reference import BUCKET_SCHEMES, unknown_scheme
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
-from strew.mirrors.sources import buckets
+from strew.mirrors.sources.buckets import Buckets
 from strew.mirrors.sources.hub_token import token_of_machine
 from strew.mirrors.sources.models import at_hub
 from strew.mirrors.sources.remote import Remote
@@ -37,10 +37,10 @@ class Sources:
         read_page: ReadPage | None = None,
         find_stored: FindStored | None = None,
     ) -> None:
-        self._find_stored = find_stored
         hosts = settings.mirror_upstream
         self.upstream = Upstream(Allowed(hosts), on_bytes)
         self.urls = Urls(self.upstream)
+        self._buckets = Buckets(self.upstream.allowed, on_bytes, find_stored)
         self.repositories = Repositories(
             settings.hf_upstream, hosts, on_bytes, read_page, find_stored
         )
@@ -50,6 +50,7 @@ class Sources:
     async def close(self) -> None:
         """End all requests."""
         await self.urls.close()
+        await self._buckets.aclose()
         await self.repositories.close()
         await self._published.close()
         await self.upstream.close()
@@ -77,6 +78,8 @@ class Sources:
                 at_hub, repositories, address, caller, as_cache=hf_cache, selection=selection
             )
             return await retried(finding, _RATE_LIMITS_ONLY)
+        if scheme in BUCKET_SCHEMES:
+            return await self._buckets.remote(address, selection)
         remote = await self._at_server(scheme, address, sha256)
         try:
             part = await in_thread(replace(remote, warnings=()).selected, selection)
@@ -86,8 +89,6 @@ class Sources:
             raise
 
     async def _at_server(self, scheme: str, address: str, sha256: str) -> Remote:
-        if scheme in BUCKET_SCHEMES:
-            return await buckets.at_bucket(self.upstream, address, self._find_stored)
         if scheme not in ("http", "https"):
             raise unknown_scheme(scheme)
         try:

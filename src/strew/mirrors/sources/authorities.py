@@ -26,8 +26,14 @@ def context_for(registry: str) -> ssl.SSLContext:
             for path in sorted(folder.glob("*.crt")):
                 with suppress(OSError):
                     texts.append(path.read_text("ascii", errors="ignore"))
+    return context_with(*texts)
+
+
+def context_with(*authorities: str) -> ssl.SSLContext:
+    """The TLS settings that trust these certificates besides those of the system. It reads files,
+    so call it in a thread."""
     system = tuple(os.environ.get(name) for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"))
-    return _context(tuple(texts), system)
+    return _context(tuple(filter(None, authorities)), system)
 
 
 @lru_cache(maxsize=64)

@@ -1,5 +1,5 @@
 """The endpoint, region and credentials for S3. botocore resolves them, as it does for boto3 and the
-command `aws`. It reads no objects."""
+command `aws`, and signs the requests. It reads no objects."""
 
 from __future__ import annotations
 
@@ -9,25 +9,29 @@ import shlex
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from botocore import UNSIGNED, exceptions
+from botocore.auth import S3SigV4Auth
+from botocore.awsrequest import AWSRequest
 from botocore.config import Config
-from botocore.credentials import ProcessProvider
+from botocore.credentials import ProcessProvider, ReadOnlyCredentials
 from botocore.session import Session
+from yarl import URL
 
-from strew import clocks
 from strew.errors import ConfigurationError
-from strew.mirrors.sources.cloud import Access, endpoint_from, is_on
+from strew.mirrors.sources.cloud import ANONYMOUS, Access, Signer, endpoint_from, fixed, is_on
+from strew.mirrors.sources.store_client import StoreClient
+from strew.tasks import in_detached_thread
 
 AWS_HOST = "s3.amazonaws.com"
 """Stands for all public endpoints of AWS in --mirror-upstream."""
 
-CREDENTIALS_LAST = timedelta(minutes=6)
-"""The library asks again 5 minutes before this. botocore renews them 10 minutes or more ahead."""
+CREDENTIALS_LAST_S = 60.0
+"""botocore is asked again after this time. It renews them 10 minutes or more before they expire. A
+session of a directory bucket lasts 5 minutes."""
 
 _AT_AWS = re.compile(r"s3[.-]([\w.-]+\.)?amazonaws\.com(\.cn)?")
 _HINT = "it uses AWS_* variables, ~/.aws or its role; set AWS_SKIP_SIGNATURE to true to use none"
@@ -60,11 +64,9 @@ def access_to(bucket: str, region: str = "") -> Access:
         url = str(endpoint / bucket)
     service = AWS_HOST if _AT_AWS.fullmatch(host) else host
     if is_on(os.environ.get("AWS_VIRTUAL_HOSTED_STYLE_REQUEST")) and service != AWS_HOST:
-        url = str(endpoint).rstrip("/")  # the library's way to say that it includes the bucket
-    config = {"region": region, "endpoint": url, "aws_endpoint_url_s3": url}
-    config["virtual_hosted_style_request"] = "true"  # so the library adds only the key to that URL
-    if signature == "v4-s3express":
-        config["s3_express"] = "true"
+        url = str(endpoint).rstrip("/")  # it includes the bucket
+    directory = bucket if signature == "v4-s3express" else ""
+    pays = is_on(os.environ.get("AWS_REQUEST_PAYER", "").replace("requester", "true"))
     left_out = {
         "addressing_style": has_no_host,
         "signature_version": signature not in ("v4", "s3v4", "v4-s3express"),
@@ -75,14 +77,15 @@ def access_to(bucket: str, region: str = "") -> Access:
         _leave_logins_to_the_command(session)
     at_aws = (AWS_HOST, f"{bucket}.{AWS_HOST}") if service == AWS_HOST else ()
     return Access(
-        kind="S3Store",
+        scheme="s3",
         bucket=bucket,
         endpoint=endpoint,
+        url=url,
         service=service,
         upstreams=(f"{bucket}.{host}", host, *at_aws),
-        config=config,
-        client_options=_authorities(session),
-        credentials=None if is_unsigned else partial(_credentials, session),
+        headers={"x-amz-request-payer": "requester"} if pays else {},
+        authorities=_authorities(session),
+        log_in=fixed(ANONYMOUS) if is_unsigned else partial(_log_in, session, region, directory),
         credentials_hint=_HINT,
         relocated=partial(_relocated, session, bucket, region),
         warnings=tuple(f"the AWS setting {key} is not used" for key in left_out if left_out[key]),
@@ -90,7 +93,7 @@ def access_to(bucket: str, region: str = "") -> Access:
 
 
 def _client(session: Session, config: Config | None = None) -> Any:
-    """A client that looks for no credentials. AWS_ENDPOINT is a variable of the library, and counts
+    """A client that looks for no credentials. AWS_ENDPOINT is a variable of other tools, and counts
     where botocore would ask AWS."""
     create = partial(
         session.create_client, "s3", aws_access_key_id="-", aws_secret_access_key="-", config=config
@@ -126,15 +129,15 @@ def _relocated(session: Session, bucket: str, tried: str) -> Access | None:
         except exceptions.ClientError as error:
             answer = error.response
         except exceptions.BotoCoreError:
-            return None
+            return None  # the caller reports the refusal that made it ask
     region = answer["ResponseMetadata"]["HTTPHeaders"].get("x-amz-bucket-region", tried)
     return access_to(bucket, region) if region != tried else None
 
 
-def _authorities(session: Session) -> dict[str, bytes]:
+def _authorities(session: Session) -> str:
     path = session.get_config_variable("ca_bundle") or os.environ.get("REQUESTS_CA_BUNDLE")
     try:
-        return {"root_certificate": Path(path).expanduser().read_bytes()} if path else {}
+        return Path(path).expanduser().read_text("ascii", errors="ignore") if path else ""
     except OSError as error:
         raise ConfigurationError(
             f"cannot read the CA bundle {path!a}: {error.strerror}",
@@ -163,7 +166,31 @@ def _leave_logins_to_the_command(session: Session) -> None:
     session.get_component("credential_provider").insert_after("env", provider)
 
 
-def _credentials(session: Session) -> dict[str, Any]:
+async def _log_in(session: Session, region: str, directory: str, _http: StoreClient) -> Signer:
+    """`directory` names the bucket if it is one of S3 Express, which wants a session."""
+    credentials = await in_detached_thread(_credentials, session)
+    service, added = "s3", {}
+    if directory:
+        given = await in_detached_thread(_directory_session, session, directory)
+        credentials = ReadOnlyCredentials(given["AccessKeyId"], given["SecretAccessKey"], None)
+        service, added = "s3express", {"x-amz-s3session-token": given["SessionToken"]}
+    signer = S3SigV4Auth(credentials, service, region)
+
+    def sign(method: str, url: URL, headers: dict[str, str]) -> URL:
+        request = AWSRequest(method, str(url), headers | added)
+        signer.add_auth(request)
+        headers.update(request.headers.items())
+        return url
+
+    return Signer(sign, CREDENTIALS_LAST_S)
+
+
+def _directory_session(session: Session, bucket: str) -> Any:
+    with _explaining(), closing(session.create_client("s3")) as client:
+        return client.create_session(Bucket=bucket, SessionMode="ReadOnly")["Credentials"]
+
+
+def _credentials(session: Session) -> Any:
     with _explaining():
         try:
             found = session.get_credentials()
@@ -176,12 +203,7 @@ def _credentials(session: Session) -> dict[str, Any]:
             ) from None
     if current is None:
         raise ConfigurationError("that machine has no credentials for S3", hint=_HINT)
-    return {
-        "access_key_id": current.access_key,
-        "secret_access_key": current.secret_key,
-        "token": current.token or None,
-        "expires_at": clocks.utc_now() + CREDENTIALS_LAST,
-    }
+    return current
 
 
 @contextmanager

@@ -1,81 +1,249 @@
 """The account, endpoint and credentials for Azure Blob Storage, from the variables of the command
-`az`. The library itself finds service principals, and workload and managed identities."""
+`az` and of Azure's SDKs."""
 
 from __future__ import annotations
 
+import base64
+import hmac
 import os
 import re
 import shutil
+import subprocess
+from email.utils import formatdate
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import quote, unquote
 
+import msgspec
+from aiohttp import hdrs
+from yarl import URL
+
+from strew import clocks
 from strew.errors import ConfigurationError
-from strew.mirrors.sources.cloud import Access, endpoint_from, first_of, is_on
+from strew.mirrors.sources.cloud import (
+    ANONYMOUS,
+    Access,
+    LogIn,
+    Signer,
+    endpoint_from,
+    first_of,
+    fixed,
+    granted,
+    in_brackets,
+    is_on,
+    with_token,
+)
+from strew.mirrors.sources.store_client import StoreClient
+from strew.tasks import in_detached_thread
 
 AZURE_SUFFIX = "core.windows.net"
 CONNECTION_STRING = "AZURE_STORAGE_CONNECTION_STRING"
+API_VERSION = "2023-11-03"
 
+COMMAND_WITHIN_S = 50.0
+
+COMMAND_TOKEN_S = 240.0
+"""The command `az` gives a token that is valid for at least 5 minutes."""
+
+_RESOURCE = "https://storage.azure.com"
+_SCOPE = f"{_RESOURCE}/.default"
 _LEFT_OUT = ("AZURE_CLIENT_CERTIFICATE_PATH", "AZURE_USERNAME")
+
+
+class _Account(NamedTuple):
+    """`log_in` counts if there is neither a key nor a shared access signature."""
+
+    name: str
+    endpoint: str
+    log_in: LogIn
+    key: str = ""
+    signature: str = ""
+
+
+class _Printed(msgspec.Struct, rename="camel"):
+    access_token: str
 
 
 def access_to(container: str) -> Access:
     """To be called in a thread. Raises ConfigurationError if the settings cannot be used."""
     text = os.environ.get(CONNECTION_STRING)
-    config = _from_connection_string(text) if text else _from_variables()
-    endpoint = endpoint_from(config["endpoint"], "Azure Blob Storage")
+    account = _from_connection_string(text) if text else _from_variables()
+    endpoint = endpoint_from(account.endpoint, "Azure Blob Storage")
     host = endpoint.host or ""
-    config["account_name"] = config["account_name"] or endpoint.name or host.partition(".")[0]
+    name = account.name or endpoint.name or host.partition(".")[0]
+    log_in = account.log_in
+    if is_on(os.environ.get("AZURE_SKIP_SIGNATURE")):
+        log_in = fixed(ANONYMOUS)
+    elif account.key:
+        log_in = fixed(_with_key(name, account.key))
+    elif account.signature:
+        log_in = fixed(_with_signature(account.signature))
     own = f"{container.removeprefix('$')}.{host}"
     return Access(
-        kind="AzureStore",
+        scheme="az",
         bucket=container,
         endpoint=endpoint,
-        service=f"{host}/{config['account_name']}",
+        url=str(endpoint / container),
+        service=f"{host}/{name}",
         # An account may be listed for public downloads, which must not open private containers.
         upstreams=(own,) if host.endswith(f".{AZURE_SUFFIX}") else (own, host),
-        config={key: value for key, value in config.items() if value},
+        headers={"x-ms-version": API_VERSION},
+        log_in=log_in,
         credentials_hint="it uses AZURE_* variables, 'az login' or its managed identity; "
         "set AZURE_SKIP_SIGNATURE to true to use none",
         warnings=tuple(f"{name} is not used" for name in _LEFT_OUT if os.environ.get(name)),
     )
 
 
-def _from_connection_string(text: str) -> dict[str, str]:
+def _value(*names: str) -> str:
+    return first_of(os.environ, *names)
+
+
+def _from_connection_string(text: str) -> _Account:
     """It stands alone: credentials in other variables may be those of another account."""
     pairs = (part.partition("=") for part in text.strip("\"' \n").split(";"))
     fields = {key.strip().lower(): value.strip() for key, _, value in pairs}
     if is_on(fields.get("usedevelopmentstorage")):
         raise _no_shorthand("UseDevelopmentStorage")
-    account = fields.get("accountname", "")
+    name = fields.get("accountname", "")
     endpoint = fields.get("blobendpoint") or _endpoint_of(
-        account,
+        name,
         fields.get("defaultendpointsprotocol", "https"),
         fields.get("endpointsuffix", AZURE_SUFFIX),
     )
-    config = {"account_name": account, "endpoint": endpoint.rstrip("/"), "use_emulator": "false"}
-    secret = _secret(fields.get("accountkey", ""), fields.get("sharedaccesssignature", ""))
-    return config | (secret or {"skip_signature": "true"})
+    key, signature = fields.get("accountkey", ""), fields.get("sharedaccesssignature", "")
+    return _Account(name, endpoint, fixed(ANONYMOUS), key, signature)
 
 
-def _from_variables() -> dict[str, str]:
-    value = partial(first_of, os.environ)
-    if is_on(value("AZURE_STORAGE_USE_EMULATOR")):
+def _from_variables() -> _Account:
+    if is_on(_value("AZURE_STORAGE_USE_EMULATOR")):
         raise _no_shorthand("AZURE_STORAGE_USE_EMULATOR")
-    account = value("AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME")
-    endpoint = value("AZURE_STORAGE_SERVICE_ENDPOINT", "AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT")
-    config = {"account_name": account, "endpoint": endpoint.rstrip("/") or _endpoint_of(account)}
-    if value("AZURE_STORAGE_AUTH_MODE").lower() == "login":
-        return config | {"use_azure_cli": "true", "credential_type": "azure_cli"}
-    if _is_logged_in() and not value("AZURE_USE_AZURE_CLI"):
-        config["use_azure_cli"] = "true"  # the library prefers the credentials in variables
-    key = value("AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY")
-    return config | _secret(key, value("AZURE_STORAGE_SAS_TOKEN"))
+    name = _value("AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME")
+    endpoint = _value("AZURE_STORAGE_SERVICE_ENDPOINT", "AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT")
+    endpoint = endpoint.rstrip("/") or _endpoint_of(name)
+    if _value("AZURE_STORAGE_AUTH_MODE").lower() == "login":
+        return _Account(name, endpoint, _of_command)
+    key = _value("AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY")
+    signature = _value("AZURE_STORAGE_SAS_TOKEN", "AZURE_STORAGE_SAS_KEY")
+    return _Account(name, endpoint, _identity(), key, signature)
 
 
-def _secret(key: str, signature: str) -> dict[str, str]:
-    if key:
-        return {"credential_type": "access_key", "account_key": key}
-    return {"credential_type": "sas_token", "sas_key": signature} if signature else {}
+def _identity() -> LogIn:
+    if token := _value("AZURE_STORAGE_TOKEN"):
+        return fixed(with_token(token))
+    tenant = _value("AZURE_TENANT_ID", "AZURE_STORAGE_TENANT_ID")
+    client = _value("AZURE_CLIENT_ID", "AZURE_STORAGE_CLIENT_ID")
+    secret = _value("AZURE_CLIENT_SECRET", "AZURE_STORAGE_CLIENT_SECRET")
+    token_file = _value("AZURE_FEDERATED_TOKEN_FILE")
+    if tenant and client and (token_file or secret):
+        return partial(_of_application, tenant, client, secret, token_file)
+    wish = _value("AZURE_USE_AZURE_CLI")
+    if is_on(wish) if wish else _is_logged_in():
+        return _of_command
+    return partial(_of_machine, client)
+
+
+def _with_key(account: str, key: str) -> Signer:
+    """Azure's scheme Shared Key, for requests without a body and without conditions."""
+    try:
+        secret = base64.b64decode(key.strip(), validate=True)
+    except ValueError:
+        raise ConfigurationError(
+            f"the key of the storage account {account!a} is not in base64",
+            hint=f"check AZURE_STORAGE_KEY and {CONNECTION_STRING}",
+        ) from None
+
+    def sign(method: str, url: URL, headers: dict[str, str]) -> URL:
+        headers["x-ms-date"] = formatdate(clocks.unix_s(), usegmt=True)
+        lines = [method, *[""] * 10, headers.get(hdrs.RANGE, "")]
+        lines += (f"{name}:{headers[name]}" for name in sorted(headers) if name.startswith("x-ms-"))
+        lines.append(f"/{account}{url.raw_path}")
+        lines += (f"{name}:{text}" for name, text in sorted(url.query.items()))
+        digest = hmac.digest(secret, "\n".join(lines).encode(), "sha256")
+        headers[hdrs.AUTHORIZATION] = f"SharedKey {account}:{base64.b64encode(digest).decode()}"
+        return url
+
+    return Signer(sign)
+
+
+def _with_signature(signature: str) -> Signer:
+    """Tools print a shared access signature with or without a question mark and quoting."""
+    pairs = (part.partition("=") for part in signature.strip().lstrip("?").split("&") if part)
+    query = "&".join(f"{quote(name)}={quote(unquote(text), safe='')}" for name, _, text in pairs)
+
+    def sign(_method: str, url: URL, _headers: dict[str, str]) -> URL:
+        return URL(f"{url}{'&' if url.raw_query_string else '?'}{query}", encoded=True)
+
+    return Signer(sign)
+
+
+async def _of_application(
+    tenant: str, client: str, secret: str, token_file: str, http: StoreClient
+) -> Signer:
+    """The token of a workload identity, whose file Kubernetes renews, or of a service principal."""
+    form = {"grant_type": "client_credentials", "client_id": client, "scope": _SCOPE}
+    if token_file:
+        form["client_assertion_type"] = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
+        form["client_assertion"] = await in_detached_thread(_federated_token, token_file)
+    else:
+        form["client_secret"] = secret
+    authority = _value("AZURE_AUTHORITY_HOST") or "login.microsoftonline.com"
+    server = endpoint_from(authority if "://" in authority else f"https://{authority}", "Entra ID")
+    return await granted(http, server / tenant / "oauth2/v2.0/token", {}, form)
+
+
+def _federated_token(path: str) -> str:
+    try:
+        return Path(path).read_text("ascii", errors="replace").strip()
+    except OSError as error:
+        raise ConfigurationError(
+            f"cannot read {path!a}: {error.strerror}", hint="check AZURE_FEDERATED_TOKEN_FILE"
+        ) from None
+
+
+async def _of_machine(client: str, http: StoreClient) -> Signer:
+    """The token of a managed identity. App Service names its own server, and a secret for it."""
+    server = _value("AZURE_MSI_ENDPOINT", "AZURE_IDENTITY_ENDPOINT", "IDENTITY_ENDPOINT")
+    server = server or "http://169.254.169.254/metadata/identity/oauth2/token"
+    identities = {
+        "object_id": _value("AZURE_OBJECT_ID"),
+        "msi_res_id": _value("AZURE_MSI_RESOURCE_ID"),
+        "client_id": client,
+    }
+    query = [("api-version", "2019-08-01"), ("resource", _RESOURCE)]
+    query += [pair for pair in identities.items() if pair[1]][:1]
+    headers = {"Metadata": "true"}
+    if secret := _value("IDENTITY_HEADER"):
+        headers["X-Identity-Header"] = secret
+    url = endpoint_from(server, "the managed identity").with_query(query)
+    return await granted(http, url, headers)
+
+
+async def _of_command(_http: StoreClient) -> Signer:
+    return with_token(await in_detached_thread(_printed_token), COMMAND_TOKEN_S)
+
+
+def _printed_token() -> str:
+    words = ("az", "account", "get-access-token", "--output", "json", "--scope", _SCOPE)
+    try:
+        done = subprocess.run(
+            words, stdin=subprocess.DEVNULL, capture_output=True, timeout=COMMAND_WITHIN_S
+        )
+        if not done.returncode:
+            return msgspec.json.decode(done.stdout, type=_Printed).access_token
+        said = in_brackets(done.stderr.decode(errors="replace"))
+        reason = f"it ended with {done.returncode}{said}"
+    except OSError as error:
+        reason = str(error.strerror)
+    except subprocess.TimeoutExpired:
+        reason = f"it did not end within {COMMAND_WITHIN_S:.0f} s"
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        reason = "it printed something else"
+    raise ConfigurationError(
+        f"the command 'az' gave no token: {reason}",
+        hint="run 'az login' as the user of that process",
+    )
 
 
 def _endpoint_of(account: str, scheme: str = "https", suffix: str = AZURE_SUFFIX) -> str:
@@ -88,7 +256,8 @@ def _endpoint_of(account: str, scheme: str = "https", suffix: str = AZURE_SUFFIX
 
 
 def _is_logged_in() -> bool:
-    """`az logout` leaves the file, without a user."""
+    """`az logout` leaves the file, without a user. If this process cannot read the file, neither
+    can the command that it would run."""
     folder = os.environ.get("AZURE_CONFIG_DIR") or os.path.expanduser("~/.azure")
     try:
         has_user = b'"user"' in Path(folder, "azureProfile.json").read_bytes()

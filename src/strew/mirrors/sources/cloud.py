@@ -2,39 +2,62 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Literal, NamedTuple
+from urllib.parse import urlencode
 
+import msgspec
+from aiohttp import hdrs
 from yarl import URL
 
-from strew.errors import ConfigurationError, DeniedError
-from strew.mirrors.sources.upstream import Allowed
+from strew import clocks
+from strew.errors import ConfigurationError, DeniedError, UnavailableError
+from strew.mirrors.sources.retries import BUSY
+from strew.mirrors.sources.store_client import StoreClient
+from strew.mirrors.sources.upstream import Allowed, read_body
+from strew.mirrors.sources.web import REASON_CHARS_MAX, bearer, pieces_of
 
-if TYPE_CHECKING:
-    from obstore.store import ObjectStore
+TOKEN_BYTES_MAX = 1 << 20
 
-LIBRARY_RETRIES = 3
-"""Of each request, within a second or two. A `Source` adds its own, with longer pauses."""
+FOREVER_S = float("inf")
+
+Sign = Callable[[str, URL, dict[str, str]], URL]
+"""Adds credentials to the headers of a request with this method, and gives the URL for it."""
+
+
+class Signer(NamedTuple):
+    """Credentials, which are to be renewed after `lasts_s`."""
+
+    sign: Sign
+    lasts_s: float = FOREVER_S
+
+
+LogIn = Callable[[StoreClient], Awaitable[Signer]]
+"""Gets credentials. Raises UnavailableError if another try may help, else another StrewError."""
+
+ANONYMOUS = Signer(lambda _method, url, _headers: url)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """The settings for one bucket. Only `open` and `relocated` make requests or run programs."""
+    """The settings for one bucket. Only `log_in` and `relocated` make requests or run programs."""
 
-    kind: Literal["S3Store", "GCSStore", "AzureStore"]
+    scheme: Literal["s3", "gs", "az"]
     bucket: str
     endpoint: URL
+    url: str
+    """That of the bucket. The URL of an object is this, a slash and its key."""
     service: str
     """Tells this bucket from others of the same name."""
     upstreams: tuple[str, ...]
     """The names of which --mirror-upstream must allow one. A refusal recommends the last."""
-    config: Mapping[str, str] = field(repr=False)
-    """It takes precedence over the variables that the library reads by itself."""
-    client_options: Mapping[str, Any] = field(default_factory=dict)
-    credentials: Callable[[], Mapping[str, Any]] | None = None
-    """None if the library finds them."""
+    headers: Mapping[str, str] = field(default_factory=dict)
+    """They are sent with each request."""
+    authorities: str = field(default="", repr=False)
+    """Certificates that are trusted besides those of the system."""
+    log_in: LogIn = field(repr=False)
     credentials_hint: str
     relocated: Callable[[], Access | None] = lambda: None
     """Gives the settings for the bucket's region, if the store names another."""
@@ -51,24 +74,69 @@ class Access:
                 return
         allowed.check_host(recommended)
 
-    def open(self) -> ObjectStore:
-        """To be called in a thread. Raises ConfigurationError, or an error of the library."""
-        import obstore.store
 
-        if self.credentials is not None:
-            self.credentials()  # here, so that a failure keeps its message
-        store: ObjectStore = getattr(obstore.store, self.kind)(
-            self.bucket,
-            config=self.config,
-            client_options={"allow_http": self.endpoint.scheme == "http", **self.client_options},
-            retry_config={"max_retries": LIBRARY_RETRIES},
-            credential_provider=self.credentials,
+def fixed(signer: Signer) -> LogIn:
+    """For credentials that are known already."""
+
+    async def log_in(_http: StoreClient) -> Signer:
+        return signer
+
+    return log_in
+
+
+def with_token(token: str, lasts_s: float = FOREVER_S) -> Signer:
+    """Sends an access token of OAuth."""
+
+    def sign(_method: str, url: URL, headers: dict[str, str]) -> URL:
+        headers.update(bearer(token.strip()))
+        return url
+
+    return Signer(sign, lasts_s)
+
+
+class _Grant(msgspec.Struct):
+    """RFC 6749, sections 5.1 and 5.2. Azure's App Service gives only `expires_on`."""
+
+    access_token: str = ""
+    expires_in: float | None = None
+    expires_on: float = 0.0
+    error: str = ""
+    error_description: str = ""
+
+
+async def granted(
+    http: StoreClient, url: URL, headers: Mapping[str, str], form: Mapping[str, str] | None = None
+) -> Signer:
+    """The access token that a server gives for a GET, or for a POST of `form`. Raises DeniedError
+    if it refuses, or UnavailableError."""
+    method, body = hdrs.METH_GET, None
+    if form is not None:
+        method, body = hdrs.METH_POST, urlencode(form).encode()
+        headers = {**headers, hdrs.CONTENT_TYPE: "application/x-www-form-urlencoded"}
+    async with http.open(method, url, headers, body=body, is_for_token=True) as response:
+        answer = await read_body(pieces_of(response), TOKEN_BYTES_MAX)
+    try:
+        grant = msgspec.json.decode(answer, type=_Grant, strict=False)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        grant = _Grant()  # the status is reported
+    if response.status == 200 and grant.access_token:
+        left_s = (
+            grant.expires_on - clocks.unix_s() if grant.expires_in is None else grant.expires_in
         )
-        return store
+        return with_token(grant.access_token, left_s / 2)
+    words = in_brackets(grant.error, grant.error_description) or " without a token"
+    kind = UnavailableError if response.status in BUSY else DeniedError
+    raise kind(f"{url.host} answered {response.status}{words}")
+
+
+def in_brackets(*texts: str) -> str:
+    """The first lines of what a server or a program has said, to be added to a message."""
+    said = ": ".join(text.strip().splitlines()[0] for text in texts if text.strip())
+    return f" ({said[:REASON_CHARS_MAX]!a})" if said else ""
 
 
 def is_on(text: str | None) -> bool:
-    """Whether the library takes the value of a variable as true."""
+    """Whether the value of a variable means true."""
     return (text or "").lower() in ("true", "1", "yes", "y", "on")
 
 
