@@ -281,3 +281,16 @@ def test_a_model_is_downloaded_while_it_is_read(origin: Origin, tmp_path: Path) 
         assert content_of(tmp_path / name) == files
     assert not hidden(tmp_path) and not (tmp_path / "three").exists()
     assert origin.hub.sent_bytes - sent_bytes < 1.02 * len(files["model.bin"])
+
+
+def test_a_push_does_not_join_the_reading_of_an_older_commit(origin: Origin) -> None:
+    words = ("push", "hf://org/moving", "moving:1")
+    publish(
+        origin.hub, "8" * 40, {"model.bin": random.Random(8).randbytes(3_000_000)}, "org/moving"
+    )
+    with paused(origin.hub, 2_000_000):
+        first = origin.start(*words)
+        until(lambda: any("8" * 40 + "/model" in seen[1] for seen in origin.hub.requests), "a read")
+        publish(origin.hub, "9" * 40, {"model.bin": b"newer"}, "org/moving")
+        assert origin.call(*words)["size_bytes"] == len(b"newer")
+        first.stop(signal.SIGINT)

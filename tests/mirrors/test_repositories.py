@@ -7,14 +7,16 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
-from strew.errors import DeniedError, UsageError
+from strew.errors import DeniedError, NotFoundError, UsageError
+from strew.limits.backoff import Backoff
+from strew.mirrors.sources import retries
 from strew.mirrors.sources.addresses import Sources
 from strew.mirrors.sources.models import at_hub, parse_address
 from strew.mirrors.sources.repositories import HubCaller, HubRepository, Repositories
 from strew.mirrors.sources.retries import SourceRefused
 from strew.settings.config import load
 from tests.mirrors.sources import Source
-from tests.mirrors.test_hub import COMMIT, FILES, LARGE, REPOSITORY, publish
+from tests.mirrors.test_hub import COMMIT, FILES, LARGE, NEXT_COMMIT, REPOSITORY, publish
 from tests.mirrors.test_source import joined
 
 MODEL = HubRepository("models", REPOSITORY)
@@ -68,6 +70,40 @@ async def test_no_member_reads_the_lists_of_what_is_to_be_published(
             await sources.remote(f"hf://{REPOSITORY}", publishes=False)
     finally:
         await sources.close()
+
+
+@pytest.mark.parametrize("token", ["hf_machine", ""])
+async def test_a_push_always_asks_what_a_branch_stands_for(
+    hub: Source, monkeypatch: pytest.MonkeyPatch, token: str
+) -> None:
+    monkeypatch.setenv("HF_TOKEN", token)
+    monkeypatch.setenv("HF_TOKEN_PATH", "/nonexistent")
+    monkeypatch.setattr(retries, "BACKOFF", Backoff(first_s=0.001, max_s=0.001))
+    settings = load({"hf-upstream": hub.url("")}, environ={}, role="node").settings
+    sources, address = Sources(settings, lambda _: None), f"hf://{REPOSITORY}@main"
+    try:
+        for commit in (COMMIT, NEXT_COMMIT):
+            publish(hub, commit, FILES)
+            assert commit in (await sources.remote(address, publishes=True)).mark
+        hub.limited, hub.limiting = 1000, (502, {})
+        with pytest.raises(SourceRefused, match="502"):
+            await sources.remote(address, publishes=True)
+    finally:
+        await sources.close()
+
+
+async def test_a_hub_without_lists_gives_single_files(
+    repositories: Repositories, hub: Source
+) -> None:
+    hub.files = {path: content for path, content in hub.files.items() if "/tree/" not in path}
+    address = f"hf://{REPOSITORY}"
+    for name in ("config.json", WEIGHTS):
+        remote = await at_hub(repositories, f"{address}/{name}", HubCaller(), as_cache=False)
+        assert await joined(remote.read()) == FILES[name]
+    snapshot = await repositories.snapshot(MODEL, "main", HubCaller())
+    assert await snapshot.file("missing") is None
+    with pytest.raises(NotFoundError, match=r"cannot list the files of 'org/model'.* answered 404"):
+        await at_hub(repositories, address, HubCaller(), as_cache=False)
 
 
 @pytest.mark.parametrize("is_valid", [True, False])

@@ -1,8 +1,9 @@
 """Reads what is at an address into the store of this process: to be published, or for `strew get`.
 
 Each request belongs to a job, and repeating it tells how far that is. Requests for an address that
-is being read share one job. The reading itself is a content (strew.mirrors.engine.contents), which
-spreads meanwhile, and is not read again while it is the same.
+is being read share one job, but each push of a model or a bucket looks up what is there now. The
+reading itself is a content (strew.mirrors.engine.contents), which spreads meanwhile, and is not
+read again while it is the same.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from strew.api.server.bodies import body_of
 from strew.api.server.gate import Handler, named_in
 from strew.api.server.responses import json_response
 from strew.content.digest import ArtifactId
+from strew.content.reference import BUCKET_SCHEMES
 from strew.content.selection import Selection
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import (
@@ -79,6 +81,8 @@ class _What(NamedTuple):
     """The name that it is to get. Only with one are the credentials of this machine used."""
     is_direct: bool
     """See strew.api.formats.values.DIRECT."""
+    only_for: str
+    """The command that has this job to itself; empty if it is shared."""
 
 
 @dataclass(eq=False)
@@ -140,6 +144,8 @@ class Imports:
     ) -> ImportReport:
         """Begin a job, or tell how far it is. With `reference` the caller may publish under that
         name. Raises UnavailableError if too many jobs run, and UsageError for a bad pattern."""
+        # What these addresses stand for may have changed since another job has looked them up.
+        is_own = bool(reference) and request.address.partition("://")[0] in ("hf", *BUCKET_SCHEMES)
         what = _What(
             request.address,
             request.sha256,
@@ -148,6 +154,7 @@ class Imports:
             Selection.of(request.include, request.exclude),
             reference,
             is_direct,
+            request.job if is_own else "",
         )
         caller = self._callers.get(request.job)
         if caller is None or caller.job.what != what:

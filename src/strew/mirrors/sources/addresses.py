@@ -44,8 +44,10 @@ class Sources:
         self.repositories = Repositories(
             settings.hf_upstream, hosts, on_bytes, read_page, find_stored
         )
-        self._published = Repositories(settings.hf_upstream, hosts, on_bytes, None, find_stored)
-        """For what is to be published: no other member has a say in its commit and digests."""
+        self._published = Repositories(
+            settings.hf_upstream, hosts, on_bytes, None, find_stored, always_asks=True
+        )
+        """For what is to be published: only the hub has a say in its commit and digests."""
 
     async def close(self) -> None:
         """End all requests."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import replace
 from typing import NamedTuple
@@ -22,6 +23,7 @@ from strew.mirrors.sources.repositories import (
     Repositories,
     TreeEntry,
     checked_path,
+    may_lack_lists,
 )
 from strew.mirrors.sources.retries import SourceRefused
 from strew.tasks import in_thread
@@ -133,7 +135,7 @@ async def _files_below(
             elif len(left_out) < LEFT_OUT_MAX:
                 left_out.add(inside.partition("/")[0])
 
-    async with aclosing(snapshot.entries(folder)) as pages:
+    async with aclosing(_listed(snapshot, folder)) as pages:
         async for entries in pages:
             if not snapshot.is_public:
                 await _explain_hidden_digests(snapshot, entries)
@@ -142,6 +144,23 @@ async def _files_below(
     if folder and not (files or left_out):
         raise NotFoundError(f"the repository has no {quoted(folder)}", hint="check the address")
     return files, left_out
+
+
+async def _listed(snapshot: CommitView, folder: str) -> AsyncGenerator[list[TreeEntry], None]:
+    """The pages of a list. That the hub has none does not mean that it has no such files."""
+    try:
+        async with aclosing(snapshot.entries(folder)) as pages:
+            async for entries in pages:
+                yield entries
+    except SourceRefused as refused:
+        if not may_lack_lists(refused):
+            raise
+        name = snapshot.repository.name
+        raise NotFoundError(
+            f"cannot list the files of {quoted(f'{name}/{folder}'.rstrip('/'))}: {refused.message}",
+            hint=f"check the address; if this hub has no API for lists, name one file, as in "
+            f"hf://{name}/config.json",
+        ) from None
 
 
 async def _explain_hidden_digests(snapshot: CommitView, entries: list[TreeEntry]) -> None:

@@ -198,7 +198,8 @@ def checked_path(path: str) -> str:
 
 class Repositories:
     """The hub at `base`, and the `hosts` that it may redirect to besides HUB_HOSTS. Without
-    `read_page` this node reads all pages itself. The caller closes it.
+    `read_page` this node reads all pages itself. With `always_asks` no earlier answer says what a
+    branch or a tag stands for, not even while the hub is down. The caller closes it.
 
     Methods raise SourceRefused with the hub's answer, or another StrewError."""
 
@@ -209,8 +210,11 @@ class Repositories:
         on_bytes: Callable[[int], None] = lambda _: None,
         read_page: ReadPage | None = None,
         find_stored: FindStored | None = None,
+        *,
+        always_asks: bool = False,
     ) -> None:
         self.base = base
+        self._always_asks = always_asks
         self.find_stored = find_stored
         host = URL(base).host or ""
         self.upstream = Upstream(Allowed((host, *HUB_HOSTS, *hosts), (host,)), on_bytes)
@@ -274,6 +278,8 @@ class Repositories:
 
     async def own_page(self, location: Location) -> Page:
         """A page that this node reads itself. One for everybody is kept while the hub is away."""
+        if self._always_asks and not location.fixed:
+            return await _page_at(location)
         token = location.token
         fresh_s = FRESH_S if not location.fixed else ADMITTED_S if token else math.inf
         key, request = (_digest(token), location.key), partial(_page_at, location)
@@ -284,6 +290,8 @@ class Repositories:
             async with aclosing(self.pages(repository, ("revision", revision), "", token)) as pages:
                 return (await anext(pages)).decoded(_Info)
 
+        if self._always_asks:
+            return await request()
         return await self._infos.get((repository, revision, _digest(token)), request, PARSED_S)
 
     async def _access(self, repository: HubRepository, caller: HubCaller) -> _Access:
@@ -341,8 +349,7 @@ class CommitView:
         The first page of the list has all files of most repositories. Beyond it the hub is asked
         for this file alone, and from the second such file on for one more page as well."""
         checked_path(path)
-        if self.is_public:
-            tree = await self._tree()
+        if self.is_public and (tree := await self._tree_if_offered()) is not None:
             if path not in tree.entries and tree.query is not None:
                 tree.misses += 1
                 if tree.misses > 1 and len(tree.entries) < TREE_ENTRIES_MAX:
@@ -417,6 +424,14 @@ class CommitView:
         key = (_digest(self._token), self.repository, self.commit)
         return await self._hub.trees.get(key, request, ADMITTED_S)
 
+    async def _tree_if_offered(self) -> _Tree | None:
+        try:
+            return await self._tree()
+        except SourceRefused as refused:
+            if not may_lack_lists(refused):
+                raise
+        return None
+
     async def _extend(self, tree: _Tree) -> None:
         """Read the next page, unless another request does meanwhile."""
         query = tree.query
@@ -460,7 +475,15 @@ class CommitView:
             raise
         if expected is not None:
             return HubFile(path, expected)
-        file = next((entry.file() for entry in await self.entries_at((path,))), None)
+        try:
+            file = next((entry.file() for entry in await self.entries_at((path,))), None)
+        except SourceRefused as refused:
+            if not may_lack_lists(refused):
+                raise
+            raise ProtocolError(
+                f"the hub names no size and digest for {path[:200]!a}, and does not list its "
+                f"files: {refused.message}"
+            ) from None
         if file is not None and not self.is_public:  # the answer may have been a page to log in
             url = self._url(path)
             own = Location(self._hub.upstream, url, token=self._token)
@@ -491,6 +514,12 @@ class CommitView:
             return Expected(int(size), sha256=digest)
         # a digest of 64 digits may be git's or that of a large file: the list knows
         return Expected(int(size), git_blob=digest) if len(digest) != _SHA256_CHARS else None
+
+
+def may_lack_lists(refused: SourceRefused) -> bool:
+    """Whether a refusal of a list may come from a hub that has no such API. One that has it says
+    in a header what it does not find."""
+    return refused.status in (404, 405, 501) and ERROR_CODE not in refused.headers
 
 
 def _token_for(access: _Access, caller: HubCaller) -> str:
