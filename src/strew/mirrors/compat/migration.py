@@ -45,12 +45,20 @@ class Migration:
         self._on_moved = on_moved
         self._waiting: dict[str, SourceRecord] = {}
         self._moving: dict[str, asyncio.Task[None]] = {}
+        self._is_postponed = False
+        """The list cannot be read now, so the folder stays for the next start."""
 
     def load(self) -> None:
-        """Read the list, if there is one that can be read. This blocks."""
-        with contextlib.suppress(OSError, msgspec.DecodeError):
-            raw = (self._folder / LIST_NAME).read_bytes()
-            listed = msgspec.json.decode(raw, type=dict[str, _Listed])
+        """Read the list. Contents without a valid one are of no use. This blocks."""
+        path = self._folder / LIST_NAME
+        try:
+            listed = msgspec.json.decode(path.read_bytes(), type=dict[str, _Listed])
+        except (FileNotFoundError, NotADirectoryError, msgspec.DecodeError):
+            pass
+        except OSError as error:
+            self._is_postponed = True
+            _log.warning("cannot read a list of contents", file=str(path), reason=error.strerror)
+        else:
             oldest_first = sorted(listed.items(), key=lambda item: item[1].read_s)
             self._waiting = {key: entry.record for key, entry in oldest_first}
 
@@ -58,7 +66,8 @@ class Migration:
         """Move all contents, and delete the folder."""
         for key in list(self._waiting):
             await self.take(key)
-        await in_thread(self._delete)
+        if not self._is_postponed:
+            await in_thread(self._delete)
         await self._host.keep_cache_limit()
 
     async def close(self) -> None:

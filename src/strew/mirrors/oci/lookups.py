@@ -104,8 +104,9 @@ class Lookups:
             if answer.found is None:
                 await content.stored()  # else it could overwrite a grant that is `put` next
         if answer.found is None:
-            status = answer.status if answer.status in HIDDEN else 404
-            raise SourceRefused(status, f"the registry answered {status}")
+            if answer.status not in HIDDEN:
+                raise ProtocolError("another node gave no valid answer of the registry")
+            raise SourceRefused(answer.status, f"the registry answered {answer.status}")
         if not is_digest(answer.found.digest):
             raise ProtocolError("another node named no valid digest")
         return answer.found
@@ -143,4 +144,4 @@ def _answer_in(record: SourceRecord) -> _Answer:
     try:
         return msgspec.json.decode(record.headers.get(_ANSWER, ""), type=_Answer)
     except msgspec.DecodeError:
-        return _Answer()
+        return _Answer(status=0)

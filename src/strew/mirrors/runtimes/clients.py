@@ -92,12 +92,24 @@ def _by_docker(url: str, image: str, within_s: float) -> None:
         )
     if CHECK_REPOSITORY in image:
         _works("docker", "image", "rm", image)  # of a check that was killed
-    elif _works("docker", "image", "inspect", image):
+    elif _docker_has(image):
         raise UsageError("docker has that image already, and would not pull", hint="name another")
     try:
         _run("docker", "pull", "--quiet", image, within_s=within_s)
     finally:
         _works("docker", "image", "rm", image)
+
+
+def _docker_has(image: str) -> bool:
+    """Raises UnavailableError unless docker says yes or no: the check deletes what it did not
+    have."""
+    try:
+        _run("docker", "image", "inspect", image)
+    except UnavailableError as error:
+        if "no such image" not in error.message.lower():
+            raise
+        return False
+    return True
 
 
 def _by_skopeo(image: str, within_s: float) -> None:

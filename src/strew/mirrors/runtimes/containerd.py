@@ -85,6 +85,8 @@ class Containerd(Runtime):
         """Configuration files that have or had a line of strew."""
         self._with_listed_certificates: list[Path] = []
         """Folders whose certificate files `add` has listed by name."""
+        self._unusable = ""
+        """Why `paths` does not know the folders that the configuration names."""
 
     def remove(self) -> set[str]:
         hosts = self.paths()
@@ -101,8 +103,10 @@ class Containerd(Runtime):
         folders = list(self.hosts_dirs)
         if self._only is None:
             folders += (one.hosts_dir for one in _INSTALLATIONS)
-            with contextlib.suppress(ConfigurationError):  # the usual folders are still cleaned
+            try:
                 folders += _Config(self.files, self.installation.config).hosts_dirs
+            except ConfigurationError as error:  # the usual folders are still cleaned
+                self._unusable = error.message
         patterns = (folder / "*" / _HOSTS for folder in dict.fromkeys(folders))
         return [path for pattern in patterns for path in self.files.matching(pattern)]
 
@@ -125,6 +129,11 @@ class Containerd(Runtime):
 
     def steps(self, *, is_removal: bool) -> list[str]:
         if is_removal:
+            if self._unusable:
+                return [
+                    f"correct {self._unusable}; then remove the mirror again, as only the usual "
+                    "folders were searched for it"
+                ]
             left = self.files.matching(self.hosts_dirs[0] / "*")
             if self._edited and left:
                 return [f"set config_path again if containerd is to read {self.hosts_dirs[0]}"]

@@ -9,10 +9,14 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
+from strew.logs import Logger
+
 RUNTIME_FOLDERS = tuple(
     Path("/etc", runtime, "certs.d") for runtime in ("containerd", "docker", "containers")
 )
 """Each has a folder for each registry, in which the files *.crt are authorities."""
+
+_log = Logger(__name__)
 
 
 def context_for(registry: str) -> ssl.SSLContext:
@@ -24,8 +28,10 @@ def context_for(registry: str) -> ssl.SSLContext:
     for folder in (above / name for above in RUNTIME_FOLDERS for name in names if registry):
         with suppress(OSError):
             for path in sorted(folder.glob("*.crt")):
-                with suppress(OSError):
+                try:
                     texts.append(path.read_text("ascii", errors="ignore"))
+                except OSError as error:
+                    _log.warning("cannot read an authority", file=str(path), reason=error.strerror)
     return context_with(*texts)
 
 

@@ -1,14 +1,18 @@
 """This machine's token for a Hugging Face hub. It is sent only to the hub that it was given for."""
 
 import os
+from functools import lru_cache
 from pathlib import Path
 
 from strew.errors import ConfigurationError, UsageError
+from strew.logs import Logger
 from strew.settings.hub import ENDPOINT, PUBLIC_HUB, endpoint_in, is_own_mirror, is_same_server
 from strew.settings.setting import parse_hub
 
 _PUBLIC_PREFIX = "hf_"
 """How the tokens of the public hub begin."""
+
+_log = Logger(__name__)
 
 
 def token_of_machine(hub: str) -> str:
@@ -39,5 +43,14 @@ def _saved_login() -> str:
     path = Path(os.path.expanduser(os.environ.get("HF_TOKEN_PATH") or f"{home}/token"))
     try:
         return path.read_text("utf-8-sig")
-    except (OSError, UnicodeDecodeError):
-        return ""
+    except OSError as error:
+        if os.path.exists(path):  # a service may be kept out of all home folders
+            _warn_once(path, error.strerror)
+    except UnicodeDecodeError:
+        _warn_once(path, "it is not in UTF-8")
+    return ""
+
+
+@lru_cache(maxsize=1)
+def _warn_once(path: Path, reason: str | None) -> None:
+    _log.warning("cannot read the token for the hub", file=str(path), reason=reason)
