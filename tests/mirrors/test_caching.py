@@ -1,4 +1,4 @@
-"""The URL mirror is a shared cache by RFC 9111, and real installers use it."""
+"""The URL mirror is a shared cache for files, and real installers use it."""
 
 from __future__ import annotations
 
@@ -19,9 +19,16 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
-from strew.api.formats.mirror_values import CompleteContent, ContentState, SourceRecord
+from strew.api.formats.mirror_values import (
+    REPLY_BYTES_MAX,
+    CompleteContent,
+    ContentState,
+    SourceRecord,
+    SourceReply,
+)
 from strew.errors import ProtocolError
 from strew.mirrors.serving.indexes import rewritten
+from strew.mirrors.sources import passing
 from strew.mirrors.sources.caching import fresh_for_s, with_max_age
 from tests.cli.processes import until
 from tests.members import Members, Process
@@ -98,6 +105,90 @@ def test_secrets_reach_only_their_host(nodes: list[Process], source: Source) -> 
     assert "secret" in str(source.requests)
     assert "secret" not in str(other.requests) + saved_by(nodes[0])
     assert "login" not in str(source.requests + other.requests)
+
+
+# --- what is passed on ----------------------------------------------------------------------------
+
+PASSED = {f"X-Own-{number}": str(number) for number in range(20)} | {"Content-MD5": "a"}
+WITHHELD = {"Set-Cookie": "a=b", "Access-Control-Allow-Origin": "*", "X-Hop": "1", "Strew-Any": "1"}
+
+
+def test_other_headers_reach_the_programs_of_all_nodes(
+    nodes: list[Process], source: Source
+) -> None:
+    source.headers = PASSED | WITHHELD | {"Connection": "X-Hop", "X-Long": "a" * 5000}
+    for node in nodes:
+        for method in ("GET", "HEAD"):
+            headers = ask(node, source, method).headers
+            assert {name: headers[name] for name in PASSED} == PASSED
+            assert not any(name in headers for name in (*WITHHELD, "X-Long", "Strew-Passed"))
+    assert source.sent_bytes == len(FILE)
+    part = ask(nodes[0], source, Range="bytes=0-9").headers
+    assert "X-Own-1" in part and "Content-MD5" not in part
+
+
+def test_a_header_that_quotes_the_query_is_left_out(nodes: list[Process], source: Source) -> None:
+    path = "/file?X-Amz-Signature=secret"
+    source.files[path], source.headers = FILE, {"X-Cache-Key": path, "X-Own": "1"}
+    headers = ask(nodes[0], source, path=path).headers
+    assert "X-Own" in headers and "X-Cache-Key" not in headers
+
+
+def test_a_confirmation_renews_the_other_headers() -> None:
+    stored, confirming = (
+        {passing.PASSED: passing.packed(h)} for h in ({"A": "1", "B": "1"}, {"b": "2"})
+    )
+    renewed = {passing.PASSED: passing.renewed(stored, confirming)}
+    assert passing.unpacked(renewed) == {"A": "1", "b": "2"}
+
+
+def answer_with(source: Source, status: int, body: bytes) -> None:
+    def answer(asked: BaseHTTPRequestHandler) -> None:
+        asked.send_response(status)
+        for name, text in (PASSED | WITHHELD | {"Content-Length": str(len(body))}).items():
+            asked.send_header(name, text)
+        asked.end_headers()
+        asked.wfile.write(body)
+
+    source._answer = answer  # type: ignore[method-assign]
+
+
+@pytest.mark.parametrize("status", [202, 203, 204, 300, 404, 499])
+def test_a_program_gets_the_status_and_the_body_of_the_source(
+    nodes: list[Process], source: Source, status: int
+) -> None:
+    answer_with(source, status, body := b"" if status == 204 else b"try 2.1")
+    for node in nodes:
+        answer = ask(node, source)
+        assert (answer.status, answer.body, answer.headers["X-Own-1"]) == (status, body, "1")
+        assert answer.headers["Content-Security-Policy"] == "sandbox"
+        assert "Set-Cookie" not in answer.headers
+
+
+def test_an_error_that_is_too_long_keeps_its_status(nodes: list[Process], source: Source) -> None:
+    answer_with(source, 404, bytes(REPLY_BYTES_MAX + 1))
+    answer = ask(nodes[0], source)
+    assert (answer.status, json.loads(answer.body)["status"]) == (404, 404)
+
+
+def test_an_error_that_may_quote_a_query_stays_on_its_node(
+    nodes: list[Process], source: Source
+) -> None:
+    answer_with(source, 403, b"key=secret is wrong")
+    assert ask(nodes[0], source, path="/file?key=secret").body == b"key=secret is wrong"
+    answer_with(source, 403, b"again")
+    answer = ask(nodes[1], source, path="/file?key=secret")
+    assert answer.status == 403 and b"secret" not in answer.body
+
+
+async def test_the_coordinator_keeps_few_replies(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("strew.mirrors.coordination.leases.REPLIES_MAX", 1)
+    table, refusal = Table(), SourceRecord("0", status=404, reply=SourceReply(404, {}, b"no"))
+    for key in (KEY, "f" * 64):
+        await table.ask(1, "open", key=key)
+        await table.ask(1, "leave", key=key, refusal=refusal)
+    assert (await table.ask(2, "open", key="f" * 64)).refusal == refusal
+    assert (await table.ask(2, "open")).refusal == structs.replace(refusal, reply=None)
 
 
 # --- what is not stored ---------------------------------------------------------------------------
@@ -187,6 +278,11 @@ async def test_nodes_do_not_take_turns_for_what_is_not_shared() -> None:
     ("headers", "fresh_s"),
     [
         ({"Expires": "Wed, 01 Jan 2020 00:00:30 GMT", "Age": "10"}, 20),
+        ({"Expires": "Wednesday, 01-Jan-20 00:00:30 GMT"}, 30),
+        ({"Expires": "Wed Jan  1 00:00:30 2020"}, 30),
+        ({"Expires": "Thu, 18 Aug 2050 02:01:18 AEST"}, 0),
+        ({"Expires": "Thu, 18 Aug 50 02:01:18 GMT"}, 0),
+        ({"Expires": "Thu 18 Aug 2050 2:01:18 GMT"}, 0),
         ({"Expires": "0", "Cache-Control": "public"}, 0),
         ({"Expires": "0", "Cache-Control": "max-age=5"}, 5),
     ],

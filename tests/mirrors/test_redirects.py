@@ -16,6 +16,7 @@ from strew.errors import InputChangedError
 from strew.limits.backoff import Backoff
 from strew.mirrors.sources.description import Description
 from strew.mirrors.sources.signed_urls import resource_at
+from strew.mirrors.sources.source import OneRequest
 from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
 from strew.mirrors.sources.urls import Urls
 from strew.mirrors.sources.web import Location
@@ -100,7 +101,7 @@ def test_which_links_name_one_resource(one: str, two: str, is_same: bool) -> Non
 async def test_bytes_of_two_resources_are_joined_only_if_they_are_equal(
     server: Source, upstream: Upstream, moved: bytes, range_bytes: int
 ) -> None:
-    source = Location(upstream, url_from(server.url("/latest"))).source()
+    source = Location(upstream, url_from(server.url("/latest"))).source(one_request=OneRequest())
     await source.describe(first_bytes=1000)
     server.redirects["/latest"], server.files = "/v2", {"/v2": moved}
     if moved is ONE:

@@ -1,4 +1,4 @@
-"""The URL mirror: a shared cache by RFC 9111, whose store is the fleet.
+"""The URL mirror: a shared cache for files, whose store is the fleet.
 
 | request | answered from |
 |---|---|
@@ -42,11 +42,19 @@ from strew.mirrors.engine.reading import (
 )
 from strew.mirrors.serving.body import RELAYED_BYTES_MAX, RELAYED_WITHIN_S, SMALL_RANGE_BYTES_MAX
 from strew.mirrors.serving.indexes import INDEX_BYTES_MAX, is_index, rewritten
-from strew.mirrors.serving.sending import Sender, for_program, read_all, refusal_of, response_to
+from strew.mirrors.serving.sending import (
+    Sender,
+    for_program,
+    read_all,
+    refusal_of,
+    reply_of,
+    response_to,
+)
 from strew.mirrors.sources import caching
 from strew.mirrors.sources.description import VERSION_CHARS, Description, Expected
+from strew.mirrors.sources.passing import PASSED
 from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.retries import BRIEF, ONCE, is_outage
+from strew.mirrors.sources.retries import BRIEF, ONCE, SourceRefused, is_outage
 from strew.mirrors.sources.source import NoRanges, Source
 from strew.mirrors.sources.upstream import read_body, url_from
 from strew.mirrors.sources.urls import Urls
@@ -132,6 +140,8 @@ class UrlMirror:
                     return await exchange.answer()
             raise InputChangedError(f"{url.host} names other headers in Vary with each answer")
         except (PeerError, InputChangedError) as error:
+            if isinstance(error, SourceRefused) and (reply := reply_of(error)) is not None:
+                return reply
             raise refusal_of(error) from None
 
 
@@ -205,7 +215,8 @@ class _Exchange:
         record = _record_of(known) if known else await self._contents.record(location.key)
         if known is None and (record is None or not self._is_fresh(record)):
             try:
-                async with answered_within(CHECKED_WITHIN_S if record else DESCRIBED_WITHIN_S):
+                within_s = CHECKED_WITHIN_S if record else DESCRIBED_WITHIN_S
+                async with answered_within(within_s, location.url.host):
                     record = _record_of(await location.head())
                 self._learnt.head = _Head(location.key, record)
             except UnavailableError as error:
@@ -296,7 +307,7 @@ class _Exchange:
         async with aclosing(source):
             if record is None:
                 first_bytes = 1 if hdrs.RANGE in request.headers else None
-                async with answered_within(DESCRIBED_WITHIN_S):
+                async with answered_within(DESCRIBED_WITHIN_S, location.url.host):
                     found = await source.describe(first_bytes=first_bytes, patience=BRIEF)
                 record = _record_of(found)
             self._learn(record.headers)
@@ -326,7 +337,7 @@ def _record_of(found: Description) -> SourceRecord:
 
 def _record_of_index(record: SourceRecord, page: bytes | None) -> SourceRecord:
     """The record of a rewritten page. Without the page, its size and ETag are unknown."""
-    outdated = (hdrs.ETAG, hdrs.LAST_MODIFIED, hdrs.CONTENT_ENCODING)
+    outdated = (hdrs.ETAG, hdrs.LAST_MODIFIED, hdrs.CONTENT_ENCODING, PASSED)  # may be digests
     headers = {name: text for name, text in record.headers.items() if name not in outdated}
     headers[hdrs.VARY] = ", ".join(sorted(caching.varies_by(headers) | {"accept", "user-agent"}))
     if page is None:

@@ -18,19 +18,30 @@ LeaseAct = Literal["open", "follow", "have", "read", "leave"]
 
 AVOID_MAX = 16
 PART_OF_MAX = 300
+REPLY_BYTES_MAX = 64 << 10
 
 _Key = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
 _Version = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{1,64}\Z")]
 _Patterns = Annotated[tuple[str, ...], msgspec.Meta(max_length=PATTERNS_MAX)]
 
 
+class SourceReply(msgspec.Struct, frozen=True):
+    """An answer of a source that is not the content, such as an error, for the programs that use
+    the URL mirror."""
+
+    status: Annotated[int, msgspec.Meta(ge=200, le=599)]
+    headers: dict[str, str]
+    body: Annotated[bytes, msgspec.Meta(max_length=REPLY_BYTES_MAX)]
+
+
 class SourceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     """What the fleet knows of a content that one of its nodes reads from outside.
 
     `version` tells contents of the same address apart, `size_bytes` is None while unknown. `status`
-    is that of an answer without content, with its `reason`. `part_of` names the repository or the
-    address for people. `checked_unix_s` is when the source last said that this is its content. It
-    is 0 for a content that never changes, and in the records of earlier releases."""
+    is that of an answer without content, with its `reason`, and with the `reply` itself if programs
+    are to get that. `part_of` names the repository or the address for people. `checked_unix_s` is
+    when the source last said that this is its content. It is 0 for a content that never changes,
+    and in the records of earlier releases."""
 
     version: _Version
     size_bytes: Annotated[int, msgspec.Meta(ge=0)] | None = None
@@ -41,6 +52,7 @@ class SourceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     reason: Annotated[str, msgspec.Meta(max_length=300)] = ""
     part_of: Annotated[str, msgspec.Meta(max_length=PART_OF_MAX)] = ""
     checked_unix_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
+    reply: SourceReply | None = None
 
 
 ReadingAct = Literal["open", "follow", "claim", "read", "leave", "have"]

@@ -60,6 +60,9 @@ strew.api.client.connection.ANSWER_WITHIN_S."""
 REFUSED_S = 5.0
 """For so long the source's refusal is the answer to all nodes."""
 
+REPLIES_MAX = 256
+"""The latest refusals, which keep the source's own answer: up to 20 MB."""
+
 UNANSWERED_MAX = 2
 """After so many readers in a row have got no answer, the source counts as away for all nodes.
 Lower: one node without a way to the source stops the others; higher: refusals take longer."""
@@ -189,6 +192,7 @@ class Leases:
         self._is_tracker = is_tracker
         self._is_strict = is_strict
         self._entries: dict[str, _Entry] = {}
+        self._replying: dict[_Entry, None] = {}
         self._node_count = 0
         self._name = secrets.token_hex(8)
         self._revisions = itertools.count(1 + secrets.randbits(40))  # not those of another table
@@ -403,6 +407,10 @@ class Leases:
     def _refuse(self, entry: _Entry, request: ReadingRequest, now: float) -> None:
         """The source does not give the content. After wrong bytes the next node tries at once."""
         entry.refusal, entry.is_wrong = request.refusal, request.is_wrong
+        self._replying.pop(entry, None)
+        self._replying[entry] = None
+        for oldest, _ in evicted(self._replying, lambda: len(self._replying) > REPLIES_MAX):
+            oldest.refusal = oldest.refusal and structs.replace(oldest.refusal, reply=None)
         entry.refused_s = -math.inf if request.is_wrong else now
         entry.failed = request.provisional
         is_gone = request.refusal is not None and request.refusal.status in GONE

@@ -18,6 +18,7 @@ from strew.content.sizes import format_size
 from strew.discovery.announce.protocol import Peer
 from strew.errors import DeniedError, InputChangedError, UnavailableError
 from strew.mirrors.engine.content import Check, Content, ContentStage
+from strew.mirrors.engine.originals import AtRemote
 from strew.mirrors.engine.stored import StoredContent, StoredContents
 from strew.mirrors.host import Download, Feeding, Host
 from strew.store.cache.spool import Spool
@@ -264,4 +265,6 @@ class Intake:
 
     async def _remember(self, final: ArtifactId) -> None:
         original, record = self.content.original, self.content.settle()
+        if isinstance(original, AtRemote) and original.is_unconfirmed:
+            return
         await self._stored.remember(CompleteContent(original.key, record, final), original.digest)

@@ -11,6 +11,7 @@ from msgspec import structs
 
 from strew.api.formats.mirror_values import FRESH_S, SourceRecord
 from strew.content.listing import Entry
+from strew.mirrors.sources import passing
 from strew.mirrors.sources.caching import UnsharedError, may_share
 from strew.mirrors.sources.description import VERSION_CHARS, Description
 from strew.mirrors.sources.prefetch import Pieces
@@ -175,6 +176,11 @@ class AtRemote:
         self.is_folder = remote.root.kind == "dir"
         self._record = SourceRecord(key[:VERSION_CHARS], remote.size_bytes, part_of=part_of)
 
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether what was read may be another version than `key` names."""
+        return self._remote.is_unconfirmed
+
     def layout(self, size_bytes: int) -> tuple[Entry, list[Entry]]:
         return self._remote.root, self._remote.entries if self.is_folder else []
 
@@ -197,6 +203,8 @@ def _renewed(record: SourceRecord, confirmation: Description) -> SourceRecord:
     renewed: list[str] = [hdrs.CACHE_CONTROL, hdrs.AGE, hdrs.EXPIRES, hdrs.VARY]
     renewed += [CONTENT_BASE] if CONTENT_BASE in record.headers else []
     kept = {name: text for name, text in record.headers.items() if name != hdrs.AGE}
+    if passing.PASSED in confirmation.headers:
+        kept[passing.PASSED] = passing.renewed(record.headers, confirmation.headers)
     return structs.replace(record, headers=kept | headers_in(confirmation.headers, renewed))
 
 

@@ -38,7 +38,7 @@ from strew.mirrors.coordination.coordinator import CoordinatorAnswer
 from strew.mirrors.coordination.leases import RENEW_S
 from strew.mirrors.engine.content import first_error
 from strew.mirrors.engine.intake import Intake, TooLargeError
-from strew.mirrors.engine.originals import Original
+from strew.mirrors.engine.originals import AtLocation, Original
 from strew.mirrors.host import Feeding
 from strew.mirrors.sources.caching import UnsharedError
 from strew.mirrors.sources.prefetch import Pieces
@@ -115,6 +115,8 @@ class Reading:
             refusal = await self._leave(failure)
         if failure is None:
             return
+        if isinstance(failure, SourceRefused) and failure.reply is not None:
+            raise failure
         if isinstance(failure, UnavailableError) and refusal is not None:
             raise refusal_in(refusal)  # so that all nodes answer the same
         raise failure
@@ -296,6 +298,8 @@ class Reading:
             return None
         if isinstance(failure, SourceRefused):
             refusal = _refusal(failure.status, failure.message, failure.headers)
+            if not failure.is_reply_secret:
+                refusal = structs.replace(refusal, reply=failure.reply)
         elif failure is not None and not isinstance(failure, _LOCAL_ERRORS):
             refusal = _refusal(502 if is_wrong else status_of(failure), str(failure), {})
             _log.warning("cannot read a source", reason=failure.message)
@@ -317,19 +321,21 @@ async def describe_within(
 ) -> SourceRecord:
     """What the source has now. Raises UnavailableError if it does not answer in time, and
     StrewError if it refuses."""
-    async with answered_within(within_s):
+    host = original.location.url.host if isinstance(original, AtLocation) else None
+    async with answered_within(within_s, host):
         return await original.describe(earlier, BRIEF if earlier is None else ONCE)
 
 
 @contextlib.asynccontextmanager
-async def answered_within(within_s: float) -> AsyncIterator[None]:
+async def answered_within(within_s: float, host: str | None = None) -> AsyncIterator[None]:
     """Limit the wait for a source. Raises UnavailableError when the time is over."""
     try:
         async with asyncio.timeout(within_s):
             yield
     except TimeoutError:
         raise UnavailableError(
-            f"the source has not answered within {within_s:.0f} s", hint="try again later"
+            f"{host or 'the source'} has not answered within {within_s:.0f} s",
+            hint="try again later",
         ) from None
 
 
@@ -343,4 +349,6 @@ def _refusal(status: int, reason: str, headers: dict[str, str]) -> SourceRecord:
 
 def refusal_in(record: SourceRecord) -> SourceRefused:
     """The error for a record without content."""
-    return SourceRefused(max(400, record.status), record.reason, record.headers)
+    refusal = SourceRefused(max(400, record.status), record.reason, record.headers)
+    refusal.reply = record.reply
+    return refusal

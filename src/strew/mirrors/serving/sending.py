@@ -36,13 +36,14 @@ from strew.logs import Logger
 from strew.mirrors.engine.content import Content, Verdict
 from strew.mirrors.serving.body import Body
 from strew.mirrors.serving.resumes import Resumes, Sent
+from strew.mirrors.sources import passing
 from strew.mirrors.sources.caching import age_s
 from strew.mirrors.sources.description import Description, unix_s
 from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.retries import SourceRefused
 from strew.mirrors.sources.signed_urls import without_signature
 from strew.mirrors.sources.upstream import status_of
-from strew.mirrors.sources.web import DESCRIBING, REFUSING, Location, headers_in
+from strew.mirrors.sources.web import DESCRIBING, REFUSING, Location, headers_in, passed_in
 
 DESCRIBED_WITHIN_S = 4.0
 """Headers that are known already wait so long for the source: if it refuses, the client can still
@@ -193,7 +194,7 @@ async def _record_for(request: web.Request, content: Content) -> SourceRecord:
 def for_program(record: SourceRecord) -> SourceRecord:
     """A record with its present age (RFC 9111, section 4.2.3). Another node may have passed it on,
     so its headers are checked."""
-    headers = headers_in(record.headers, DESCRIBING)
+    headers = headers_in(record.headers, (*DESCRIBING, passing.PASSED))
     if record.checked_unix_s:
         stored_s = max(0.0, clocks.unix_s() - record.checked_unix_s)
         headers[hdrs.AGE] = str(int(age_s(headers) + stored_s))
@@ -243,17 +244,42 @@ def refusal_of(error: StrewError) -> HttpRefusal:
     return HttpRefusal(status, error.code, error.message, error.hint)
 
 
+def reply_of(refusal: SourceRefused) -> web.Response | None:
+    """The source's own answer, if the refusal has it. Another node may have passed it on, so its
+    headers are checked."""
+    if (reply := refusal.reply) is None:
+        return None
+    response = web.Response(status=reply.status, body=reply.body or None)
+    for headers in (headers_in(refusal.headers, REFUSING), passed_in(reply.headers), INERT):
+        response.headers.update(headers)
+    return response
+
+
 def response_to(
     request: web.Request, record: SourceRecord, *, has_ranges: bool = True
 ) -> tuple[web.StreamResponse, ByteRange | None]:
     """A response with its status and headers, and what is to follow."""
+    response, part = _response_to(request, record, has_ranges)
+    others = passing.unpacked(record.headers)
+    is_whole = response.status == HTTPStatus.OK
+    for name, text in passed_in(others).items():
+        if is_whole or not passing.OF_ONE_BODY.fullmatch(name):
+            response.headers.setdefault(name, text)
+    if is_whole and others.get(passing.STATUS) == "203":
+        response.set_status(HTTPStatus.NON_AUTHORITATIVE_INFORMATION)
+    return response, part
+
+
+def _response_to(
+    request: web.Request, record: SourceRecord, has_ranges: bool
+) -> tuple[web.StreamResponse, ByteRange | None]:
     headers = {
         hdrs.CONTENT_TYPE: "application/octet-stream",
         **record.headers,
         hdrs.ACCEPT_RANGES: "bytes",
         **INERT,
     }
-    for name in (hdrs.DATE, hdrs.LINK):
+    for name in (hdrs.DATE, hdrs.LINK, passing.PASSED):
         headers.pop(name, None)
     response = web.StreamResponse(headers=headers)
     found = Description(record.version, record.size_bytes, record.headers)

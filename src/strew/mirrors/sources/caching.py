@@ -23,6 +23,15 @@ _NOT_FORWARDED = re.compile(
 )
 _QUOTED_LIST = re.compile(r'"[^"]*,[^"]*"')
 
+_TIME = r"\d\d:\d\d:\d\d"
+_HTTP_DATE = re.compile(
+    rf"[a-z]{{3}}, \d\d [a-z]{{3}} \d{{4}} {_TIME} GMT"
+    rf"|[a-z]{{3,6}}day, \d\d-[a-z]{{3}}-\d\d {_TIME} GMT"
+    rf"|[a-z]{{3}} [a-z]{{3}} [ \d]\d {_TIME} \d{{4}}",
+    re.ASCII | re.IGNORECASE,
+)
+"""The three forms of RFC 9110, section 5.6.7."""
+
 
 class UnsharedError(StrewError):
     """The answer of a source is only for the program that has requested it."""
@@ -58,7 +67,8 @@ def with_max_age(headers: dict[str, str]) -> dict[str, str]:
     invalid time is in the past (section 5.3)."""
     if hdrs.EXPIRES not in headers or directives_in(headers).keys() & {"max-age", "s-maxage"}:
         return headers
-    end_s, date_s = unix_s(headers[hdrs.EXPIRES]), unix_s(headers.get(hdrs.DATE, ""))
+    expires, date_s = headers[hdrs.EXPIRES].strip(), unix_s(headers.get(hdrs.DATE, ""))
+    end_s = unix_s(expires) if _HTTP_DATE.fullmatch(expires) else None
     lifetime_s = 0 if end_s is None or date_s is None else max(0, int(end_s - date_s))
     control = filter(None, (headers.get(hdrs.CACHE_CONTROL), f"max-age={lifetime_s}"))
     return headers | {str(hdrs.CACHE_CONTROL): ", ".join(control)}

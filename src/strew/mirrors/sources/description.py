@@ -30,6 +30,7 @@ _LISTS = frozenset(
     (
         *("cache-control", "content-encoding", "content-language", "link", "pragma"),
         *("ratelimit", "ratelimit-policy", "vary"),
+        "expires",  # no list, so two of them are invalid
     )
 )
 
@@ -112,9 +113,11 @@ class Description:
 
     def contradicts(self, other: Description) -> bool:
         """Whether the other answer is about another version, by anything that both say."""
+        # servers that agree on a strong ETag may each have their own time (RFC 9110, 15.3.7.3)
+        is_tagged = bool(self.etag) and self.etag == self.validator == other.etag
         pairs = (
             (self.etag, other.etag),
-            (self.modified, other.modified),
+            ("", "") if is_tagged else (self.modified, other.modified),
             (self.sha256, other.sha256),
             (self._encoding, other._encoding),
         )
@@ -133,14 +136,18 @@ class Description:
         is_tagged = self._shares(newer, self.etag, newer.etag) and not self.contradicts(newer)
         return is_tagged or self.has_same_bytes(newer)
 
+    def is_modified_since(self, earlier: Description) -> bool:
+        """Whether the content was written at about the time of the earlier answer, or later."""
+        modified_s, answered_s = unix_s(self.modified), unix_s(earlier.headers.get(hdrs.DATE, ""))
+        return modified_s is not None and (answered_s or math.inf) - modified_s < SETTLED_S
+
     def _shares(self, other: Description, own: str, others: str) -> bool:
         """Whether both answers give one validator to one resource."""
         return bool(own) and own == others and self.resource == other.resource
 
     @property
     def _is_settled(self) -> bool:
-        modified_s, answered_s = unix_s(self.modified), unix_s(self.headers.get(hdrs.DATE, ""))
-        return modified_s is not None and (answered_s or math.inf) - modified_s >= SETTLED_S
+        return unix_s(self.modified) is not None and not self.is_modified_since(self)
 
     @property
     def _encoding(self) -> str:

@@ -15,7 +15,7 @@ from strew.content.selection import Selection, Unmatched
 from strew.errors import UsageError
 from strew.mirrors.sources.description import Expected
 from strew.mirrors.sources.prefetch import Pieces, Segment, in_order
-from strew.mirrors.sources.source import range_bytes_for
+from strew.mirrors.sources.source import OneRequest, range_bytes_for
 from strew.mirrors.sources.turns import Turns
 from strew.mirrors.sources.verifier import Verifier
 
@@ -40,12 +40,14 @@ class Readable(Protocol):
 
 class RemoteFile(NamedTuple):
     """A file with its path in the folder; a single file has its name instead. Once it was read, it
-    can be found under `key`, if it has one (see `stored_first`)."""
+    can be found under `key`, if it has one (see `stored_first`). `one_request` is that of its
+    source."""
 
     path: str
     expected: Expected
     source: Readable
     key: str = ""
+    one_request: OneRequest | None = None
 
 
 class Inline(NamedTuple):
@@ -131,6 +133,21 @@ class Remote:
     @property
     def name(self) -> str:
         return self.root.path
+
+    @property
+    def warnings_of_reading(self) -> tuple[str, ...]:
+        """Why `read` has gone on with one request, if it has."""
+        return tuple(filter(None, [self._one_request.reason]))
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether `read` may have given another version than `mark` names."""
+        return self._one_request.is_unconfirmed
+
+    @property
+    def _one_request(self) -> OneRequest:
+        """Only a single file has one."""
+        return (self.files[0].one_request if self.root.kind == "file" else None) or OneRequest()
 
     def named(self, name: str) -> Remote:
         """The same content under another name. Raises UsageError if that is not valid."""

@@ -11,6 +11,7 @@ from typing import NamedTuple, TypeVar
 from aiohttp import hdrs
 
 from strew import clocks
+from strew.api.formats.mirror_values import SourceReply
 from strew.errors import DeniedError, NotFoundError, StrewError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.mirrors.sources.description import unix_s
@@ -58,6 +59,10 @@ class SourceRefused(UnavailableError):
         super().__init__(reason or f"the source answered {status}")
         self.status = status
         self.headers = dict(headers or {})
+        self.reply: SourceReply | None = None
+        """The answer itself, if programs may get it."""
+        self.is_reply_secret = False
+        """Whether that may quote a query, which other nodes must not get to know."""
         self.after_s = _after_s(status, self.headers)
         """The wait that the source asks for."""
         if self.after_s is not None:
@@ -71,7 +76,7 @@ class SourceRefused(UnavailableError):
     @property
     def is_outage(self) -> bool:
         """Whether the source is away or busy, as opposed to having said no."""
-        return self.status in BUSY
+        return (self.reply or self).status in BUSY
 
     def for_command(self) -> StrewError:
         """The error with the exit code that fits the status."""
@@ -80,7 +85,8 @@ class SourceRefused(UnavailableError):
         if self.status in (401, 403):
             return DeniedError(
                 f"{self.message}: this needs a permission",
-                hint="use a signed URL; for a hub, set HF_TOKEN for that process, "
+                hint=self.hint
+                or "use a signed URL; for a hub, set HF_TOKEN for that process, "
                 "with no HF_ENDPOINT of another hub",
             )
         return UnavailableError(self.message, hint="try again later")

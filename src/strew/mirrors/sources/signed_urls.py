@@ -1,9 +1,11 @@
-"""The parameters of a URL that only sign it, and select no content."""
+"""The parameters of a URL that only sign it or limit its time, and select no content."""
 
 from __future__ import annotations
 
 import hashlib
+import math
 import re
+from datetime import UTC, datetime
 
 from yarl import URL
 
@@ -39,6 +41,26 @@ def resource_at(last: URL, requested: URL) -> str:
     if unsigned == _unsigned(requested):
         return ""
     return hashlib.sha256(str(unsigned).encode()).hexdigest()[:32]
+
+
+def valid_for_s(url: URL, now_unix_s: float) -> float:
+    """For how long a signed URL says that it works; infinite if it does not say that."""
+    query = {name.lower(): value for name, value in url.query.items()}
+    try:
+        for prefix in ("x-amz-", "x-goog-"):
+            if lifetime := query.get(f"{prefix}expires"):
+                signed = query.get(f"{prefix}date")
+                return int(lifetime) + (_unix_s(signed) - now_unix_s if signed else 0.0)
+        if "sig" in query and "se" in query:
+            return _unix_s(query["se"]) - now_unix_s
+        return int(query["expires"]) - now_unix_s if "expires" in query else math.inf
+    except (ValueError, OverflowError):
+        return math.inf
+
+
+def _unix_s(iso_time: str) -> float:
+    moment = datetime.fromisoformat(iso_time)
+    return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
 
 
 def _unsigned(url: URL) -> URL:

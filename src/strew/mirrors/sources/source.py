@@ -6,21 +6,26 @@ compared with the first one instead. Bytes of two answers are joined only if
 - both are of one resource, and have the same strong validator, or
 - a digest of the whole is known, which the caller compares (see `verifier`), or
 - the later answer begins at the first byte, and repeats all that was given before.
+
+A reading in ranges goes on with one request where ranges cannot work: see `OneRequest`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import aclosing, suppress
-from dataclasses import replace
+from contextlib import aclosing
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Protocol
 
 import msgspec
 from blake3 import blake3
 
+from strew import clocks
 from strew.errors import InputChangedError, ProtocolError, UnavailableError
+from strew.logs import Logger
 from strew.mirrors.sources.description import NOTHING_KNOWN, VERSION_CHARS, Description, Expected
 from strew.mirrors.sources.prefetch import Pieces, Segment, in_order
 from strew.mirrors.sources.retries import (
@@ -31,6 +36,7 @@ from strew.mirrors.sources.retries import (
     Retries,
     SourceRefused,
     is_objection,
+    is_outage,
     retried,
 )
 from strew.mirrors.sources.turns import SHORT_BYTES, Turns
@@ -44,6 +50,8 @@ RANGE_BYTES_MAX = 4 << 20
 RANGES_PER_CONTENT = 512
 """Ranges that are read at once end at about the same time, and only then can all of them spread.
 Lower: that takes a larger share of the time; higher: more requests."""
+
+_log = Logger(__name__)
 
 
 def range_bytes_for(size_bytes: int) -> int:
@@ -103,12 +111,26 @@ def _is_forbidden(error: UnavailableError) -> bool:
     return isinstance(error, SourceRefused) and error.status == 403
 
 
+@dataclass(slots=True)
+class OneRequest:
+    """Lets a reading in ranges go on with one request: if ranges are refused or get other
+    validators, and from `from_s` on (by the monotonic clock), as the link will expire. The reading
+    notes its `reason`, which is empty while it has done no such thing.
+
+    It `is_unconfirmed` if that answer had another validator than the description. Its bytes are
+    then of one version, but perhaps not of the described one."""
+
+    from_s: float = math.inf
+    reason: str = ""
+    is_unconfirmed: bool = False
+
+
 class _Given:
     """The bytes that one reading has passed on, to be compared with a later answer. `before` gives
     those up to `start`, where it began."""
 
     def __init__(self, start: int, before: Callable[[], Pieces] | None) -> None:
-        self._start = start
+        self.start = start
         self._before = before
         self._since_start = blake3()
         self.add = self._since_start.update
@@ -116,7 +138,7 @@ class _Given:
 
     @property
     def is_complete(self) -> bool:
-        return not self._start or self._before is not None
+        return not self.start or self._before is not None
 
     def repeat(self) -> None:
         """Another answer begins at the first byte."""
@@ -124,14 +146,14 @@ class _Given:
 
     def add_repeated(self, offset: int, piece: bytes) -> None:
         """Its next bytes."""
-        cut = max(0, self._start - offset)
+        cut = max(0, self.start - offset)
         self._repeated[0].update(piece[:cut])
         self._repeated[1].update(piece[cut:])
 
     async def was_repeated(self) -> bool:
         """Whether these were all the bytes given before."""
         before = blake3()
-        if self._start and self._before is not None:
+        if self.start and self._before is not None:
             async with aclosing(self._before()) as pieces:
                 async for piece in pieces:
                     before.update(piece)
@@ -155,7 +177,11 @@ class Source:
         expected: Expected = NOTHING_KNOWN,
         known: Description | None = None,
         bytes_max: int | None = None,
+        one_request: OneRequest | None = None,
     ) -> None:
+        self._one_request = one_request
+        self._ignores_validators = False
+        """They have contradicted each other, so only a comparison of the bytes decides."""
         self._bytes_max = bytes_max
         self._endpoint = endpoint
         self._on_bytes = on_bytes
@@ -217,16 +243,19 @@ class Source:
         is_long = self.size_bytes is None or self.size_bytes - offset > range_bytes
         given = None if self._expected.digest else _Given(offset, before)
         try:
-            if range_bytes and is_long and await self._has_ranges(offset, turns):
-                with suppress(NoRanges):
-                    ranges = self._ranges(offset, range_bytes, turns)
-                    async with aclosing(in_order(ranges, turns, range_bytes)) as pieces:
+            if range_bytes and (is_long or self._one_request):
+                try:
+                    async with aclosing(self._in_ranges(offset, range_bytes, turns)) as pieces:
                         async for piece in pieces:
                             offset += len(piece)
-                            if given is not None:
+                            if given is not None and self._one_request:
                                 given.add(piece)
                             yield piece
-                    return
+                except (SourceRefused, InputChangedError) as error:
+                    if not self._goes_on_after(error):
+                        raise
+                if given is not None and not self._one_request and offset > given.start:
+                    given = _Given(offset, None)  # hashing the ranges would only have cost time
             if is_long:  # it waits for the files before it, so it must not have one of their turns
                 turns = Turns()
             async with aclosing(self._span(offset, None, given, LONG, turns)) as pieces:
@@ -241,6 +270,37 @@ class Source:
         return self._span(first, end, None, patience, Turns())
 
     # --- several ranges at once ------------------------------------------------------------------
+
+    async def _in_ranges(self, offset: int, range_bytes: int, turns: Turns) -> Pieces:
+        """The bytes from `offset` on, as far as they are to be read in ranges."""
+        if await self._has_ranges(offset, turns):
+            ranges = self._ranges(offset, range_bytes, turns)
+            async with aclosing(in_order(ranges, turns, range_bytes)) as pieces:
+                async for piece in pieces:
+                    yield piece
+
+    def _goes_on_after(self, error: SourceRefused | InputChangedError) -> bool:
+        """Whether one request may get what a range has not."""
+        name = self._endpoint.name
+        if self._one_request is None:
+            return isinstance(error, NoRanges)
+        if isinstance(error, NoRanges):
+            self._note_one_request(f"{name} did not send each range from the same file")
+        elif isinstance(error, InputChangedError):
+            self._ignores_validators = True
+            self._must_compare |= not self._expected.digest
+            self._note_one_request(f"{name} gave ranges of the file different ETags or times")
+        elif error.is_outage:
+            return False
+        else:
+            self._must_compare |= not self._expected.digest  # so that the request has no range
+            self._note_one_request(f"{error.message} to a range")
+        return True
+
+    def _note_one_request(self, reason: str) -> None:
+        assert self._one_request is not None
+        self._one_request.reason = f"{reason}, so it was read with one request"
+        _log.warning("a file is read with one request", reason=reason)
 
     async def _has_ranges(self, offset: int, turns: Turns) -> bool:
         """Whether the source sends parts, and these can be joined."""
@@ -258,6 +318,10 @@ class Source:
             yield Segment(end - offset, partial(self._span, offset, end, None, LONG, turns))
             length_bytes = min(range_bytes, SHORT_BYTES) if turns.is_starting else range_bytes
             offset, end = end, min(end + length_bytes, self.size_bytes)
+            is_late = self._one_request and clocks.monotonic_s() >= self._one_request.from_s
+            if is_late and end < self.size_bytes:
+                self._note_one_request(f"the link to {self._endpoint.name} expires soon")
+                return
 
     # --- one request after the other -------------------------------------------------------------
 
@@ -309,7 +373,10 @@ class Source:
                 await self.aclose()
             answer = await self._endpoint.get(first, end)
         try:
-            self._must_compare |= not self._check(answer.description)
+            is_same = self._check(answer.description)
+            self._must_compare |= not is_same
+            if self._one_request is not None and self._can_resume and not is_same:
+                self._one_request.is_unconfirmed = True
             if answer.span is not None and answer.span[0] > first:
                 raise UnavailableError(f"{self._endpoint.name} sent another part than requested")
             if offset and end is not None and (answer.span is None or self._must_compare):
@@ -366,8 +433,9 @@ class Source:
         if not answer.has_framing and self._can_resume and offset:
             try:
                 probe = await retried(partial(self._endpoint.get, 0, 1), ONCE)
-            except UnavailableError:
-                pass  # nothing says that bytes are missing
+            except UnavailableError as error:
+                if is_outage(error) and not self._expected.digest:
+                    raise  # the answer may have ended because the source went away
             else:
                 await probe.aclose()
                 self._check(probe.description)
@@ -394,6 +462,10 @@ class Source:
         self._check_size(self.size_bytes or 0)
         if self._expected.digest:  # the stores behind a hub each have their own validators
             return True
+        if self._ignores_validators and not found.is_modified_since(
+            self.confirmation or self._known
+        ):
+            return self._known.has_same_bytes(found)
         if self._known.has_validator and self._known.contradicts(found):
             raise self._changed()
         return self._known.has_same_bytes(found)

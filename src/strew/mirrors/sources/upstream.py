@@ -100,9 +100,12 @@ class Allowed:
         self._is_open = is_open
         self._networks = []
         self._names = set()
+        self._without_tls = set()
         for listed in upstreams:
             if source_in(listed) is not None:
                 continue
+            if listed.startswith("http://"):
+                self._without_tls.add((urlsplit(listed).hostname, urlsplit(listed).port or 80))
             text = urlsplit(listed).hostname or "" if "://" in listed else listed
             try:
                 self._networks.append(ipaddress.ip_network(text))
@@ -140,6 +143,19 @@ class Allowed:
             f"{host[:100]!a} is at {text}, which is not on the internet",
             hint=f"if that is right, start the tracker and each node with --mirror-upstream {text}",
         )
+
+    def names(self, host: str) -> bool:
+        """Whether a host is listed by itself, and not by a pattern or within a network."""
+        address = _address_of(host)
+        if address is None:
+            return host.lower() in self._names
+        return ipaddress.ip_network(address) in self._networks
+
+    def is_trusted_without_tls(self, url: URL) -> bool:
+        """Whether a URL is on this machine, or its host and port are listed with http://."""
+        host = (url.raw_host or "").lower()
+        is_local = host == "localhost" or _place_of(host) is Place.MACHINE
+        return is_local or (host, url.port) in self._without_tls
 
     def _lists(self, address: IPAddress) -> bool:
         return any(address in network for network in self._networks)
@@ -287,7 +303,7 @@ class Upstream:
         if url.user is not None or url.password is not None:
             raise UsageError(
                 "the URL contains a password, which other nodes would get to know",
-                hint="leave out what stands before the @",
+                hint="leave out what stands before the @; a push takes the login from ~/.netrc",
             )
         if reach is Place.OUTSIDE:
             self.allowed.check_host(url.host, has_tls=url.scheme == "https")
@@ -385,6 +401,8 @@ def unreadable(host: str, error: Exception, proxy: Proxy | None = None) -> Unava
             f"no TLS connection to {host}: {reason}", hint="if it has no TLS, write http://"
         )
     reason = getattr(error, "strerror", None) or type(error).__name__
+    if isinstance(error, OSError) and error.errno and "Connect call failed" in reason:
+        reason = os.strerror(error.errno)  # which asyncio has replaced with those words
     if isinstance(error, aiohttp.ClientResponseError):
         reason = "its answer is not valid HTTP, or has too long or too many headers"
     if proxy is not None:

@@ -17,23 +17,30 @@ from urllib.parse import unquote
 from aiohttp import hdrs, multipart
 from yarl import URL
 
+from strew import clocks
 from strew.api.formats.mirror_values import PART_OF_MAX
 from strew.content.paths import broken_name_rule
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.sources.caching import fresh_for_s
 from strew.mirrors.sources.description import Description, Expected
+from strew.mirrors.sources.netrc import Login, login_for
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.remote import Remote, RemoteFile
 from strew.mirrors.sources.retries import SourceRefused
-from strew.mirrors.sources.signed_urls import without_signature
-from strew.mirrors.sources.source import FIRST_RANGE_BYTES
+from strew.mirrors.sources.signed_urls import valid_for_s, without_signature
+from strew.mirrors.sources.source import FIRST_RANGE_BYTES, OneRequest, Source
 from strew.mirrors.sources.upstream import Upstream
 from strew.mirrors.sources.web import Location
+from strew.tasks import in_thread
 
 CHECKED_S = 60.0
 """For so long a signed URL is not checked again. It works this much longer than it is valid."""
 
 REMEMBERED_MAX = 1000
+
+LAST_RANGE_S = 300.0
+"""So long before a link expires, the rest of its file is requested at once. The ranges that have
+begun must end within this time, less the difference between the clocks."""
 
 
 class Urls:
@@ -54,7 +61,7 @@ class Urls:
         be read, or if that check fails."""
         self._upstream.check(url)
         part_of = str(url.with_query(None))[:PART_OF_MAX]
-        location = Location(self._upstream, url, part_of, headers=headers)
+        location = Location(self._upstream, url, part_of, headers=headers, is_mirrored=True)
         unsigned = without_signature(url)
         if unsigned is url:
             return location
@@ -73,21 +80,23 @@ class Urls:
         return replace(location, fixed=True, known=known, identity=identity)
 
     async def remote(self, url: URL, sha256: str = "") -> Remote:
-        """The file at a URL, which must have this digest if one is given. Raises StrewError if it
+        """The file at a URL, which must have this digest if one is given. It is read with the
+        login of this process, so the caller must have the right to publish. Raises StrewError if it
         cannot be read."""
         address = hashlib.sha256(f"{without_signature(url)} {sha256}".encode()).hexdigest()
-        source = Location(self._upstream, url, expected=Expected(sha256=sha256)).source()
+        if without_signature(url) is url:
+            login = await in_thread(login_for, url, self._upstream.allowed)
+        else:  # S3 refuses a request that has both
+            login = Login("", "the signed URL may have expired")
+        left_s = valid_for_s(url, clocks.unix_s()) - LAST_RANGE_S
+        one_request = OneRequest(clocks.monotonic_s() + left_s)
+        location = Location(self._upstream, url, expected=Expected(sha256=sha256))
+        source = replace(location, login=login.header).source(one_request=one_request)
         try:
-            earlier = self._published.get(address)
-            try:
-                found = await source.describe(earlier, first_bytes=FIRST_RANGE_BYTES)
-            except SourceRefused as refusal:
-                if refusal.status != 403:
-                    raise
-                found = await source.describe(earlier)  # some servers forbid only ranges
+            found = await _described(source, self._published.get(address), login)
             self._published[address] = found
             expected = Expected(found.size_bytes, sha256 or found.sha256)
-            file = RemoteFile(file_name(url, found), expected, source)
+            file = RemoteFile(file_name(url, found), expected, source, one_request=one_request)
             released = f"{found.size_bytes} {found.etag} {found.modified} {expected.sha256}"
             is_named = found.has_validator or bool(sha256)
             # a weak ETag cannot join parts, but says that the whole is still current
@@ -95,10 +104,25 @@ class Urls:
             remote = Remote.file(f"{address} {version}", file)
             # earlier releases did not note where a redirect has led
             is_known = expected.sha256 or ((is_named or found.etag) and not found.resource)
-            return replace(remote, released_mark=released if is_known else "")
+            warnings = (login.warning,) if login.warning else ()
+            return replace(remote, released_mark=released if is_known else "", warnings=warnings)
         except BaseException:
             await source.aclose()
             raise
+
+
+async def _described(source: Source, earlier: Description | None, login: Login) -> Description:
+    try:
+        try:
+            return await source.describe(earlier, first_bytes=FIRST_RANGE_BYTES)
+        except SourceRefused as refusal:
+            if refusal.status != 403:
+                raise
+        return await source.describe(earlier)  # some servers forbid only ranges
+    except SourceRefused as refusal:
+        if refusal.status in (401, 403):
+            refusal.hint = login.hint
+        raise
 
 
 def file_name(url: URL, description: Description) -> str:

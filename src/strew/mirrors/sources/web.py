@@ -7,7 +7,7 @@ import base64
 import hashlib
 import re
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass, field
 from email.utils import formatdate
 from functools import reduce
@@ -18,7 +18,9 @@ import aiohttp
 from aiohttp import hdrs
 from yarl import URL
 
-from strew.errors import UnavailableError
+from strew.api.formats.mirror_values import REPLY_BYTES_MAX, SourceReply
+from strew.errors import StrewError, UnavailableError
+from strew.mirrors.sources import passing
 from strew.mirrors.sources.caching import after_redirect, with_max_age
 from strew.mirrors.sources.description import (
     NOTHING_KNOWN,
@@ -29,9 +31,9 @@ from strew.mirrors.sources.description import (
 )
 from strew.mirrors.sources.retries import BRIEF, BUSY, RATE_LIMIT, Patience, SourceRefused
 from strew.mirrors.sources.signed_urls import resource_at
-from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer, Unchanged
+from strew.mirrors.sources.source import Endpoint, OneRequest, Source, SourceAnswer, Unchanged
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
-from strew.mirrors.sources.upstream import Follows, unreadable, url_from, without_secrets
+from strew.mirrors.sources.upstream import Follows, read_body, unreadable, url_from, without_secrets
 from strew.net.window import SourceWindows
 
 DESCRIBING = (
@@ -50,6 +52,8 @@ DESCRIBING = (
 )
 """The headers of a Description."""
 
+_DESCRIBING = frozenset(name.lower() for name in DESCRIBING)
+
 CONTENT_BASE = "Content-Base"
 """Added to them for a page of links: the URL to which redirects have led, without its query."""
 
@@ -62,6 +66,15 @@ REFUSING = (
 """The headers of a refusal that clients get. The first three are those of a Hugging Face hub."""
 
 REASON_CHARS_MAX = 200
+
+REPLY_WITHIN_S = 1.0
+"""For the body of an error. A program waits meanwhile, perhaps for several tries."""
+
+SECRET_CHARS_MIN = 8
+"""A shorter text, such as v=1, is no secret, and may be in any header by chance."""
+
+_WHOLE = (200, 203)
+_PARTIAL = (206, 304)
 
 _WITHOUT_HEAD = frozenset((400, 401, 403, 404, 405, 501))
 """How servers answer a HEAD if they know only GET, or redirect to a link that is signed for it."""
@@ -89,7 +102,8 @@ class Opener(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Location:
-    """Where a content is, and what is known of it. `url` and `token` are for the source alone.
+    """Where a content is, and what is known of it. `url`, `token` and `login` are for the source
+    alone. A `login` is the whole value of Authorization.
 
     A `fixed` content never changes. `part_of` names the repository or the address for people.
     `known` is the only version that may be read. `identity` replaces the URL in `key`. A content
@@ -99,7 +113,8 @@ class Location:
     content that `is_for_runtimes` goes to programs that wait for minutes without a byte, and that
     compare its digest themselves. The reading ends with ProtocolError beyond `bytes_max`.
 
-    `headers` are sent with each request, and select one of the contents of the URL."""
+    `headers` are sent with each request, and select one of the contents of the URL. If it
+    `is_mirrored`, programs are to get the source's other headers and its errors too."""
 
     upstream: Opener
     url: URL = field(repr=False)
@@ -115,6 +130,8 @@ class Location:
     is_for_runtimes: bool = False
     bytes_max: int | None = None
     headers: Mapping[str, str] = field(default_factory=dict, repr=False, hash=False)
+    login: str = field(default="", repr=False)
+    is_mirrored: bool = False
 
     @property
     def key(self) -> str:
@@ -127,7 +144,9 @@ class Location:
         """Tells the contents of one URL apart; empty for the one that no header selects."""
         return "".join(f"\n{name}: {text}" for name, text in self.headers.items())
 
-    def source(self, known: Description | None = None) -> Source:
+    def source(
+        self, known: Description | None = None, one_request: OneRequest | None = None
+    ) -> Source:
         """A reader of the content; with `known`, of that version."""
         endpoint: Endpoint = _Web(self)
         if self.find_stored is not None and self.expected.digest:
@@ -140,6 +159,7 @@ class Location:
             expected=self.expected,
             known=known or self.known,
             bytes_max=self.bytes_max,
+            one_request=one_request,
         )
 
     async def first_answer(self) -> Description:
@@ -159,8 +179,13 @@ class _Web:
     def __init__(self, location: Location) -> None:
         self._upstream = location.upstream
         self._url = location.url
-        self._token = location.token
+        login = {str(hdrs.AUTHORIZATION): location.login} if location.login else {}
+        self._has_login = bool(login)
+        self._credentials = login or bearer(location.token)
         self._selecting = location.headers
+        self._is_mirrored = location.is_mirrored
+        self._keeps_replies = location.is_mirrored and location.known is None
+        """Programs with different signatures share the reading of a known version."""
         self._target: URL | None = None
         """Where the last redirect led. Later ranges go there: hubs count every redirect as a
         request, and an address such as /latest may move."""
@@ -183,8 +208,8 @@ class _Web:
             response = await self._response(stack, {}, hdrs.METH_HEAD)
             if response.status in _WITHOUT_HEAD:
                 return None
-            if response.status != 200:
-                raise refusal_in(response, self.name)
+            if response.status not in _WHOLE:
+                raise await self._refusal(response)
             return self._described(response, response.content_length)
 
     async def get_if_changed(
@@ -200,7 +225,7 @@ class _Web:
             async with AsyncExitStack() as stack:
                 head = await self._response(stack, {}, hdrs.METH_HEAD)
                 found = self._described(head, head.content_length)
-                if head.status == 200 and earlier.is_current(found):
+                if head.status in _WHOLE and earlier.is_current(found):
                     return Unchanged(found)
         return await self._get(headers)
 
@@ -212,10 +237,10 @@ class _Web:
             if response.status == 304 and condition:
                 if response.headers.get(hdrs.ETAG, condition).removeprefix("W/") == condition:
                     return Unchanged(self._described(response, None))
-            elif response.status == 200:
+            elif response.status in _WHOLE:
                 return self._answer(stack, response, None, response.content_length)
             elif response.status not in (206, 416) or hdrs.RANGE not in headers:
-                raise refusal_in(response, self.name)
+                raise await self._refusal(response)
             found = _RANGE.fullmatch(response.headers.get(hdrs.CONTENT_RANGE, ""))
             if response.status == 206 and found is not None:
                 first, last, size_bytes = map(int, found.groups())
@@ -224,6 +249,26 @@ class _Web:
                     return self._answer(stack, response, (first, last + 1), size_bytes)
         # The content is empty or shorter now, or the answer does not say what it has.
         return await self._get({})
+
+    async def _refusal(self, response: aiohttp.ClientResponse) -> SourceRefused:
+        """The error for an answer without the content. It lacks the reply if that is too long, too
+        slow, or not valid for any request of a program."""
+        refusal = refusal_in(response, self.name)
+        if self._keeps_replies and 200 < response.status < 600 and response.status not in _PARTIAL:
+            with suppress(StrewError, TimeoutError):
+                async with asyncio.timeout(REPLY_WITHIN_S):
+                    body = await read_body(pieces_of(response), REPLY_BYTES_MAX)
+                headers = passing.limited(passed_in(response.headers))
+                refusal.reply = SourceReply(response.status, headers, body)
+                refusal.is_reply_secret = bool(self._secrets(response))
+        return refusal
+
+    def _secrets(self, response: aiohttp.ClientResponse) -> list[str]:
+        """The parts of a request that an answer may quote, and other nodes must not get to know."""
+        pairs = f"{self._url.raw_query_string}&{response.url.raw_query_string}".split("&")
+        public = without_secrets(self._selecting)
+        selecting = (text for name, text in self._selecting.items() if name not in public)
+        return [text for text in (*pairs, *selecting) if len(text) >= SECRET_CHARS_MIN]
 
     def _answer(
         self,
@@ -247,6 +292,8 @@ class _Web:
         is_page = response.status == 304 or _PAGE.match(headers.get(hdrs.CONTENT_TYPE, ""))
         if self._selecting and is_page:
             headers[CONTENT_BASE] = str(response.url.with_query(None))
+        if self._is_mirrored:
+            headers[passing.PASSED] = passing.packed(_others_in(response, self._secrets(response)))
         if resource := resource_at(response.url, self._url):
             headers[RESOURCE] = resource
         return Description.from_answer(size_bytes, headers, _digest_in(response))
@@ -269,8 +316,8 @@ class _Web:
     ) -> aiohttp.ClientResponse:
         """The response to one request; `stack` closes it."""
 
-        async def request(url: URL, token: str) -> aiohttp.ClientResponse:
-            sent = {**self._selecting, **headers, **bearer(token)}
+        async def request(url: URL, credentials: dict[str, str]) -> aiohttp.ClientResponse:
+            sent = {**self._selecting, **headers, **credentials}
             if url.origin() != self._url.origin():
                 sent = without_secrets(sent)
             opening = self._upstream.open(url, sent, method=method, follows=self._follows)
@@ -281,7 +328,7 @@ class _Web:
                 break
             try:
                 is_own = target.origin() == self._url.origin()
-                response = await request(target, self._token)
+                response = await request(target, self._credentials)
             except BaseException:
                 self._target = None
                 raise
@@ -291,11 +338,12 @@ class _Web:
                 await self._renew(target)
             else:
                 self._target = None
-        response = await request(self._url, self._token)
-        if response.status == 401 and self._token:  # an outdated token must not hide public files
-            without = await request(self._url, "")
+        response = await request(self._url, self._credentials)
+        # An outdated token must not hide public files. Without a login, a form might come instead.
+        if response.status == 401 and self._credentials and not self._has_login:
+            without = await request(self._url, {})
             if without.status < 400:
-                self._token = ""
+                self._credentials = {}
                 return without
         return response
 
@@ -310,7 +358,7 @@ class _Web:
                 return
             opening = self._upstream.open(
                 self._url,
-                {**self._selecting, **bearer(self._token)},
+                {**self._selecting, **self._credentials},
                 follows=lambda _, to: to.origin() == origin,
             )
             async with opening as response:
@@ -370,7 +418,27 @@ def _range(first: int, end: int | None) -> dict[str, str]:
 def _describing(response: aiohttp.ClientResponse) -> dict[str, str]:
     headers = headers_in(response.headers, DESCRIBING)
     headers.setdefault(str(hdrs.DATE), formatdate(usegmt=True))
+    if hdrs.EXPIRES in response.headers:
+        headers.setdefault(str(hdrs.EXPIRES), "0")  # an empty one is invalid too
     return with_max_age(headers)
+
+
+def _others_in(response: aiohttp.ClientResponse, secrets: list[str]) -> dict[str, str]:
+    """What programs get of an answer with content, besides DESCRIBING."""
+    is_whole = response.status in _WHOLE
+    others = {
+        name: text
+        for name, text in passed_in(response.headers).items()
+        if name.lower() not in _DESCRIBING
+        and (is_whole or not passing.OF_ONE_BODY.fullmatch(name))
+        and not any(secret in text for secret in secrets)
+    }
+    return others | ({passing.STATUS: "203"} if response.status == 203 else {})
+
+
+def passed_in(headers: Mapping[str, str]) -> dict[str, str]:
+    """All headers of another machine that a program may get, in the form of `headers_in`."""
+    return {name: _text(text) for name, text in passing.passable(headers).items()}
 
 
 def headers_in(headers: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
