@@ -292,6 +292,20 @@ def test_expires_counts_from_the_date(headers: dict[str, str], fresh_s: float) -
 
 
 @pytest.mark.parametrize(
+    ("answered", "asked"),
+    [({"Expires": "Thu, 18 Aug 2050 02:01:18 AEST"}, {}), ({}, {"Cache_Control": "no-cache"})],
+    ids=["source", "program"],
+)
+def test_an_expired_file_is_checked_even_while_it_is_being_stored(
+    nodes: list[Process], source: Source, answered: dict[str, str], asked: dict[str, str]
+) -> None:
+    source.headers = answered
+    for number in range(5):
+        source.files["/file"] = b"%d" % number
+        assert ask(nodes[0], source, **asked).body == b"%d" % number
+
+
+@pytest.mark.parametrize(
     ("control", "status"),
     [("public", 200), ("must-revalidate", 503), ("no-cache", 503), ("s-maxage=0", 503)],
 )

@@ -208,6 +208,12 @@ class _Exchange:
         age_s = self._began_unix_s - record.checked_unix_s
         return age_s > (FRESH_S if math.isinf(lifetime_s) else lifetime_s)
 
+    def _has_expired(self, record: SourceRecord) -> bool:
+        """Whether a lifetime that the source or the program has set was over when this request
+        came."""
+        lifetime_s = min(map(caching.fresh_for_s, (record.headers, self._request.headers)))
+        return not self._location.fixed and self._began_unix_s - record.checked_unix_s > lifetime_s
+
     # --- without a download ----------------------------------------------------------------------
 
     async def _head(self) -> web.StreamResponse:
@@ -269,13 +275,15 @@ class _Exchange:
         """A copy is stale if a HEAD has `announced` another version (RFC 9111, section 4.3.5)."""
         async with AtUrl(self._location, fresh_s) as original:
             with self._contents.open(original) as content:
+                is_late = content.is_hashed  # it is only being stored: there is nothing to join
                 try:
                     record = await self._selected(content)
                 except caching.UnsharedError:
                     return await self._from_source(original.unshared)
                 if announced and description_of(announced).contradicts(description_of(record)):
                     return await self._from_fleet(0.0)
-                if self._needs_check(record) and not await self._is_current(record):
+                is_due = self._needs_check(record) or (is_late and self._has_expired(record))
+                if is_due and not await self._may_be_used(record):
                     return await self._from_source()
                 if is_index(self._request.headers, record.headers):
                     return await self._index(record, read_all(content, INDEX_BYTES_MAX))
@@ -291,10 +299,16 @@ class _Exchange:
             raise
         return record
 
-    async def _is_current(self, record: SourceRecord) -> bool:
+    async def _may_be_used(self, record: SourceRecord) -> bool:
         """Ask the source, as the fleet has not: it is away, or the download began earlier."""
-        async with aclosing(AtLocation(self._location)) as original:
-            current = await describe_within(original, record, CHECKED_WITHIN_S)
+        try:
+            async with aclosing(AtLocation(self._location)) as original:
+                current = await describe_within(original, record, CHECKED_WITHIN_S)
+        except UnavailableError as error:
+            if not is_outage(error) or self._needs_check(record):
+                raise
+            _log.warning("a source does not answer, its last content is used", reason=str(error))
+            return True
         self._contents.on_answered(original.key)
         return current.version == record.version
 
