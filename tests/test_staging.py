@@ -66,3 +66,32 @@ def test_the_layout_outlives_a_restart_of_the_tracker(
         done = push(fleet, serve, 1, "--stage")
         assert done.code == code, done.out
         assert ("layout is unknown" in done.out + done.err) == (layout is None)
+
+
+def test_commands_count_only_the_machines_and_hooks_of_their_name(tmp_path: Path) -> None:
+    """One build has two names, and the hook of one of them fails."""
+    flags = (*RELEASES, "--run", 'test "$STREW_NAME" = prod')
+    with Members(tmp_path) as fleet:
+        serve = fleet.tracker("serve")
+        followed = {"test": "test:*", "prod": "prod:*", "both": "*"}
+        nodes = {
+            name: fleet.member(name, *flags, by=[serve.at], follow=pattern)
+            for name, pattern in followed.items()
+        }
+        until(lambda: all(node.port in serve.nodes() for node in nodes.values()), "the nodes")
+        path = str(make_file(tmp_path / "input/app.bin", 100))
+
+        def run(*words: str) -> Done:
+            return fleet.call(*words, "--at", serve.at)
+
+        failed = run("push", path, "test:2", "--wait")
+        assert (failed.code, failed.final["nodes_failed"]) == (8, 2), failed.out
+        for words in (("push", path, "prod:2", "--stage", "--wait"), ("activate", "prod:2")):
+            done = run(*words)
+            assert done.code == 0, done.out
+        assert [(wave["active"], wave["machines"]) for wave in done.final["waves"]] == [(2, 2)]
+        status = run("status", "prod:2").final
+        assert (status["total"], status["done"], status["failed"]) == (2, 2, 0)
+        assert nodes["test"].port not in [node["port"] for node in status["nodes"]]
+        until(lambda: run("status", "test:2").final["failed"] == 2, "both failures")
+        assert run("status", "test:2").final["total"] == 2

@@ -266,7 +266,7 @@ class Process:
         """What holds, keeps and deletes artifacts."""
         settings, driver, store, swarms = self.settings, self.driver, self.store, self.swarms
         artifacts = self.artifacts = Artifacts(driver, store, swarms)
-        versions = Versions(settings.data, settings.keep, settings.keep_for_s)
+        versions = Versions(settings.data, settings.keep, settings.keep_for_s, settings.follow)
         self.follower: Follower | None = None
         if into is not None:
             self.follower = self._follower_into(into, versions)

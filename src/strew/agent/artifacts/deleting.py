@@ -64,6 +64,8 @@ class NameHolds:
         if is_for_folder and not self._folder.wants(stored.artifact):
             return False
         is_named = self._names.index().has_artifact(stored.artifact)
+        if is_only_installed(stored):
+            return is_named and not self._folder.why_unwanted(stored)
         return is_named and not self.is_surplus(stored.artifact)
 
     def is_surplus(self, artifact: ArtifactId) -> bool:
@@ -272,6 +274,12 @@ def _is_at_target(stored: StoredArtifact) -> bool:
     """Whether an artifact is installed where programs find it."""
     is_installed = (stored.kind, stored.state) == ("installed", "complete")
     return is_installed and stored.path is not None and not hidden.is_old(stored.path.name)
+
+
+def is_only_installed(stored: StoredArtifact) -> bool:
+    """Whether an artifact is here for followed names alone. An origin has pinned it, and keeps its
+    one copy for all names."""
+    return _is_at_target(stored) and not stored.pinned
 
 
 def abandon_elsewhere(store: DiskStore, artifact: ArtifactId, target: Path | None) -> None:

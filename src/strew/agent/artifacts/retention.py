@@ -5,6 +5,9 @@ An artifact with a name stays: its origin pins it. One without a name stays unti
 `keep_for`, all machines delete its artifact as soon as nothing holds it. An incomplete push is kept
 for a while, so that it can be resumed, and so is what a machine downloaded early of it.
 
+Only the NAMEs that a machine follows keep a version in its folder, or take it from there. An origin
+keeps its copy, wherever that is, while any name has it.
+
 A version that the next one has replaced at its target is deleted as soon as nothing holds it. So
 is a removed one that has left its target while others download it.
 
@@ -28,12 +31,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import structs
 
-from strew.agent.artifacts.deleting import Deleter, NameHolds
+from strew.agent.artifacts.deleting import Deleter, NameHolds, is_only_installed
 from strew.agent.artifacts.holds import HoldHandle
 from strew.agent.artifacts.repairs import Repairs
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.space import Space
-from strew.agent.artifacts.targets import FollowedFolder
+from strew.agent.artifacts.targets import NEWER_ARE_KEPT, WAS_REMOVED, FollowedFolder
 from strew.agent.artifacts.versions import Versions
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
@@ -256,13 +259,15 @@ class Retention:
             pass
         elif stored.replaced:
             await self._deleter.delete(stored, seen_s, "it was replaced or removed")
+        elif is_only_installed(stored):
+            await self._let_go(stored, seen_s, self._folder.why_unwanted(stored))
         elif self._named.is_surplus(artifact):
-            await self._let_go(stored, seen_s, "newer versions are kept")
+            await self._let_go(stored, seen_s, NEWER_ARE_KEPT)
         elif names.was_withdrawn(artifact):
-            why = "" if self._is_base(stored, names) else "its version was removed"
+            why = "" if self._is_base(stored, names) else WAS_REMOVED
             await self._let_go(stored, seen_s, why)
-        elif stored.kind == "installed" and self._folder.is_overtaken(stored, names):
-            await self._let_go(stored, seen_s, "its tag was given to another artifact")
+        elif stored.kind == "installed":
+            await self._let_go(stored, seen_s, self._folder.why_unwanted(stored))
         else:
             await self._let_go(stored, seen_s, "")
 
@@ -439,10 +444,10 @@ class Retention:
                 marked.append(structs.replace(stored, kept=is_kept))
         if self._tracker is not None:
             texts_of = cache(lambda name: successor_texts(names, name))
-            for artifact in self._versions.surplus():
+            for artifact in self._versions.old():
                 for record in names.of_artifact(artifact):
-                    if not self._named.is_surplus(artifact):
-                        break
+                    if not self._versions.is_old(record, self._names.index()):
+                        continue
                     text = texts_of(name_of(record.reference)).get(record.reference, "")
                     with contextlib.suppress(NotFoundError):  # it was withdrawn already
                         await self._tracker.withdraw_surplus(record, text)

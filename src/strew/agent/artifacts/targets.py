@@ -9,9 +9,11 @@ import msgspec
 
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.store.values import StoredArtifact
+
+NEWER_ARE_KEPT = "newer versions are kept"
+WAS_REMOVED = "its version was removed"
 
 
 class GivenPath(msgspec.Struct, frozen=True):
@@ -49,8 +51,8 @@ class FollowedFolder(Protocol):
     def keeps(self, stored: StoredArtifact) -> bool:
         """Whether a surplus artifact stays for now: it is active, or is about to be replaced."""
 
-    def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
-        """Whether another artifact has the name under which this one was installed beside it."""
+    def why_unwanted(self, stored: StoredArtifact) -> str:
+        """Why the followed names no longer keep an installed version; empty if it stays."""
 
     def installed(self, publication: Publication, path: Path) -> bool:
         """An artifact was put into the folder. Returns True if the follower reports its state."""
@@ -68,8 +70,8 @@ class NoFolder:
     def keeps(self, stored: StoredArtifact) -> bool:
         return False
 
-    def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
-        return False
+    def why_unwanted(self, stored: StoredArtifact) -> str:
+        return ""
 
     def installed(self, publication: Publication, path: Path) -> bool:
         return False

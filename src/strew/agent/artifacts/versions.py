@@ -11,7 +11,9 @@ that were in use successfully. Whatever the settings are, these versions are kep
     those that undoing the rollout of an activated version needs, until that has proved itself
     the last one whose hook succeeded, or that was installed where no hook is set
 
-A version that is published or activated again counts as newest.
+A version that is published or activated again counts as newest. Each NAME is judged by itself.
+Files that several NAMEs share are *surplus* if none of them keeps these, and *unwanted* in the
+folder of followed names if no followed NAME does.
 """
 
 from __future__ import annotations
@@ -28,9 +30,10 @@ from typing import Final, NamedTuple
 import msgspec
 
 from strew.agent.artifacts.safe_clock import SavedClock
+from strew.agent.install.followed_names import all_tags
 from strew.api.server.turns import LoopTurns
 from strew.content.digest import ArtifactId
-from strew.discovery.announce.patterns import name_of
+from strew.discovery.announce.patterns import follows, name_of
 from strew.protocol.history import history_of
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import ArtifactText, Publication, is_withdrawn, named_s
@@ -65,13 +68,46 @@ class _Verdict(NamedTuple):
     """The reference and the version of each record that it rests on."""
 
 
+class _Tally:
+    """Counts in how many NAMEs an artifact is kept, and in how many it is too old."""
+
+    def __init__(self) -> None:
+        self.kept: Counter[ArtifactId] = Counter()
+        self.old: Counter[ArtifactId] = Counter()
+
+    def exchange(self, before: _Verdict, now: _Verdict) -> None:
+        """The verdict of one NAME has changed."""
+        for counts, added, removed in (
+            (self.kept, now.kept, before.kept),
+            (self.old, now.old, before.old),
+        ):
+            counts.update(added - removed)
+            for artifact in removed - added:
+                counts[artifact] -= 1
+                if not counts[artifact]:
+                    del counts[artifact]
+
+    def is_only_old(self, artifact: str) -> bool:
+        return artifact in self.old and artifact not in self.kept
+
+    def only_old(self) -> set[ArtifactId]:
+        return self.old.keys() - self.kept.keys()
+
+
 class Versions:
     """`update` finds out what is kept; the other methods answer from its last result."""
 
-    def __init__(self, folder: Path | None, keep: int | None, keep_for_s: float | None) -> None:
+    def __init__(
+        self,
+        folder: Path | None,
+        keep: int | None,
+        keep_for_s: float | None,
+        follow: Collection[str] = (),
+    ) -> None:
         path = folder / VERSIONS_FILE if folder is not None else None
         self._file = SavedFile(path, dict[str, list[Version]])
         self._keep, self._keep_for_s = keep or 0, keep_for_s or 0.0
+        self._followed = all_tags(follow)
         self._by_name = self._file.load() or {}
         """What was here at the last `remember`."""
         times = [version.published_s for versions in self._by_name.values() for version in versions]
@@ -90,9 +126,7 @@ class Versions:
         self._due: set[str] = set()
         """NAMEs to judge."""
         self._verdicts: dict[str, _Verdict] = {}
-        self._kept: Counter[ArtifactId] = Counter()
-        self._old: Counter[ArtifactId] = Counter()
-        """In how many NAMEs an artifact is either."""
+        self._of_all, self._of_followed = _Tally(), _Tally()
         self._old_up_to: dict[str, int] = {}
         """By NAME, the highest version that is too old."""
 
@@ -103,16 +137,29 @@ class Versions:
 
     def apply(self, settings: Settings) -> None:
         """Take over new settings. No version is surplus until `update` has judged it by them."""
-        limits = settings.keep or 0, settings.keep_for_s or 0.0
-        if limits != (self._keep, self._keep_for_s):
-            self._keep, self._keep_for_s = limits
+        rules = settings.keep or 0, settings.keep_for_s or 0.0, all_tags(settings.follow)
+        if rules != (self._keep, self._keep_for_s, self._followed):
+            self._keep, self._keep_for_s, self._followed = rules
             self._revision = None
-            for results in (self._due, self._verdicts, self._kept, self._old, self._old_up_to):
+            self._of_all, self._of_followed = _Tally(), _Tally()
+            for results in (self._due, self._verdicts, self._old_up_to):
                 results.clear()
 
     def is_surplus(self, artifact: str) -> bool:
         """Whether no setting keeps an artifact, under any NAME it has."""
-        return artifact in self._old and artifact not in self._kept
+        return self._of_all.is_only_old(artifact)
+
+    def is_unwanted(self, artifact: str) -> bool:
+        """The same for the NAMEs that this machine follows."""
+        return self._of_followed.is_only_old(artifact)
+
+    def is_old(self, record: Publication, names: NameIndex) -> bool:
+        """Whether its own NAME no longer keeps a version, and has not named it again since."""
+        name = name_of(record.reference)
+        verdict = self._verdicts.get(name)
+        own = (r for r in names.of_artifact(record.artifact) if name_of(r.reference) == name)
+        is_old = verdict is not None and record.artifact in verdict.old
+        return is_old and all(map(self.has_judged, own))
 
     def has_judged(self, record: Publication) -> bool:
         """False for a record that has come since the last `update`."""
@@ -120,8 +167,16 @@ class Versions:
         return verdict is not None and (record.reference, record.version) in verdict.judged
 
     def surplus(self) -> set[ArtifactId]:
-        """All these artifacts."""
-        return self._old.keys() - self._kept.keys()
+        """All surplus artifacts."""
+        return self._of_all.only_old()
+
+    def unwanted(self) -> set[ArtifactId]:
+        """All unwanted artifacts."""
+        return self._of_followed.only_old()
+
+    def old(self) -> list[ArtifactId]:
+        """The artifacts that at least one of their NAMEs no longer keeps."""
+        return list(self._of_all.old)
 
     def deleted(self) -> tuple[Deleted, ...]:
         """What the fleet has to know, so that it does not miss these artifacts on this machine."""
@@ -196,16 +251,9 @@ class Versions:
         before = self._verdicts.pop(name, _Verdict(set(), set()))
         if versions:
             self._verdicts[name] = verdict
-        for counts, added, removed in (
-            (self._kept, verdict.kept, before.kept),
-            (self._old, verdict.old, before.old),
-        ):
-            for artifact in added - removed:
-                counts[artifact] += 1
-            for artifact in removed - added:
-                counts[artifact] -= 1
-                if not counts[artifact]:
-                    del counts[artifact]
+        self._of_all.exchange(before, verdict)
+        if follows(self._followed, f"{name}:{CURRENT}"):
+            self._of_followed.exchange(before, verdict)
 
     def _for_rollbacks(
         self, name: str, records: Collection[Publication], *, is_activated: bool

@@ -155,7 +155,7 @@ class Activator:
         machines are to switch at the same moment."""
         async with self._locks.setdefault(name, asyncio.Lock()):
             record = self._active.get(name)
-            if record is None or not self._is_followed(name, record):
+            if record is None or not self._is_followed(record):
                 return
             artifact, now_s = record.artifact, clocks.unix_s()
             try:
@@ -185,20 +185,17 @@ class Activator:
                 self._refused[name] = str(error)
                 self._hooks.refused(name, self._version(name, record), record, str(error))
                 return
-            if not self._is_followed(name, record):
+            if not self._is_followed(record):
                 return  # the settings have changed meanwhile
             self._done[name] = record
             version = self._versions[name] = self._version(name, record)
             self._hooks.installed(name, version, record, path, urgent=True)
 
-    def _is_followed(self, name: str, record: Publication) -> bool:
+    def _is_followed(self, record: Publication) -> bool:
         """Whether this machine follows a pointer, or the version of its NAME that it points to.
         The same files under another NAME do not count."""
         names = self._names
-        return names is not None and (
-            names.has(record.reference)
-            or any(name_of(other.reference) == name for other in names.of_artifact(record.artifact))
-        )
+        return names is not None and (names.has(record.reference) or bool(names.alike(record)))
 
     async def _is_outdated(self, name: str, record: Publication) -> bool:
         """Whether a newer pointer has set the link of a NAME before the restart, and may still

@@ -17,6 +17,11 @@ from strew.protocol.releases import CURRENT, is_active_name, version_in
 from strew.protocol.successors import unheard_successors
 
 
+def all_tags(patterns: Iterable[str]) -> tuple[str, ...]:
+    """Patterns that match each tag of the NAMEs that these match."""
+    return tuple(f"{name_of(pattern)}:*" for pattern in patterns)
+
+
 class FollowedNames:
     """The part of an index that `patterns` match. The queries are those of NameIndex."""
 
@@ -32,6 +37,10 @@ class FollowedNames:
         """Whether a pointer may move the link of its NAME. A node that follows NAME:current also
         takes part in waves."""
         return self.has(pointer) or self.has(f"{name_of(pointer)}:{CURRENT}")
+
+    def with_all_tags(self) -> FollowedNames:
+        """The view of all tags of the NAMEs of which any is followed."""
+        return FollowedNames(self._index, all_tags(self.patterns))
 
     @property
     def revision(self) -> int:
@@ -53,6 +62,14 @@ class FollowedNames:
 
     def of_file(self, name: str) -> list[Publication]:
         return self._followed(self._index.of_file(name))
+
+    def was_withdrawn(self, artifact: str) -> bool:
+        return bool(self._followed(self._index.withdrawals_of(artifact)))
+
+    def alike(self, record: Publication) -> list[Publication]:
+        """The followed names with the NAME and the artifact of a record."""
+        name = name_of(record.reference)
+        return [r for r in self.of_artifact(record.artifact) if name_of(r.reference) == name]
 
     def pointers(self, name: str | None = None) -> list[Publication]:
         """The pointers that may move the link of a NAME, or of any; withdrawn ones included."""

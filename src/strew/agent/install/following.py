@@ -21,7 +21,7 @@ from strew import clocks
 from strew.agent.artifacts.holds import Wish
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.targets import Followed
+from strew.agent.artifacts.targets import NEWER_ARE_KEPT, WAS_REMOVED, Followed
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.artifacts.versions import Versions
 from strew.agent.driver import Driver
@@ -234,8 +234,7 @@ class Follower:
             self._swarms.withdraw_report(replaced)  # of its hook, or of edited files
         names = self._followed()
         version = names.version_of(publication) or publication
-        named = names.of_artifact(publication.artifact)
-        pushed = [record for record in named if not is_pointer(record.reference)]
+        pushed = [record for record in names.alike(publication) if not is_pointer(record.reference)]
         return self._hooks.installed(
             publication.name,
             parse_name(version.reference),
@@ -254,13 +253,23 @@ class Follower:
         # by the names as they are now: the caller may have seen them before the next `check`
         names = self._followed()
         return names.awaits_successor(stored.artifact) or any(
-            record.artifact != stored.artifact and not self._versions.is_surplus(record.artifact)
+            record.artifact != stored.artifact and not self._versions.is_unwanted(record.artifact)
             for record in self._places.names_at(stored.name, names)
         )
 
-    def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
-        """See Places.is_overtaken."""
-        return self._places.is_overtaken(stored, names)
+    def why_unwanted(self, stored: StoredArtifact) -> str:
+        """Why the followed NAMEs no longer keep an installed version; empty if one does, or if
+        none has given it up. All tags of a followed NAME count, and no other NAME does."""
+        names, artifact = self._followed().with_all_tags(), stored.artifact
+        records = names.of_artifact(artifact)
+        if self._versions.is_unwanted(artifact) and all(map(self._versions.has_judged, records)):
+            return NEWER_ARE_KEPT
+        if records:
+            return ""
+        if names.was_withdrawn(artifact):
+            return WAS_REMOVED
+        is_overtaken = self._places.is_overtaken(stored, names)
+        return "its tag was given to another artifact" if is_overtaken else ""
 
     def wants(self, artifact: ArtifactId) -> bool:
         """Whether an artifact belongs in the folder."""
@@ -309,7 +318,7 @@ class Follower:
         revision = names.revision
         await self._versions.update(names)
         self._hooks.report_deleted(self._versions.deleted())
-        moved = await self._wanted.update(self._followed(), self._versions.surplus())
+        moved = await self._wanted.update(self._followed(), self._versions.unwanted())
         self._open |= moved
         self._cancel_replaced()
         if self._names.index().revision == revision:  # else the next check knows better

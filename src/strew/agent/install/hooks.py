@@ -37,7 +37,8 @@ import msgspec
 from strew.agent.driver import Driver
 from strew.agent.observe.metrics import AgentMetrics
 from strew.content.digest import ArtifactId
-from strew.content.reference import Name
+from strew.content.reference import Name, parse_name
+from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.protocol import spread_of
 from strew.logs import Logger
 from strew.node.participation import REASON_CHARS_MAX
@@ -90,8 +91,9 @@ _log = Logger(__name__)
 
 class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
     """The last hook that ended at a place. `problem` is empty if it succeeded, `line` is the
-    gist of its output. `version` and `published_s` are those of the record for which it ran; 0 if
-    an earlier release saved this. `is_outdated`: the hook of another version has begun since."""
+    gist of its output. `version`, `published_s` and `name` are those of the record for which it
+    ran; empty if an earlier release saved this. `is_outdated`: the hook of another version has
+    begun since."""
 
     artifact: ArtifactText
     problem: str = ""
@@ -99,13 +101,16 @@ class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
     version: int = 0
     published_s: float = 0.0
     is_outdated: bool = False
+    name: str = ""
 
     def is_over(self, record: Publication) -> bool:
         """Whether no hook has to run for this record: it succeeded for the artifact, or failed
         and nobody has pushed or activated that again since. A tracker that only renews signatures
-        keeps the time of publication."""
+        keeps the time of publication. A later name of the same file has a hook of its own."""
         if self.artifact != record.artifact or self.is_outdated:
             return False
+        if self.name not in ("", name_of(record.reference)):
+            return not self.problem and record.published_s <= self.published_s
         is_again = record.version > self.version and record.published_s != self.published_s
         return not (self.problem and self.version and is_again)
 
@@ -216,6 +221,10 @@ class Hooks:
         installed = Installed(name, record, path, pushed or record, self._notes(record.artifact))
         self._installed[place] = installed
         if not hook_for(self._hooks, str(name)):
+            before = self._releases.get(place)
+            failed = before if before is not None and before.state == "failed" else None
+            if failed and failed.artifact == record.artifact and failed.name != name.name:
+                self._tell(record, "seeding", "")  # that was the hook of another NAME
             self.on_success(name.name, installed.artifact)
             self._report(place, installed, "done", urgent=urgent)
             return False
@@ -224,7 +233,7 @@ class Hooks:
             self._due[place] = installed
             return True
         if due is None and ended is not None and ended.is_over(installed.pushed):
-            if not ended.version:
+            if not (ended.version and ended.name):
                 self._ended[place] = _for_record(ended, installed.pushed)
             state: ReleaseState = "failed" if ended.problem else "done"
             self._report(place, installed, state, reworded(_failure_text(ended)), urgent=urgent)
@@ -248,7 +257,7 @@ class Hooks:
 
     def pushed(self, place: str, record: Publication) -> None:
         """A name was published. If its version is in place already and its hook has failed, the
-        hook runs again."""
+        hook runs again. If the files are there under another NAME, the hook of this one runs."""
         installed = self._installed.get(place)
         if (
             installed is not None
@@ -256,7 +265,12 @@ class Hooks:
             and installed.pushed.version < record.version
         ):
             newest = max(installed.record, record, key=lambda candidate: candidate.version)
-            self.installed(place, installed.name, newest, installed.path, pushed=record)
+            name = installed.name
+            if name_of(newest.reference) != name_of(record.reference):
+                return  # a later name has the place
+            if name.name != name_of(record.reference):
+                name = parse_name(record.reference)
+            self.installed(place, name, newest, installed.path, pushed=record)
 
     def correct_reports(self) -> None:
         """Report again each hook that has failed or not ended, if its version counts as done. That
@@ -507,7 +521,10 @@ def _release(installed: Installed, state: ReleaseState, line: str = "") -> Relea
 
 
 def _for_record(ended: Ended, record: Publication) -> Ended:
-    return msgspec.structs.replace(ended, version=record.version, published_s=record.published_s)
+    name = name_of(record.reference)
+    return msgspec.structs.replace(
+        ended, version=record.version, published_s=record.published_s, name=name
+    )
 
 
 def _failure_text(ended: Ended) -> str:

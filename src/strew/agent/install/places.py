@@ -18,7 +18,6 @@ from strew.agent.artifacts.targets import Followed
 from strew.agent.install.followed_names import FollowedNames
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.errors import NotFoundError
-from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, is_pointer, is_previous
 from strew.store.disk import DiskStore
@@ -58,7 +57,7 @@ class Places(Protocol):
         """Where `targets` will most likely install the version that a notice names. The place is
         not reserved. Call this in a thread."""
 
-    def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
+    def is_overtaken(self, stored: StoredArtifact, names: FollowedNames) -> bool:
         """Whether another artifact has the name under which this one was installed beside it."""
 
 
@@ -90,7 +89,7 @@ class FlatPlaces:
     def upcoming(self, notice: Publication) -> Followed:
         return Followed(self._into, notice)
 
-    def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
+    def is_overtaken(self, stored: StoredArtifact, names: FollowedNames) -> bool:
         return False  # it is replaced in its place
 
 
@@ -194,7 +193,7 @@ class VersionPlaces:
         self._begun.pop((artifact, folder.parent), None)
         return None
 
-    def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
+    def is_overtaken(self, stored: StoredArtifact, names: FollowedNames) -> bool:
         folder = release_folder(stored.path, self._into) if stored.path is not None else None
         if folder is None or stored.kind != "installed":
             return False

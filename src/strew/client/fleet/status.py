@@ -5,6 +5,7 @@ from contextlib import suppress
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.releases import ReleaseReport
@@ -13,9 +14,11 @@ from strew.client.connection import Found, connected, resolve
 from strew.client.fleet.addresses import with_addresses
 from strew.client.fleet.away import away_facts, away_from
 from strew.client.fleet.board_stream import fetch_board
+from strew.client.fleet.of_name import report_for
 from strew.client.fleet.sites import ASKED_MAX, Site, ask_for_sites, sites_of, with_sites
 from strew.content.image import Image, parse_image
 from strew.content.reference import Link, Name, Reference, parse_name, parse_reference
+from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.protocol import MachineFacts
 from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, UsageError
 from strew.protocol.messages import PeerId
@@ -118,16 +121,51 @@ async def transfer_status(
         report = await swarm(found.artifact)
     watched = await fetch_board(client, found.artifact, trackerless=trackerless)
     rows = {row.id: row for row in watched.machines}
+    is_shared = _is_shared(found.reference, report)
+    if is_shared:
+        whole = {node.id: node.state for node in report.nodes}
+        report = await _only_of(found.reference, report, client, trackerless=trackerless)
+        rows = {n.id: rows[n.id] for n in report.nodes if n.id in rows and n.state == whole[n.id]}
     listed = {node.id for node in report.nodes}
     # an artifact that is given by its id may have names, too
     named = found.reference or next(iter(report.references), "")
     named = next(filter(is_image_name, report.references), named)
     away = await away_from(client, named, listed) if named and not trackerless else []
+    if is_shared and not trackerless:
+        report = replace(report, summary=replace(report.summary, away=len(away)))
     nodes = sorted(with_addresses(report.nodes, client.address, away), key=_lag)
     lost = [c for c in await _conflicts(client) if c.reference == found.reference]
     sites = watched.by_site()
     limited = await limited_sites(client, trackerless=trackerless) if sites else []
     return TransferStatus(found, report, nodes, rows, away, lost, sites, limited)
+
+
+def _is_shared(reference: str, report: SwarmReport) -> bool:
+    """Whether the files of a version also have another NAME. The names of an image only say which
+    machines it is meant for."""
+    if not reference or any(map(is_image_name, report.references)):
+        return False
+    return any(name_of(other) != name_of(reference) for other in report.references)
+
+
+async def _only_of(
+    reference: str, report: SwarmReport, client: NodeClient, *, trackerless: bool
+) -> SwarmReport:
+    """A report without the machines that take part only for other names."""
+    from strew.tracker.view.summaries import summary_of  # takes long to import
+
+    own = await report_for(reference, report, client, trackerless=trackerless)
+    # a machine that has left cannot be asked what it follows
+    away = {node.id for node in await away_from(client, reference)} if not trackerless else ()
+    nodes = tuple(
+        replace(node, follows=True) if node.id in away else node
+        for node, before in zip(own.nodes, report.nodes, strict=True)
+        if node.follows or node.origin or node.id in away or not before.follows
+    )
+    old = report.summary
+    summary = summary_of(old.artifact, old.size_bytes, old.chunk_count, nodes)
+    missing = sum(node.state == "failed" and node.id in away for node in nodes)
+    return replace(report, nodes=nodes, summary=replace(summary, missing=missing))
 
 
 async def limited_sites(client: NodeClient, *, trackerless: bool = False) -> list[Site]:

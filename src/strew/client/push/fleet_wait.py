@@ -16,6 +16,7 @@ from strew.client.connection import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
 from strew.client.fleet.away import away_from, finish
+from strew.client.fleet.of_name import report_for
 from strew.client.fleet.sites import limit_lines
 from strew.client.fleet.status import limited_sites
 from strew.client.naming import PublishedName
@@ -243,7 +244,7 @@ class FleetWait:
     async def _update(self, client: NodeClient) -> SwarmReport:
         """Ask for a report, and apply it as of the time of the request."""
         asked_s = self._now()
-        report = await _swarm_report(client, self._artifact, self._name)
+        report = await report_for(str(self._name), await client.swarm(self._artifact), client)
         self._updated_s = asked_s
         self._nodes.update(report, self._updated_s)
         return report
@@ -296,17 +297,6 @@ class FleetWait:
 
 
 # --- reports -------------------------------------------------------------------------------------
-
-
-async def _swarm_report(client: NodeClient, artifact: ArtifactId, name: Name) -> SwarmReport:
-    """The report of the swarm, in which `follows` refers to this name. If the artifact has several
-    names, the tracker's report includes followers of the others."""
-    report = await client.swarm(artifact)
-    if report.references in ((), (str(name),)):
-        return report
-    followers = {node.id for node in await client.nodes() if follows(node.follows, str(name))}
-    nodes = (msgspec.structs.replace(node, follows=node.id in followers) for node in report.nodes)
-    return msgspec.structs.replace(report, nodes=tuple(nodes))
 
 
 async def _replaced(

@@ -377,11 +377,14 @@ class FleetView:
 
     def check_pointer(self, reference: str, artifact: ArtifactId) -> None:
         """Raises NotFoundError if a name such as app:current would name a version that was removed.
-        All machines are deleting its files, also those that still announce them."""
-        index = self.index
-        if not is_pointer(reference) or index.has_artifact(artifact):
+        Its followers are deleting the files, even if they still announce them, or another NAME has
+        the same."""
+        index, name = self.index, name_of(reference)
+        if not is_pointer(reference):
             return
-        for record in index.of_name(name_of(reference)):
+        if any(name_of(record.reference) == name for record in index.of_artifact(artifact)):
+            return
+        for record in index.of_name(name):
             if record.artifact == artifact and not is_pointer(record.reference):
                 raise NotFoundError(
                     f"{record.reference} was removed, so {reference} cannot name it",

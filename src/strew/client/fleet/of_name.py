@@ -1,0 +1,49 @@
+"""The report of a transfer as it concerns one name. A tracker reports on an artifact, which may
+have other names, with other followers and other hooks."""
+
+from msgspec.structs import replace
+
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
+from strew.discovery.announce.patterns import follower_of, name_of
+from strew.protocol.releases import HOOK_FAILED, HOOK_RUNS
+
+
+async def report_for(
+    reference: str, report: SwarmReport, client: NodeClient, *, trackerless: bool = False
+) -> SwarmReport:
+    """The report in which `follows`, and the state of a hook, refer to this name. Its summary is
+    still that of the artifact."""
+    if report.references in ((), (reference,)):
+        return report
+    name = name_of(reference)
+    is_shared = any(name_of(other) != name for other in report.references)
+    has_hooks = is_shared and any(map(_is_in_hook, report.nodes))
+    asked = client.gossip_nodes() if trackerless else client.nodes(deployments=has_hooks)
+    is_follower = follower_of([reference])
+    followers = {machine.id: machine for machine in await asked if is_follower(machine.follows)}
+    nodes = []
+    for node in report.nodes:
+        machine = followers.get(node.id)
+        if machine and _is_in_hook(node) and _is_for_others(machine, name, report.summary.artifact):
+            node = replace(node, state="seeding", reason="", cause="", why="", remedy="")
+        nodes.append(replace(node, follows=machine is not None))
+    return replace(report, nodes=tuple(nodes))
+
+
+def _is_in_hook(node: SwarmNode) -> bool:
+    """Whether a machine has the files, and a hook runs or has failed."""
+    return node.reason == HOOK_RUNS or node.reason.startswith(HOOK_FAILED)
+
+
+def _is_for_others(machine: NodeReport, name: str, artifact: str) -> bool:
+    """Whether the hooks of an artifact that have not succeeded are all of other NAMEs. With the
+    layout flat, a machine reports only the last name of a file."""
+    if machine.deployment is None or machine.deployment.layout != "releases":
+        return False
+    names = {
+        release.name
+        for release in machine.deployment.releases
+        if release.artifact == artifact and release.state != "done"
+    }
+    return bool(names) and name not in names
