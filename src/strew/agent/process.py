@@ -266,7 +266,9 @@ class Process:
         """What holds, keeps and deletes artifacts."""
         settings, driver, store, swarms = self.settings, self.driver, self.store, self.swarms
         artifacts = self.artifacts = Artifacts(driver, store, swarms)
-        versions = Versions(settings.data, settings.keep, settings.keep_for_s, settings.follow)
+        is_command = self.saved_names is None and self.tracker is None and into is None
+        folder = None if is_command else settings.data  # which a command may be unable to read
+        versions = Versions(folder, settings.keep, settings.keep_for_s, settings.follow)
         self.follower: Follower | None = None
         if into is not None:
             self.follower = self._follower_into(into, versions)

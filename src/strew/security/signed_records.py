@@ -20,6 +20,7 @@ import msgspec
 from strew import clocks
 from strew.content.digest import ArtifactId
 from strew.errors import ConfigurationError, DiskError
+from strew.logs import Logger
 from strew.protocol.publication import Signature, Signatures
 from strew.security.trust.keys import KeyId
 from strew.security.trust.policy import Floor
@@ -62,34 +63,63 @@ _RAISE = """INSERT INTO floors VALUES (?, ?, ?, ?) ON CONFLICT (reference, key) 
 _FORGET = """DELETE FROM floors WHERE (reference, key) IN (
     SELECT reference, key FROM floors ORDER BY version DESC LIMIT -1 OFFSET ?)"""
 
+_ABSENT = (FileNotFoundError, NotADirectoryError)
+
+_log = Logger(__name__)
+
 
 def copied_floors(folder: Path) -> list[Floor]:
     """The floors of a data folder in which SQLite cannot work: those of `copy_floors`, and those of
-    a database that is there. What cannot be read is left out."""
-    floors = _copy_in(folder)
-    with suppress(sqlite3.Error):
-        path = f"{(folder / SIGNED_FILE).absolute().as_uri()}?mode=ro&immutable=1"
-        with closing(sqlite3.connect(path, uri=True)) as database:
+    a database that is there. What cannot be read is left out with a warning: the folder may be
+    that of another user, or another machine may be writing to it."""
+    floors: list[Floor] = []
+    try:
+        floors += _copy_in(folder)
+    except OSError as error:
+        _warn_of_unread(folder / COPY_FILE, error)
+    path = folder / SIGNED_FILE
+    try:
+        path.stat()  # SQLite does not say why it cannot open a file
+        address = f"{path.absolute().as_uri()}?mode=ro&immutable=1"
+        with closing(sqlite3.connect(address, uri=True)) as database:
             floors += map(_floor_of, database.execute(_FLOORS))
+    except _ABSENT:
+        pass
+    except (OSError, sqlite3.Error) as error:
+        _warn_of_unread(path, error)
     return floors
 
 
 def copy_floors(folder: Path, floors: list[Floor]) -> None:
     """Add floors to a plain file in such a folder, for other machines and later containers. It
-    needs no lock: if two write at once, the next call adds what was lost. Failures are ignored."""
-    before = _copy_in(folder)
-    ordered = sorted({*before, *floors}, key=lambda floor: (floor.version, floor.artifact))
-    highest = {(floor.reference, floor.key): floor for floor in ordered[-FLOORS_MAX:]}
-    if set(highest.values()) != set(before):
-        with suppress(OSError):
+    needs no lock: if two write at once, the next call adds what was lost. Failures are ignored,
+    but a file that cannot be read is not replaced."""
+    with suppress(OSError):
+        before = _copy_in(folder)
+        ordered = sorted({*before, *floors}, key=lambda floor: (floor.version, floor.artifact))
+        highest = {(floor.reference, floor.key): floor for floor in ordered[-FLOORS_MAX:]}
+        if set(highest.values()) != set(before):
             make_private_folder(folder)
             write_whole(folder / COPY_FILE, msgspec.json.encode(list(highest.values())))
 
 
 def _copy_in(folder: Path) -> list[Floor]:
-    with suppress(OSError, msgspec.DecodeError):
+    """Raises OSError if the file is there, and cannot be read."""
+    try:
         return msgspec.json.decode((folder / COPY_FILE).read_bytes(), type=list[Floor])
+    except _ABSENT:
+        pass
+    except msgspec.DecodeError as error:
+        _warn_of_unread(folder / COPY_FILE, error)
     return []
+
+
+def _warn_of_unread(path: Path, error: Exception) -> None:
+    _log.warning(
+        "cannot read minimum versions, so an older version may be accepted",
+        file=str(path),
+        reason=getattr(error, "strerror", None) or str(error),
+    )
 
 
 def _floor_of(row: tuple[Any, ...]) -> Floor:

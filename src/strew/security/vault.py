@@ -30,7 +30,7 @@ from strew.security.access.tokens import (
     is_token,
     pin_of,
 )
-from strew.store.system.posix import write_whole
+from strew.store.system.posix import disk_error, write_whole
 from strew.store.system.private import make_private_folder
 
 TOKENS_FILE = "tokens.json"
@@ -148,10 +148,14 @@ class Vault:
             return self._tokens.spend(token_id, spent, at_s, self._clock())
 
     def own_admin_token(self) -> None:
-        """Create the owner's admin token, unless `admin.token` has a valid one. An invalid or lost
-        one is revoked. So is one with the pin of another authority."""
+        """Create the owner's admin token, unless `admin.token` has a valid one. An invalid
+        one is revoked. So is one with the pin of another authority. Raises DiskError if the file
+        cannot be read: its token would stay valid, and its holder would lose it."""
         path = self._folder / ADMIN_FILE
-        token = read_token(path)
+        try:
+            token = _token_in(path)
+        except OSError as error:
+            raise disk_error(error, "read", path) from None
         if token is not None:
             grant = self.check(token)
             if isinstance(grant, Grant) and pin_of(token) in (b"", self.pin):
@@ -179,10 +183,18 @@ class Vault:
 
 
 def read_token(path: Path) -> str | None:
-    """The token in a file; None if there is none."""
+    """The token in a file; None if there is none that this user can read."""
+    try:
+        return _token_in(path)
+    except OSError:
+        return None
+
+
+def _token_in(path: Path) -> str | None:
+    """None if the file is missing or has no token. Raises OSError."""
     try:
         text = path.read_text("ascii").strip()
-    except (OSError, UnicodeDecodeError):
+    except (FileNotFoundError, UnicodeDecodeError):
         return None
     return text if is_token(text) else None
 

@@ -213,3 +213,10 @@ def test_later_versions_of_a_file_are_named_only_if_they_are_readable() -> None:
     report = {"references": ["app:1"], "newer": ["secret:1", "app:2"]}
     body = Limit((("app:*",),), NameIndex).cut_body("swarm", json.dumps(report).encode())
     assert json.loads(body) == {"references": ["app:1"], "newer": ["app:2"]}
+
+
+def test_a_machine_does_not_say_which_other_names_it_has_deleted() -> None:
+    deleted = [{"name": "app", "up_to": 1}, {"name": "other", "up_to": 2}]
+    nodes = json.dumps([{"deployment": {"deleted": deleted}}]).encode()
+    body = Limit((("app:*",),), NameIndex).cut_body("nodes", nodes)
+    assert json.loads(body) == [{"deployment": {"deleted": deleted[:1]}}]

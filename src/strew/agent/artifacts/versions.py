@@ -31,6 +31,7 @@ import msgspec
 
 from strew.agent.artifacts.safe_clock import SavedClock
 from strew.agent.install.followed_names import all_tags
+from strew.agent.needed_file import NeededFile
 from strew.api.server.turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follows, name_of
@@ -39,7 +40,6 @@ from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import ArtifactText, Publication, is_withdrawn, named_s
 from strew.protocol.releases import CURRENT, RELEASES_MAX, Deleted, is_pointer, is_previous
 from strew.settings.settings import Settings
-from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
 
 VERSIONS_FILE = "versions.json"
@@ -105,7 +105,7 @@ class Versions:
         follow: Collection[str] = (),
     ) -> None:
         path = folder / VERSIONS_FILE if folder is not None else None
-        self._file = SavedFile(path, dict[str, list[Version]])
+        self._file = NeededFile(path, dict[str, list[Version]])
         self._keep, self._keep_for_s = keep or 0, keep_for_s or 0.0
         self._followed = all_tags(follow)
         self._by_name = self._file.load() or {}

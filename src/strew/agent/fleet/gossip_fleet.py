@@ -139,21 +139,29 @@ class NodeGossip:
         if known is not None:
             return known.raw
         holders = [member.id for member in self._holders(artifact)]
+        errors: list[StrewError] = []
         for link in self._link_manifests.hidden(holders)[:1]:
-            with contextlib.suppress(StrewError):
+            try:
                 return await self._link_manifests.manifest(link, artifact)
+            except StrewError as error:
+                errors.append(error)
         for client in self._some_holders(artifact):
-            with contextlib.suppress(StrewError):
+            try:
                 return await client.held_manifest(artifact)
-        raise NotFoundError(f"no known member has the manifest of {artifact}")
+            except StrewError as error:
+                errors.append(error)
+        raise _not_sent(f"the manifest of {artifact}", errors)
 
     async def envelope(self, artifact: ArtifactId) -> dsse.ParsedEnvelope:
         """Get a manifest with its signatures from another member. Raises NotFoundError if no member
         sends it."""
+        errors: list[StrewError] = []
         for client in self._some_holders(artifact):
-            with contextlib.suppress(StrewError):
+            try:
                 return await client.held_envelope(artifact)
-        raise NotFoundError(f"no known member has signatures over {artifact}")
+            except StrewError as error:
+                errors.append(error)
+        raise _not_sent(f"signatures over {artifact}", errors)
 
     def _holders(self, artifact: ArtifactId) -> list[Member]:
         gossip = self._gossip
@@ -211,3 +219,12 @@ class NodeGossip:
                 origin=neighbour.publishes,
             )
             yield Telemetry(node=neighbour.id, at_s=clocks.unix_s(), swarms=(swarm,))
+
+
+def _not_sent(what: str, errors: list[StrewError]) -> NotFoundError:
+    """Why no member has sent something. One that has failed may have it all the same. The kind of
+    error is the same then, because commands take any other for an outage of this process."""
+    failure = next((error for error in errors if not isinstance(error, NotFoundError)), None)
+    if failure is None:
+        return NotFoundError(f"no known member has {what}")
+    return NotFoundError(f"{failure.message}; no other known member has sent {what}")

@@ -16,6 +16,7 @@ from pathlib import Path
 import msgspec
 
 from strew.agent.driver import Driver
+from strew.agent.needed_file import NeededFile
 from strew.api.client.client import NodeClient
 from strew.discovery.announce.announcer import SPREAD_MAX_S
 from strew.errors import NotFoundError, StrewError
@@ -23,7 +24,6 @@ from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.security.access.node_tokens import Readers, SharedKey, salt_of
 from strew.security.access.tokens import Tokens
-from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
 
 READERS_FILE = "readers.json"
@@ -46,7 +46,7 @@ class KnownTokens:
         self._driver = driver
         self._salt = salt_of(key)
         self._path = folder / READERS_FILE
-        self._file = SavedFile(self._path, Saved)
+        self._file = NeededFile(self._path, Saved)
         self._saving = asyncio.Lock()
         self._lists: dict[str, Readers] = {}
         self._versions: dict[str, str] = {}

@@ -12,13 +12,13 @@ from pathlib import Path
 
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
+from strew.agent.needed_file import NeededFile
 from strew.agent.trust.trusting import Trusting
 from strew.api.server.turns import LoopTurns
 from strew.discovery.gossip.names import NAMES_MAX
 from strew.discovery.gossip.protocol import Named
 from strew.node import Remembered
 from strew.protocol.name_index import rank
-from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread, next_beat
 
 NAMES_FILE = "names.json"
@@ -34,7 +34,7 @@ class SavedNames:
     def __init__(self, driver: Driver, trusting: Trusting, folder: Path) -> None:
         self._driver = driver
         self._trusting = trusting
-        self._file = SavedFile(folder / NAMES_FILE, list[Named])
+        self._file = NeededFile(folder / NAMES_FILE, list[Named])
         self._saved: list[Named] = []
         self._is_loaded = False
         """Whether the node knows all names of the file. Before that, it would lose some."""

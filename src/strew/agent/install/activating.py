@@ -146,7 +146,13 @@ class Activator:
         folder = release_folder(path, self._into)
         if folder is None:
             return False
-        return os.path.realpath(folder.parent.with_name(CURRENT_LINK)) == str(folder)
+        try:
+            active = os.path.realpath(folder.parent.with_name(CURRENT_LINK), strict=True)
+        except FileNotFoundError:
+            return False
+        except OSError:
+            return True  # it may be active, so it must not be deleted
+        return active == str(folder)
 
     async def _activate(self, name: str) -> None:
         """Point the link of a NAME to what is active, if that is complete here.

@@ -35,6 +35,7 @@ from typing import IO, NamedTuple
 import msgspec
 
 from strew.agent.driver import Driver
+from strew.agent.needed_file import NeededFile
 from strew.agent.observe.metrics import AgentMetrics
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name, parse_name
@@ -58,7 +59,6 @@ from strew.protocol.releases import (
 )
 from strew.settings.hook import SHELL, Hook, hook_for
 from strew.settings.settings import Settings
-from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
 
 HOOKS_FILE = "hooks.json"
@@ -154,8 +154,8 @@ class Hooks:
         self._hooks: tuple[Hook, ...] = settings.run
         self._timeout_s = settings.run_timeout_s
         path = settings.data / HOOKS_FILE if settings.data is not None else None
-        self._file = SavedFile(path, dict[str, Ended])
-        self._starts_file = SavedFile(path and path.with_name(STARTS_FILE), dict[str, Started])
+        self._file = NeededFile(path, dict[str, Ended])
+        self._starts_file = NeededFile(path and path.with_name(STARTS_FILE), dict[str, Started])
         self._started = self._starts_file.load() or {}
         self._driver = driver
         self._metrics = metrics
@@ -176,9 +176,7 @@ class Hooks:
         self._turns: dict[str, asyncio.Lock] = {}
         """By NAME: it may have several places."""
         self._reports_soon = False
-        self._ended: dict[str, Ended] = {}
-        if self._hooks:
-            self._ended = self._file.load() or {}
+        self._ended: dict[str, Ended] = self._file.load() or {}
         metrics.hooks_failed.set_function(self._count_failed)
 
     def apply(self, settings: Settings) -> None:
@@ -190,8 +188,6 @@ class Hooks:
             self._driver.tell(DeploymentChanged(self.deployment, urgent=True))
         if settings.run == self._hooks:
             return
-        if not (self._hooks or self._ended):
-            self._ended = self._file.load() or {}
         self._hooks = settings.run
         for place, (name, record, path, pushed, _) in list(self._installed.items()):
             if self._releases[place].state == "failed" and not hook_for(settings.run, str(name)):

@@ -207,12 +207,17 @@ class VersionPlaces:
 
 def _has_version(folder: Path, artifact: ArtifactId) -> bool | None:
     """Whether the version in a release's folder is this one, by the mark of its files. None if the
-    folder has no version, or one whose mark does not tell."""
-    with contextlib.suppress(OSError), os.scandir(folder) as entries:
-        files = (entry.path for entry in islice(entries, _FILES_LOOKED_AT) if entry.name[0] != ".")
-        if mark := next(filter(None, map(mark_at, chain([str(folder)], files))), None):
-            return mark.is_of(artifact)
-    return None
+    folder has no version, or one whose mark does not tell. A folder that cannot be read may have
+    another version."""
+    try:
+        with os.scandir(folder) as entries:
+            files = [e.path for e in islice(entries, _FILES_LOOKED_AT) if e.name[0] != "."]
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError:
+        return False
+    mark = next(filter(None, map(mark_at, [str(folder), *files])), None)
+    return mark.is_of(artifact) if mark else None
 
 
 def _with_digest(folder: Path, artifact: ArtifactId) -> Path:

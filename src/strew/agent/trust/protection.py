@@ -167,7 +167,10 @@ class Protection:
         try:
             signature = base64.b32decode(record.name)
             authority = x509.load_pem_x509_certificate(files_in(self._folder).ca.read_bytes())
-        except (OSError, *UNREADABLE):
+        except (FileNotFoundError, *UNREADABLE):
+            return True
+        except OSError as error:  # gossip brings the record again
+            _log.warning("cannot check a lock", file=error.filename, reason=error.strerror)
             return True
         return not is_signed_by(authority, record.reference.encode(), signature)
 

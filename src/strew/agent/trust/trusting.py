@@ -219,9 +219,10 @@ class Trusting:
             if stamp == self._stamp:
                 continue
             try:
+                policy = self._file.read()  # first: it gives the cause if the disk fails
                 if not stamp:
                     raise ConfigurationError(f"{self._file.path} is missing")
-                self._apply(self._file.read())
+                self._apply(policy)
             except StrewError as error:
                 if isinstance(error, ConfigurationError):  # else the disk fails: read it again
                     self._stamp = stamp

@@ -187,7 +187,8 @@ async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
     releases = [] if trackerless else await _releases(client)
     transfers = [] if trackerless else await _transfers(client)
     protection = None
-    with suppress(StrewError):  # a released version, or a token that may not ask
+    # a released version, or a token that may not ask
+    with suppress(NotFoundError, ProtocolError, UsageError, DeniedError):
         protection = await client.state()
     nodes = with_addresses(nodes, client.address, away)
     is_open = protection is not None and protection.state != "locked"

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
+from strew.api.client.connection import NoAnswerError
 from strew.client.connection import Deadline, connected
 from strew.client.fleet import waiting
 from strew.client.fleet.away import away_from, finish
@@ -161,6 +162,8 @@ async def _require_files(process: NodeClient, name: str, way: Activation) -> Non
     artifact = ArtifactId(way.artifact)
     try:
         await until_accepted(lambda: process.draft(Name(name, CURRENT), artifact), None)
+    except NoAnswerError:
+        raise
     except (NotFoundError, UnavailableError):
         await process.names()  # raises if the process itself is unavailable
         raise NotFoundError(

@@ -19,6 +19,7 @@ from strew.content.digest import ArtifactId
 from strew.content.pattern import any_matches
 from strew.errors import DeniedError
 from strew.protocol.name_index import NameIndex
+from strew.protocol.releases import CURRENT
 
 
 class Rule(NamedTuple):
@@ -147,6 +148,8 @@ class Limit(msgspec.Struct, frozen=True):
             names = (value.get("reference"), *value.get("references", ()))
         elif "name" in value and "tag" in value:
             names = (f"{value['name']}:{value['tag']}",)
+        elif "up_to" in value:  # strew.protocol.releases.Deleted
+            names = (f"{value['name']}:{CURRENT}",)
         if names and not any(map(self._has_text, names)):
             return _GONE
         return self._cut_fields(value, has_artifact)
