@@ -67,7 +67,7 @@ def test_a_user_has_half_a_peer_id_and_no_addresses(home: Path) -> None:
         (("ca", "c2", "--name", ""), 2, "not a valid name for a certificate"),
         (("issue", "box"), 2, "--ca"),
         (("issue", "box", "--ca", "nowhere"), 9, "nowhere/ca.key': No such file"),
-        (("issue", "", "--ca", "ca"), 2, "not a valid name for a certificate"),
+        (("issue", "", "--ca", "ca"), 2, "empty"),
         (("issue", "box", "--ca", "ca", "--for", "long"), 2, "--for: 'long': not a duration"),
         (("issue", "box", "--ca", "ca", "--for", "-1h"), 2, "--for"),
         (("issue", "box", "--ca", "ca", "--for", "0s"), 2, "at most"),

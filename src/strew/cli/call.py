@@ -10,6 +10,7 @@ import difflib
 import gc
 import importlib
 import inspect
+import re
 from typing import TYPE_CHECKING
 
 from cyclopts import (
@@ -27,6 +28,7 @@ from strew.cli.terminal.streams import finish_writing
 from strew.client.loading import without_authorities
 from strew.client.output.text import one_line
 from strew.errors import UsageError, may_be_key, quoted, tickets_in
+from strew.settings.keys import ANY_KEYS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -90,6 +92,11 @@ OPTIONAL_ARGUMENTS: dict[str, str] = {
 _PACKING = ("cp", "get", "push", "share")
 """The commands that transfer files and write no log."""
 
+_MAY_BE_EMPTY = ("--name", "--node-flags", "--push-flags", "--remote-strew", "--rsh", "--times")
+"""Flags for which an empty value is harmless. Those of settings are judged when they are loaded."""
+
+_UNSET = "perhaps a shell variable is not set"
+
 
 def usage(command: str) -> str | None:
     """The first line of a command's help; None if that of cyclopts will do."""
@@ -130,6 +137,7 @@ def call(command: "Command", tokens: list[str], out: Output) -> int:
         )
     except CycloptsError as error:
         raise _usage_error(error, command, root, tokens) from None
+    _refuse_empty(root, command, tokens)
     bound.apply_defaults()
     parsed = [(name, value) for name, value in bound.arguments.items() if type(value) is Output]
     for name, value in parsed:
@@ -150,6 +158,24 @@ def call(command: "Command", tokens: list[str], out: Output) -> int:
     if is_own and not out.finished and not result:
         out.result()
     return int(result) if isinstance(result, int) else 0
+
+
+def _refuse_empty(root: App, command: "Command", tokens: list[str]) -> None:
+    """Raises UsageError for an empty argument. It is mostly an unset shell variable, and must not
+    mean the default, which may be all names, all runtimes or the working folder."""
+    is_blank = [not token.strip() for token in tokens]
+    joined = [found[1] for token in tokens if (found := re.fullmatch(r"(--[\w-]+)=\s*", token))]
+    if command.name == "completion" or not (joined or any(is_blank)):
+        return
+    app = root.parse_commands([command.name, *tokens])[1][-1]
+    arguments = app.assemble_argument_collection()
+    valued = {name for argument in arguments if not argument.is_flag() for name in argument.names}
+    before = [word for word, is_it in zip(["", *tokens], is_blank, strict=False) if is_it]
+    for word in (*joined, *before):
+        if not (word.startswith("-") and word in valued):
+            raise UsageError("an argument is empty: ''", hint=_UNSET)
+        if word not in _MAY_BE_EMPTY and word.removeprefix("--") not in ANY_KEYS:
+            raise UsageError(f"{word} is empty", hint=f"{_UNSET}; or leave the flag out")
 
 
 def _warn_without_zstd(out: Output) -> None:

@@ -28,11 +28,11 @@ from strew.client.versions.finding import find_newest, patiently
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.content.pattern import matches
 from strew.content.reference import LINK_PREFIX, Reference, parse_name
-from strew.content.selection import Patterns, Selection
+from strew.content.selection import Patterns
 from strew.errors import UsageError, quoted
 from strew.library.addresses import name_meant, pattern_meant, version_found, version_meant
 from strew.library.calls import OnProgress, Operation, Reporter
-from strew.library.options import Options, StrPath, settings_of
+from strew.library.options import Options, StrPath, selection_of, settings_of
 from strew.library.results import Activated, Arrived, Fetched, Published, Pushed, Status, result_of
 from strew.protocol.prefetches import is_image_address
 from strew.protocol.publication import Publication
@@ -107,7 +107,7 @@ def get(
         >>> [file.name for file in folder.path.iterdir()]
         ['config.json']
     """
-    selection = Selection.of(include, exclude)
+    selection = selection_of(include, exclude)
     request = Get(reference=ref, replace=replace, hf_cache=hf_cache, selection=selection)
     fetched = fetching(request, into, options)
 
@@ -230,7 +230,7 @@ def push(
         file_name=file_name,
         kept=KeptAttributes(
             *(times_of(times), keep_owners, follow_links, any_name),
-            selection=Selection.of(include, exclude),
+            selection=selection_of(include, exclude),
         ),
         zone=options.get("zone") if is_image_address(source) else None,
         wave=str(wave) if wave is not None else None,

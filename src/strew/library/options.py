@@ -7,6 +7,8 @@ from typing import Any, TypedDict
 import msgspec
 
 from strew.client.machine.local_nodes import nodes_here
+from strew.content.selection import Patterns, Selection
+from strew.errors import UsageError
 from strew.fleet_key import FleetKey
 from strew.settings.config import FlagValue, Precedence, load
 from strew.settings.settings import Settings
@@ -72,7 +74,7 @@ def settings_of(options: Options) -> Settings:
         raise TypeError(f"unexpected keyword argument {name!r}")
     flags = {name.replace("_", "-"): _text_of(value) for name, value in options.items()}
     config = flags.pop("config", None)
-    found = load(flags, config_path=str(config) if config else None)
+    found = load(flags, config_path=None if config is None else str(config))
     settings = found.settings
     if found.origins["at"].source is Precedence.DEFAULT:
         key = FleetKey.parse(settings.fleet_key) if settings.fleet_key is not None else None
@@ -80,6 +82,15 @@ def settings_of(options: Options) -> Settings:
         if nodes and settings.at[0] not in nodes:
             return msgspec.structs.replace(settings, at=(nodes[0],))
     return settings
+
+
+def selection_of(include: Patterns, exclude: Patterns) -> Selection:
+    """Raises UsageError if a pattern is invalid, or if `include` is an empty list, which must not
+    select all files."""
+    selection = Selection.of(include, exclude)
+    if include is not None and not selection.include:
+        raise UsageError("include is empty", hint="give a pattern, or None for all files")
+    return selection
 
 
 def _text_of(value: Any) -> FlagValue:

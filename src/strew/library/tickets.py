@@ -9,10 +9,10 @@ from typing import Generic, TypeVar, Unpack
 from strew.client.connection import Deadline
 from strew.client.get.get import Get
 from strew.client.push.push import Push, is_path, times_of
-from strew.content.selection import Patterns, Selection
+from strew.content.selection import Patterns
 from strew.library.calls import Call, OnProgress, Operation, Reporter
 from strew.library.operations import absolute, fetching
-from strew.library.options import Options, StrPath, settings_of
+from strew.library.options import Options, StrPath, selection_of, settings_of
 from strew.library.results import Fetched
 from strew.settings.setting import parse_listen
 from strew.store.ingest.scanning import KeptAttributes
@@ -137,7 +137,7 @@ def share(
         times=times_of(times),
         follows_links=follow_links,
         any_name=any_name,
-        selection=Selection.of(include, exclude),
+        selection=selection_of(include, exclude),
     )
     request = Share(
         push=Push(
@@ -192,6 +192,6 @@ def sharing(
         ...     (model.path / "weights.bin").read_bytes()
         b'0123456789'
     """
-    selection = Selection.of(include, exclude)
+    selection = selection_of(include, exclude)
     request = Get(reference=ref, replace=replace, selection=selection, stays=True)
     return Serving(fetching(request, into, options), progress, timeout)

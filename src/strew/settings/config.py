@@ -56,6 +56,9 @@ SECTIONS: tuple[Role, ...] = ("serve", "node")
 _SECRETS = {"fleet-key": read_fleet_key, "state": read_database}
 """Readers of the secrets that are not tokens."""
 
+_NEVER_EMPTY = ("at", "trust")
+"""Lists that an empty flag must not clear. Without trusted keys, every member may publish."""
+
 _PRINTED = re.compile("[\u00a0\u2018\u2019\u201c\u201d\u201e]")
 """Spaces and quotes inserted by word processors and web pages."""
 
@@ -222,6 +225,8 @@ def _parse(setting: Setting, given: _Given, role: str) -> Any:
         # names
         between = r"[,\s]+" if setting.unit == "HOST:PORT" else r"\s*,\s*"
         parts = [part for text in given.texts for part in re.split(between, text.strip()) if part]
+        if not parts and setting.key in _NEVER_EMPTY and given.origin.source is Precedence.FLAG:
+            raise UsageError("it is empty", hint="give a value, or leave it out")
         if len(parts) > setting.many:
             raise UsageError(f"{len(parts)} values, at most {setting.many} are allowed")
         # removes duplicates
@@ -395,6 +400,8 @@ def _parse_toml(path: Path, text: str) -> dict[str, Any]:
 
 def _find_file(named: str | Path | None, environ: Mapping[str, str]) -> Path | None:
     """The file to read. One that was named must exist, the default one may be missing."""
+    if named == "":
+        raise UsageError("--config is empty", hint="give a file, or leave it out")
     for name, origin in ((named, "--config"), (environ.get("STREW_CONFIG"), "STREW_CONFIG")):
         if name:
             try:

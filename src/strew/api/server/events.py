@@ -417,9 +417,7 @@ async def stream(
     kinds = kinds_of(request)
     if READERS in request.query:
         kinds |= {READERS}
-    artifact = request.query.get("artifact", "")
-    if artifact:
-        artifact = parse_artifact_id(artifact)
+    artifact = parse_artifact_id(request.query["artifact"]) if "artifact" in request.query else ""
     after_id = _event_id_of(request.headers.get("Last-Event-ID", ""))
     if feed.full:
         raise UnavailableError("too many open event streams")
@@ -450,15 +448,16 @@ async def stream(
 
 
 def kinds_of(request: web.Request) -> frozenset[str]:
-    """The kinds of events that are asked for; all if none is named. Raises UsageError."""
-    text = request.query.get("kinds", "")
+    """The kinds of events that are asked for; all without the parameter. Raises UsageError."""
+    if (text := request.query.get("kinds")) is None:
+        return KINDS
     kinds = frozenset(filter(None, text.split(",")))
-    if not kinds <= KINDS:
+    if not kinds or not kinds <= KINDS:
         raise UsageError(
             f"kinds={ascii(text[:100])[1:-1]}: unknown kind",
             hint=f"one of {', '.join(sorted(KINDS))}",
         )
-    return kinds or KINDS
+    return kinds
 
 
 def _event_id_of(text: str) -> int | None:
