@@ -22,9 +22,11 @@ from strew.errors import DeniedError, NotFoundError, ProtocolError, UnavailableE
 from strew.limits.bounded import BoundedMap
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.refusals import (
+    NO_HANDSHAKE,
     is_of_unknown_authority,
     is_refused_here,
     not_certified,
+    reason_of,
 )
 
 AUTHORITY_WITHIN_S = 10.0
@@ -173,8 +175,7 @@ class Negotiator:
             raise error from None
         if hello.encryption:
             raise UnavailableError(
-                f"tracker {address} can encrypt, but TLS does not get through to it",
-                hint="try again; if it stays so, something on the way changes the traffic",
+                f"tracker {address}: TLS failed: {reason_of(error)}", hint=NO_HANDSHAKE
             )
         self._plain_until_s[address] = clocks.monotonic_s() + OLDER_S
 

@@ -249,8 +249,11 @@ def _disk_speed(settings: Settings) -> Iterator[Finding]:
         return  # reported by _store_folder
     try:
         speed_bytes_per_s = _timed_write(_nearest(folder))
-    except OSError:
-        return  # reported by _folder
+    except OSError as error:
+        if _folder("disk speed", folder).level != "failed":  # else it is reported already
+            detail = f"{folder}: cannot write a file: {error.strerror}"
+            yield Finding("disk speed", "failed", detail, "choose another folder")
+        return
     needed_bytes_per_s = rate_now(settings.rate_down_bytes_per_s) or DISK_SPEED_SENSIBLE_BYTES_PER_S
     detail = f"{folder}: {format_size(int(speed_bytes_per_s))}/s written and flushed"
     if speed_bytes_per_s >= needed_bytes_per_s:

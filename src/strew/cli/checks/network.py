@@ -17,9 +17,10 @@ from typing import Any, Final
 
 from strew import __version__, clocks
 from strew.api.client.client import NodeClient
+from strew.api.client.connection import NoAnswerError
 from strew.api.formats.values import PADDING_CHARS_MAX, ProbeReport, ProbeRequest
 from strew.api.handlers.dialback import probe_datagram
-from strew.cli.checks.machine import CLOCK_SKEW_MAX_S, Finding
+from strew.cli.checks.machine import CLOCK_SKEW_MAX_S, Finding, answers
 from strew.cli.checks.node import shares_in_its_site
 from strew.cli.inputs.packaged import trusted_by
 from strew.client.connection import connected_to
@@ -32,6 +33,7 @@ from strew.net.hosts import announced_hosts, first_host
 from strew.net.listening import datagram_socket, stream_sockets
 from strew.net.paths import is_own_address
 from strew.settings.settings import Settings
+from strew.tasks import in_detached_thread
 from strew.version import rank
 
 PROCESSES_MAX: Final = 4
@@ -124,8 +126,13 @@ async def _findings(
         return [Finding("fleet key", "failed", error.message, remedy)], None
     except ProtocolError as error:
         return [Finding("tracker", "failed", error.message, error.hint or "check --join")], None
-    except (StrewError, OSError):
-        return [], None
+    except (StrewError, OSError) as error:
+        if not await in_detached_thread(answers, settings, address):
+            return [], None
+        if not isinstance(error, StrewError):
+            error = StrewError(f"{address}: {error.strerror or error}")
+        detail = f"{error.message}; so it is not checked whether others reach this machine"
+        return [Finding("reached", "warning", detail, error.hint)], None
 
 
 class _Listener(asyncio.DatagramProtocol):
@@ -238,15 +245,17 @@ async def _path(address: Address, client: NodeClient) -> Finding:
         async with asyncio.timeout(PATH_WITHIN_S):
             report = await client.probe(ProbeRequest(padding="." * PADDING_CHARS_MAX))
         echoed_bytes = len(report.padding)
-    except (TimeoutError, StrewError):
+    except (TimeoutError, NoAnswerError):
         echoed_bytes = 0
+    except StrewError as error:
+        return Finding("path", "failed", error.message, error.hint)
     took_ms = (clocks.monotonic_s() - started_s) * 1000
     if echoed_bytes == PADDING_CHARS_MAX:
         detail = f"{echoed_bytes >> 10} KiB to {address} and back in {took_ms:.1f} ms"
         return Finding("path", "ok", detail)
     remedy = (
-        "full-size packets are lost: allow ICMP 'fragmentation needed', or lower the MTU of this "
-        "machine's network card (ip link set DEV mtu 1400)"
+        "probably full-size packets are lost: allow ICMP 'fragmentation needed', or lower the MTU "
+        "of this machine's network card (ip link set DEV mtu 1400)"
     )
     detail = f"{address} answers short requests, but not long ones"
     return Finding("path", "failed", detail, remedy)

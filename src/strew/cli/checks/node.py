@@ -99,8 +99,13 @@ async def _check_transfer(settings: Settings, address: Address) -> list[Finding]
         return [
             Finding(CHECK, "failed", f"{address}: {error.message}", error.hint or "use its key")
         ]
-    except (StrewError, TimeoutError):
-        return []
+    except (StrewError, TimeoutError) as error:
+        if not await in_detached_thread(answers, settings, address):
+            return []
+        if isinstance(error, StrewError):
+            return [Finding(CHECK, "failed", error.message, error.hint)]
+        detail = f"{address} answers, but has not given its state within {ASK_WITHIN_S:.0f} s"
+        return [Finding(CHECK, "warning", detail, "perhaps it is overloaded: try again")]
     return [judge(address, node), *(_warning_of(address, each) for each in node.fallbacks)]
 
 

@@ -25,7 +25,7 @@ from strew.cli.views.join_commands import HAND_MADE, join_by_token_command, reac
 from strew.client.connection import at_one, connected_by_token
 from strew.client.machine.data_folders import is_loopback, listen_address
 from strew.client.machine.key_lookup import fleet_key
-from strew.errors import UsageError, quoted
+from strew.errors import ProtocolError, UsageError, quoted
 from strew.security.access.tokens import TokenRole, check_name, check_uses, id_of, is_token
 from strew.settings.quantity import format_duration, parse_duration
 
@@ -78,7 +78,13 @@ async def new(
     found = await at_one(configuration("client", file, where, data))
     address = found.settings.at[0]
     async with connected_by_token(found.settings, address, admin_token(found)) as client:
-        created = await client.make(role, scope, life_s, uses, name)
+        try:
+            created = await client.make(role, scope, life_s, uses, name)
+        except ProtocolError as error:
+            if "unknown field" not in error.message:
+                raise
+            hint = "it runs an older strew: upgrade it, or leave out --uses and --name"
+            raise ProtocolError(error.message, hint=hint) from None
     out.line(created.token)
     lasts = format_duration((created.expires_s or 0.0) - created.made_s)
     scoped = f"{role} {created.scope}" if created.scope else role

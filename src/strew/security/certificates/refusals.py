@@ -5,6 +5,8 @@ section 4.4.2). So a refusal appears as an alert at the first read. A port witho
 with anything.
 """
 
+import os
+import re
 import ssl
 
 from strew.content.reference import Address
@@ -40,6 +42,14 @@ _PLAIN = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST", "PACKE
 _NO_ISSUER = (19, 20)
 """X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN and X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY."""
 
+_WORDS = re.compile(r"\[SSL[^\]]*\] (.+?) \(_ssl\.c:\d+\)")
+"""OpenSSL's own words in the text of Python's errors."""
+
+NO_HANDSHAKE = (
+    "perhaps the crypto policy or OPENSSL_CONF of one machine leaves out Ed25519, or something on "
+    "the way changes the traffic"
+)
+
 NEEDS_TOKEN = (
     "give a command --token, and a node a join token, from 'strew token new'; with hand-made "
     "certificates give --profile strict with --tls-ca, --tls-cert and --tls-key"
@@ -63,6 +73,18 @@ def refusal(error: BaseException, whence: str) -> PeerError | None:
             return _from_alert(text, whence)
         seen = seen.__cause__ or seen.__context__
     return None
+
+
+def reason_of(error: BaseException) -> str:
+    """Why a handshake has failed, in the words of OpenSSL or of the system."""
+    cause = getattr(error, "certificate_error", None) or getattr(error, "os_error", error)
+    if isinstance(cause, ssl.SSLError) or not isinstance(cause, OSError):
+        return _words_in(str(cause))
+    return os.strerror(cause.errno) if cause.errno else "the other end closed the connection"
+
+
+def _words_in(text: str) -> str:
+    return found[1] if (found := _WORDS.search(text)) else text[:160]
 
 
 def is_of_unknown_authority(error: BaseException | None) -> bool:
@@ -122,7 +144,9 @@ def _from_alert(text: str, whence: str) -> PeerError:
             return DeniedError(f"{whence} refused: {reason}", hint=hint)
     if any(part in text for part in _PLAIN):
         return DeniedError(
-            f"{whence} does not use TLS: it runs in another profile",
-            hint="use the same --profile for all processes of a fleet",
+            f"{whence} does not use TLS: {_words_in(text)}",
+            hint="perhaps it runs an older strew, which you have to upgrade, or another profile: "
+            "use the same --profile for all processes of a fleet",
         )
-    return UnavailableError(f"{whence}: TLS failed: {text[:160]}", hint="try again")
+    hint = NO_HANDSHAKE if "HANDSHAKE_FAILURE" in text or "SIGNATURE" in text else "try again"
+    return UnavailableError(f"{whence}: TLS failed: {_words_in(text)}", hint=hint)
