@@ -73,7 +73,7 @@ def test_all_is_told_with_its_reason(data: Path, capsys: pytest.CaptureFixture[s
 def test_a_replaced_version_says_why_it_stays(data: Path, suffix: str, reason: str) -> None:
     [row] = [row for row in StoreInspection(data).rows if row.is_installed]
     root = f"/srv/.strew-installed-1f{suffix}"
-    assert _why(replace(row, root=root), [], is_in_use=True) == f"replaced, at {root} {reason}"
+    assert _why(replace(row, root=root), {}, is_in_use=True) == f"replaced, at {root} {reason}"
 
 
 def test_a_limit_drops_what_nobody_needs(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -115,3 +115,12 @@ def test_a_typing_error_is_no_empty_store(
     code, refused = run(capsys, "--data", str(tmp_path / "typo"))
     assert code == 3 and "no store in" in refused["message"]
     assert not (tmp_path / "typo").exists()
+
+
+def test_names_that_cannot_be_read_are_not_called_missing(
+    data: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (data / "names.json").mkdir()
+    assert main(["gc", "--data", str(data)]) == 0
+    out, err = capsys.readouterr()
+    assert "stays: origin" in out and "without a name" not in out and "Is a directory" in err

@@ -102,3 +102,19 @@ def test_a_folder_that_cannot_be_is_an_error_with_a_remedy(tmp_path: Path) -> No
     with pytest.raises(DiskError, match="cannot keep a recording") as refused:
         RecordingFiles(tmp_path).keep(RECORDING)
     assert refused.value.hint
+
+
+def test_an_index_that_the_disk_does_not_give_costs_no_recording(tmp_path: Path) -> None:
+    first = RecordingFiles(tmp_path).keep(recording_at(1))
+    index = tmp_path / FOLDER / INDEX_FILE
+    index.rename(tmp_path / "index")
+    index.symlink_to(index)
+    files = RecordingFiles(tmp_path)
+    with pytest.raises(DiskError, match="Too many levels"):
+        files.keep(recording_at(2))
+    (tmp_path / "index").replace(index)
+    assert (files.keep(recording_at(3)), first) == files.summaries()
+    (path := tmp_path / FOLDER / first.file_name).unlink()
+    path.symlink_to(path)
+    with pytest.raises(DiskError, match="Too many levels"):
+        files.read(first)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 from pathlib import Path
@@ -9,7 +10,9 @@ from pathlib import Path
 import pytest
 
 from strew.errors import ConfigurationError, DiskError
+from strew.security.certificates.authority import Authority
 from strew.security.certificates.files import private_bytes, write_private, write_public
+from strew.security.certificates.holding import Holding
 
 
 def test_a_private_file_is_private_whatever_was_there_and_whatever_the_umask(
@@ -41,3 +44,20 @@ def test_a_folder_that_cannot_be_written_is_a_disk_error(tmp_path: Path) -> None
     (tmp_path / "file").write_text("no folder")
     with pytest.raises(DiskError, match="cannot write"):
         write_public(tmp_path / "file" / "ca.pem", b"x")
+
+
+def test_a_disk_that_fails_costs_no_key_and_no_eviction(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object, **__: object) -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    path, holding = tmp_path / "authority.key", Holding(tmp_path)
+    authority = Authority.in_file(path, "fleet")
+    before = path.read_bytes(), holding.key()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "lstat", fail)
+        for work in (lambda: Authority.in_file(path, "fleet"), authority.evicted, holding.key):
+            with pytest.raises(DiskError, match="Input/output error"):
+                work()
+    assert (path.read_bytes(), holding.key()) == before

@@ -1,6 +1,6 @@
 """`strew gc`: shows what a store keeps, and deletes what is not needed."""
 
-from collections.abc import Container
+from collections.abc import Container, Mapping
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
@@ -25,7 +25,7 @@ from strew.client.machine import unfinished
 from strew.client.machine.kept import KEPT, Leftover, leftovers
 from strew.content.digest import ArtifactId
 from strew.content.reference import parse_reference
-from strew.errors import ConfigurationError, NotFoundError, UsageError
+from strew.errors import ConfigurationError, DiskError, NotFoundError, UsageError
 from strew.settings.config import Precedence
 from strew.settings.quantity import format_size, parse_size
 from strew.store.disk import DiskStore, in_use
@@ -46,10 +46,6 @@ app = command_app(
     "use it: what 'strew cp', share and push have kept of their sources, interrupted downloads, "
     "the files of strew.wait_for, and the temporary folders of killed commands.",
 )
-
-ARTIFACTS_MAX = 1000
-"""Maximum number of ids in one command."""
-
 
 _UNTIL_FULL = "deleted when space is needed"
 
@@ -90,7 +86,7 @@ def gc(
     left_over = [] if artifacts else leftovers(filter(None, (of_commands, *folders)))
     unused = [leftover for leftover in left_over if leftover.remove]
     limit_bytes = read_flag("--limit", limit, parse_size, found.settings.store_limit_bytes)
-    named = {_artifact(text) for text in artifacts[:ARTIFACTS_MAX]}
+    named = {_artifact(text) for text in artifacts}
     surveys = [StoreInspection(folder) for folder in folders]
     if surveys and found.origins["data"].source is not Precedence.DEFAULT:
         _require_data_folder(surveys[0], left_over)
@@ -124,7 +120,7 @@ def gc(
             mirrored.kept_bytes + survey.cached.size_bytes - surplus_bytes,
         )
         gone += going.values()
-        kept += _kept_in(survey, going, is_in_use=is_in_use)
+        kept += _kept_in(survey, going, out, is_in_use=is_in_use)
     freed_bytes = mirrored.freed_bytes + sum(row.size_bytes for row in gone if row.kind == "held")
     freed_bytes += sum(leftover.size_bytes for leftover in unused)
     if not dry_run:
@@ -149,11 +145,15 @@ def gc(
 
 
 def _kept_in(
-    survey: StoreInspection, going: Container[ArtifactId], *, is_in_use: bool
+    survey: StoreInspection, going: Container[ArtifactId], out: Output, *, is_in_use: bool
 ) -> list[Kept]:
-    names = names_in(survey.folder)
+    try:
+        names = names_in(survey.folder)
+    except DiskError as error:
+        out.warn(f"{error.message}; names are not shown")
+        names = None
     return [
-        Kept(row, _why(row, names.get(row.artifact, []), is_in_use=is_in_use))
+        Kept(row, _why(row, names, is_in_use=is_in_use))
         for row in survey.rows
         if row.artifact not in going
     ]
@@ -208,8 +208,9 @@ def _drop(
         store.close()
 
 
-def _why(row: IndexRow, names: list[str], *, is_in_use: bool) -> str:
-    """The reason why an artifact stays."""
+def _why(row: IndexRow, known: Mapping[ArtifactId, list[str]] | None, *, is_in_use: bool) -> str:
+    """The reason why an artifact stays. The `known` names are None if they cannot be read."""
+    names = (known or {}).get(row.artifact)
     if row.state == "partial":
         return "downloading" if is_in_use else "incomplete"
     if row.kind == "external":
@@ -220,6 +221,8 @@ def _why(row: IndexRow, names: list[str], *, is_in_use: bool) -> str:
         return f"replaced, at {row.root} while somebody downloads it"
     if row.kind == "installed":
         return f"installed at {row.root}"
+    if row.pinned and known is None:
+        return "origin"
     if row.pinned:
         return f"origin of {', '.join(sorted(names))}" if names else "origin, without a name"
     if row.kept:

@@ -79,7 +79,11 @@ async def rm(
                 continue
             out.event("taken-back", reference=str(name), artifact=present.artifact)
             out.line(str(name))
-            others = await _other_names(process, present)
+            try:
+                others = await _other_names(process, present)
+            except StrewError as error:
+                out.warn(f"{error.message}; the files of {name} may have other names, which stay")
+                others = ()
             if any(map(is_image_name, (present.reference, *others))):
                 wanted += [other for other in map(parse_name, others) if other not in wanted]
             elif others and not is_pointer(present.reference):
@@ -112,7 +116,7 @@ async def _present(process: NodeClient, name: Name, *, again: bool) -> Publicati
 
 async def _other_names(process: NodeClient, withdrawn: Publication) -> tuple[str, ...]:
     """The names that an artifact still has."""
-    with contextlib.suppress(StrewError):
+    with contextlib.suppress(NotFoundError):
         return (await process.artifact(ArtifactId(withdrawn.artifact))).references
     return ()
 

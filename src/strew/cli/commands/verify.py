@@ -204,13 +204,15 @@ async def _subject_at(
 
 
 async def _recorded_at(found: Configuration, path: Path) -> _Subject | None:
-    """What `strew get` or `strew cp` has put at a path, by its mark."""
-    with suppress(OSError, StrewError):
-        record = _record_at(path)
-        raw = record.manifest
-        if not raw and record.artifact.startswith(ARTIFACT_ID_PREFIX):
-            async with connected(found.settings) as tracker:
+    """What `strew get` or `strew cp` has put at a path, by its mark. Raises the error of a tracker
+    that does not answer: the path would be compared with another version, and repaired to it."""
+    record = _record_at(path)
+    raw = record.manifest
+    if not raw and record.artifact.startswith(ARTIFACT_ID_PREFIX):
+        async with connected(found.settings) as tracker:
+            with suppress(NotFoundError):
                 raw = await tracker.manifest(ArtifactId(record.artifact))
+    with suppress(StrewError):  # the mark is damaged
         if raw and (manifest := Manifest.parse(raw)).id == record.artifact:
             return _Subject(manifest, path, None, kept_signatures(found, manifest.id))
     return None

@@ -15,12 +15,13 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import decoded
 from strew.discovery.gossip.protocol import Named
-from strew.errors import ConfigurationError, NotFoundError, ProtocolError
+from strew.errors import ConfigurationError, DiskError, NotFoundError, ProtocolError
 from strew.protocol.publication import Signature, is_withdrawn
 from strew.security.signed_records import SIGNED_FILE, SignedRecords
 from strew.settings.config import Configuration, Precedence
 from strew.store.index.database import IndexRow
 from strew.store.inspection import StoreInspection, has_store
+from strew.store.system.posix import disk_error
 
 _NAMES = msgspec.json.Decoder(list[Named])
 
@@ -111,11 +112,16 @@ def kept_signatures(found: Configuration, artifact: ArtifactId) -> tuple[Signatu
 
 
 def names_in(folder: Path) -> dict[ArtifactId, list[str]]:
-    """Names by artifact, as last saved by the process with this folder."""
+    """Names by artifact, as last saved by the process with this folder. Raises DiskError."""
+    path = folder / NAMES_FILE
     try:
-        known = decoded((folder / NAMES_FILE).read_bytes(), _NAMES, "name database")
-    except (OSError, ProtocolError):
+        known = decoded(path.read_bytes(), _NAMES, "name database")
+    except (FileNotFoundError, NotADirectoryError):
         return {}
+    except OSError as error:
+        raise disk_error(error, "read", path) from None
+    except ProtocolError as error:
+        raise DiskError(f"cannot read {str(path)!r}: {error.message}") from None
     names: dict[ArtifactId, list[str]] = {}
     for publication in (named.publication for named in known):
         if not is_withdrawn(publication):

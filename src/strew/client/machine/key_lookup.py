@@ -156,9 +156,10 @@ def read_key(path: Path) -> FleetKey | None:
         text = decode_text(path.read_bytes()).strip()
     except (FileNotFoundError, PermissionError, NotADirectoryError):
         return None
-    except (OSError, UnicodeDecodeError):
+    except (OSError, UnicodeDecodeError) as error:
+        reason = getattr(error, "strerror", None) or "it is not text"
         raise ConfigurationError(
-            f"key file {str(path)!r} cannot be read", hint="restore it, or choose another"
+            f"key file {str(path)!r} cannot be read: {reason}", hint="restore it, or choose another"
         ) from None
     try:
         return FleetKey.parse(text)

@@ -17,7 +17,6 @@ import datetime
 import hashlib
 import hmac
 import ipaddress
-import os
 import threading
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -32,6 +31,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from strew.errors import ConfigurationError, DeniedError, UsageError, quoted
 from strew.security.access.tokens import PIN_BYTES
 from strew.security.certificates.files import (
+    is_there,
     private_bytes,
     public_bytes,
     write_private,
@@ -115,7 +115,7 @@ class Authority:
     def make(cls, folder: Path, name: str, now: datetime.datetime) -> "Authority":
         """Create an authority in `folder`. Raises UsageError if there is one already; DiskError."""
         for file in (KEY_FILE, CERTIFICATE_FILE):
-            if os.path.lexists(folder / file):
+            if is_there(folder / file):
                 raise UsageError(
                     f"{str(folder / file)!r} exists already: it is not replaced",
                     hint="name another folder, or remove it if nothing trusts it any more",
@@ -148,7 +148,7 @@ class Authority:
         """The authority whose key and certificate are in one file, which is created if it is
         missing. It never ends: nobody would replace it, and the clock may be wrong at a first
         start. Raises ConfigurationError if it is damaged; DiskError."""
-        if not os.path.lexists(path):
+        if not is_there(path):
             key = ec.generate_private_key(ec.SECP256R1())
             write_private(path, _key_pem(key) + pem_of(_root_certificate(key, name, None)))
         make_private(path)  # Kubernetes opens the files of a volume to its group
@@ -292,14 +292,14 @@ class Authority:
         line = " ".join([peer, str(int(now.timestamp())), *name.split()]).encode()
         with self._evicting:
             self.evicted()  # an invalid file must not be overwritten
-            lines = public_bytes(path, "").splitlines() if path.exists() else []
+            lines = public_bytes(path, "").splitlines() if is_there(path) else []
             write_public(path, b"\n".join([*lines, line]) + b"\n")
 
     def evicted(self) -> dict[str, float]:
         """Times of evictions by peer id, in unix seconds. Raises ConfigurationError if the file is
-        invalid; then nothing is renewed."""
+        invalid, and DiskError; then nothing is renewed."""
         path = self._folder / EVICTED_FILE
-        if not os.path.lexists(path):
+        if not is_there(path):
             return {}
         hint = "each line must have a peer id and a unix time: correct it"
         until_s: dict[str, float] = {}

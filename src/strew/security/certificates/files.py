@@ -14,6 +14,18 @@ OTHERS = 0o077
 """Permissions that a private key must not have."""
 
 
+def is_there(path: Path) -> bool:
+    """Whether anything has this name. Raises DiskError if the system cannot say, because a key that
+    is missing is made anew."""
+    try:
+        os.lstat(path)
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    except OSError as error:
+        raise DiskError(f"cannot read {str(path)!r}: {error.strerror}") from None
+    return True
+
+
 def public_bytes(path: Path, hint: str) -> bytes:
     """Read a file. ConfigurationError with `hint`."""
     return _read(path, hint)[0]

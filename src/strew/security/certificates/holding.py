@@ -11,7 +11,7 @@ from strew import clocks
 from strew.errors import DeniedError, ProtocolError
 from strew.security.certificates.authority import new_key
 from strew.security.certificates.credentials import RENEW_AT_RATIO
-from strew.security.certificates.files import private_bytes
+from strew.security.certificates.files import is_there, private_bytes
 from strew.security.certificates.identity import Certified
 from strew.security.certificates.own import files_in
 from strew.security.certificates.parsing import UNREADABLE, certified_by
@@ -44,7 +44,7 @@ class Holding:
     def key(self) -> bytes:
         """The private key in PEM, which the first call makes. Raises DiskError, and
         ConfigurationError if it cannot be read."""
-        if not self.files.key.exists():
+        if not is_there(self.files.key):
             _write(self.files.key, new_key())
         make_private(self.files.key)
         return private_bytes(self.files.key, "check its owner")
@@ -53,11 +53,13 @@ class Holding:
         """Save a certificate, with a new authority and key if they are given. Raises ProtocolError,
         and changes nothing, unless the three belong together. Raises DiskError."""
         files = self.files
+        with as_disk_errors("read", files.ca):
+            issuer = authority or files.ca.read_bytes()
         try:
             own = x509.load_pem_x509_certificate(certificate)
-            _check(own, authority or files.ca.read_bytes(), key or self.key())
+            _check(own, issuer, key or self.key())
             certified = certified_by(own)
-        except (OSError, DeniedError, *UNREADABLE):
+        except (DeniedError, *UNREADABLE):
             raise ProtocolError(
                 "the tracker sent a certificate for another key, or of another authority"
             ) from None

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +20,7 @@ from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.security.access.tokens import Record, Tokens
 from strew.security.audit import AuditLog
+from strew.security.certificates.files import is_there
 from strew.security.certificates.holders import HOLDERS_FILE, Holder, Holders, holder_decoder
 from strew.security.vault import FORMAT_VERSION, TOKENS_FILE, Saved, Vault
 from strew.store.system.posix import write_whole
@@ -105,7 +106,7 @@ def share_keys(
 def _adopt(path: Path, content: bytes | None) -> None:
     if content is None:
         return
-    if not path.exists():
+    if not is_there(path):
         write_private(path, content)
     elif path.read_bytes().strip() != content.strip():
         raise ConfigurationError(
@@ -302,8 +303,14 @@ class SharedRecordings(RecordingFiles):
     def refresh(self) -> None:
         """Copy what other trackers have recorded. Blocks; DatabaseAwayError."""
         while self._unsent:
-            with suppress(NotFoundError):  # newer ones took its place meanwhile
-                self._share(self._unsent[0], self.read(self._unsent[0]))
+            try:
+                recording = self.read(self._unsent[0])
+            except NotFoundError:
+                pass  # newer ones took its place meanwhile
+            except DiskError as error:
+                _log.warning("cannot share a recording", reason=error.message)
+            else:
+                self._share(self._unsent[0], recording)
             del self._unsent[0]
         known = {summary.file_name: summary.file_bytes for summary in self.summaries()}
         with self._database.transaction() as cursor:

@@ -7,6 +7,7 @@ opens none. Without a folder they are kept in memory, and fewer.
 from __future__ import annotations
 
 import contextlib
+import os
 import threading
 from pathlib import Path
 from statistics import median
@@ -15,7 +16,8 @@ from typing import Final
 import msgspec
 
 from strew.errors import DiskError, NotFoundError, ProtocolError
-from strew.store.system.posix import write_whole
+from strew.logs import Logger
+from strew.store.system.posix import as_disk_errors, disk_error, write_whole
 from strew.store.system.private import make_private_folder
 from strew.telemetry.recording import (
     RECORDING_BYTES_MAX,
@@ -97,6 +99,11 @@ def summary_of(recording: Recording, file_bytes: int) -> Summary:
 
 _index_decoder = msgspec.json.Decoder(tuple[Summary, ...])
 
+_MISSING = (FileNotFoundError, NotADirectoryError)
+_DAMAGED = (ProtocolError, msgspec.DecodeError, UnicodeDecodeError)
+
+_log = Logger(__name__)
+
 
 class RecordingFiles:
     """Every method may be called from any thread, and blocks on the disk."""
@@ -105,7 +112,12 @@ class RecordingFiles:
         self._folder = self.folder = folder / FOLDER if folder is not None else None
         self._memory: dict[str, bytes] = {}
         self._lock = threading.Lock()
-        self._summaries = self._indexed()
+        self._summaries: tuple[Summary, ...] = ()
+        self._is_loaded = False
+        try:
+            self._load()
+        except DiskError as error:
+            _log.warning("cannot list recordings", reason=error.message)
 
     def summaries(self) -> tuple[Summary, ...]:
         """All recordings, newest first."""
@@ -122,6 +134,8 @@ class RecordingFiles:
             body = encode_recording(recording)
         made = summary_of(recording, len(body))
         with self._lock:
+            if not self._is_loaded:  # a new index would have all earlier recordings deleted
+                self._load()
             others = [summary for summary in self._summaries if summary.file_name != made.file_name]
             kept = sorted((made, *others), key=lambda summary: -summary.published_unix_s)
             staying = kept[: IN_MEMORY_MAX if self._folder is None else FILES_MAX]
@@ -134,7 +148,7 @@ class RecordingFiles:
         return made
 
     def read(self, summary: Summary) -> Recording:
-        """One of them. Raises NotFoundError if it is gone or is none any more."""
+        """One of them. Raises NotFoundError if it is gone or is none any more; DiskError."""
         gone = NotFoundError(f"the recording of {summary.artifact} is gone")
         with self._lock:
             try:
@@ -143,8 +157,10 @@ class RecordingFiles:
                 else:
                     body = _content(self._folder / summary.file_name, RECORDING_BYTES_MAX)
                 return decode_recording(body)
-            except (OSError, KeyError, ProtocolError):
+            except (FileNotFoundError, KeyError, ProtocolError):
                 raise gone from None
+            except OSError as error:
+                raise disk_error(error, "read", f"{self._folder}/{summary.file_name}") from None
 
     def _write(self, made: Summary, body: bytes, staying: list[Summary]) -> None:
         names = {summary.file_name for summary in staying}
@@ -168,23 +184,22 @@ class RecordingFiles:
                 with contextlib.suppress(OSError):
                     path.unlink()
 
-    def _indexed(self) -> tuple[Summary, ...]:
-        """What the index names and is there; nothing, if there is none that can be read."""
-        if self._folder is None:
-            return ()
-        try:
-            found = _index_decoder.decode(_content(self._folder / INDEX_FILE, INDEX_BYTES_MAX))
-        except (OSError, msgspec.DecodeError, UnicodeDecodeError):
-            return ()
-        return tuple(
-            summary for summary in found[:FILES_MAX] if (self._folder / summary.file_name).is_file()
-        )
+    def _load(self) -> None:
+        """Take what the index names and is there; nothing, if it is missing or damaged. Raises
+        DiskError if the disk does not give it."""
+        if self._folder is not None:
+            path = self._folder / INDEX_FILE
+            with as_disk_errors("read", path), contextlib.suppress(*_MISSING, *_DAMAGED):
+                found = _index_decoder.decode(_content(path, INDEX_BYTES_MAX))[:FILES_MAX]
+                names = set(os.listdir(self._folder))
+                self._summaries = tuple(each for each in found if each.file_name in names)
+        self._is_loaded = True
 
 
 def _content(path: Path, limit_bytes: int) -> bytes:
-    """A file's bytes, of which there may not be more than that. Raises OSError."""
+    """A file's bytes, of which there may not be more than that. Raises OSError; ProtocolError."""
     with path.open("rb") as file:
         body = file.read(limit_bytes + 1)
     if len(body) > limit_bytes:
-        raise OSError(f"{path} is too large")
+        raise ProtocolError(f"{path} is too large")
     return body
