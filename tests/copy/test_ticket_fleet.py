@@ -19,7 +19,7 @@ from strew.client.tickets.fleet import (
 )
 from strew.client.tickets.ticket import Ticket
 from strew.content.reference import Address
-from strew.errors import InputChangedError, IntegrityError, UsageError
+from strew.errors import InputChangedError, IntegrityError, UnavailableError, UsageError
 from strew.settings.config import load
 from tests.agent.test_fetches import KEY
 from tests.agent.test_holds import manifest_of
@@ -78,6 +78,17 @@ async def test_a_node_is_confined_to_the_artifact_of_its_ticket(tmp_path, is_tun
     with pytest.raises(IntegrityError, match="another artifact"):
         async with answering(manifest_of(tmp_path, b"other").raw):
             pass
+
+
+async def test_a_sharer_out_of_reach_is_named_with_the_cause(tmp_path, monkeypatch):
+    monkeypatch.setattr("strew.client.tickets.fleet.REACH_WITHIN_S", 0)
+    monkeypatch.setattr("strew.client.tickets.fleet.REACH_TRIES", 1)
+    with socket.socket() as closed:
+        closed.bind((LOCAL, 0))
+        ticket = Ticket(KEY, manifest_of(tmp_path).id, (LOCAL,), closed.getsockname()[1], True)
+        with pytest.raises(UnavailableError, match=r"shares it at .*onnection refused"):
+            async with joined(ticket, load().settings):
+                pass
 
 
 async def test_an_address_that_refuses_is_passed_over():

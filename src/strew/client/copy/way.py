@@ -96,12 +96,14 @@ class Way:
             if contact := await reach_at_once(others, ticket.artifact, clients):
                 return contact
         tunnel = await self._tunnel.address()
-        if contact := await reach_patiently([tunnel], ticket.artifact, clients):
-            return contact._replace(is_tunnel=True)
+        reached = await reach_patiently([tunnel], ticket.artifact, clients)
+        if isinstance(reached, Contact):
+            return reached._replace(is_tunnel=True)
+        cause = reached.message.replace(str(tunnel), tunnel.host)  # each host has another port
         raise UnavailableError(
-            "cannot reach the sender, not even through the remote shell",
-            hint=f"check that no firewall there blocks {tunnel.host}, and that the remote shell "
-            "passes binary data on unchanged",
+            f"cannot reach the sender, not even through the remote shell: {cause}",
+            hint=f"perhaps a firewall there blocks {tunnel.host}, or the remote shell changes "
+            "binary data",
         )
 
     @asynccontextmanager

@@ -9,21 +9,18 @@ The key makes nobody a full member: each node is confined to the artifact of the
 """
 
 import asyncio
-import datetime
-import secrets
+import os
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
-from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import structs
 
-from strew import clocks
 from strew.agent.data_folder import asks_for_signatures
 from strew.agent.process import Process, open_process
 from strew.agent.trust.profile import security_for
@@ -36,19 +33,18 @@ from strew.client.connection import listen_towards
 from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.text import first_few
+from strew.client.tickets.certificates import write_certificates
 from strew.client.tickets.ticket import HOSTS_MAX, Ticket
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Name
-from strew.errors import IntegrityError, NotFoundError, PeerError, UnavailableError
+from strew.errors import IntegrityError, NotFoundError, PeerError, StrewError, UnavailableError
 from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
 from strew.net.hosts import ALL_INTERFACES, first_host, ipv6_hosts, local_hosts
 from strew.net.listening import ALL_V4, ALL_V6
 from strew.net.paths import connected, small_socket
 from strew.security.access.confinement import Confinement
-from strew.security.certificates.authority import ISSUED_FOR_MAX_S, Authority
-from strew.security.certificates.files import write_private, write_public
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
@@ -56,9 +52,6 @@ from strew.tasks import Tasks, in_thread
 
 NAME: Final = Name("shared", "latest")
 """The only name of the fleet. Its machines follow it, so the origin plans with them at once."""
-
-CLOCKS_DIFFER: Final = datetime.timedelta(days=30)
-"""Certificates begin this long ago, so that a machine with a wrong clock still takes part."""
 
 NEXT_ADDRESS_S: Final = 0.25
 """Head start of an address before the next one of the ticket (RFC 8305, section 5)."""
@@ -186,13 +179,7 @@ def fleet_settings(
     )
     if not encrypts:
         return settings
-    since = clocks.utc_now() - CLOCKS_DIFFER
-    authority = Authority.derived(key.proof(b"ticket authority"), folder, "strew ticket", since)
-    issued = authority.issue(secrets.token_hex(16), hosts, since, for_s=ISSUED_FOR_MAX_S)
-    ca, certificate, private = folder / "ca.pem", folder / "node.pem", folder / "node.key"
-    write_public(ca, authority.certificate.public_bytes(Encoding.PEM))
-    write_public(certificate, issued.certificate)
-    write_private(private, issued.key)
+    ca, certificate, private = write_certificates(key, folder, hosts)
     return structs.replace(
         settings, profile="strict", tls_ca=ca, tls_cert=certificate, tls_key=private
     )
@@ -200,11 +187,12 @@ def fleet_settings(
 
 async def reach_sharer(ticket: Ticket, clients: Clients) -> Contact:
     """The sharer at the first address of the ticket that answers. Raises UnavailableError."""
-    if contact := await reach_patiently(ticket.addresses, ticket.artifact, clients):
-        return contact
+    reached = await reach_patiently(ticket.addresses, ticket.artifact, clients)
+    if isinstance(reached, Contact):
+        return reached
     raise UnavailableError(
         f"cannot reach the machine that shares it at {first_few(ticket.hosts, 3)}, "
-        f"port {ticket.port}",
+        f"port {ticket.port}: {reached.message}",
         hint="check that it still shares it; if there is a firewall, open a port for TCP and UDP, "
         "and share with --listen :PORT",
     )
@@ -244,46 +232,51 @@ async def joined(
 
 async def reach_patiently(
     addresses: Sequence[Address], artifact: ArtifactId, clients: Clients
-) -> Contact | None:
-    """The member at the first address that answers; None if none does, however often it is
-    tried."""
+) -> Contact | StrewError:
+    """The member at the first address that answers. If none does, however often it is tried, the
+    error of the last attempt."""
     loop = asyncio.get_running_loop()
     until_s, failures = loop.time() + REACH_WITHIN_S, 0
-    while loop.time() < until_s or failures < REACH_TRIES:
-        if contact := await _contact(addresses, artifact, clients, None):
-            return contact
+    while True:
+        reached = await _contact(addresses, artifact, clients, None)
         failures += 1
+        if isinstance(reached, Contact) or (loop.time() >= until_s and failures >= REACH_TRIES):
+            return reached
         await asyncio.sleep(REACH_PAUSES.pause_s(failures))
-    return None
 
 
 async def reach_at_once(
     addresses: Sequence[Address], artifact: ArtifactId, clients: Clients
 ) -> Contact | None:
-    """The same with one attempt, at the addresses that accept a connection in time."""
+    """One attempt, at the addresses that accept a connection in time. None if it fails: the caller
+    has another way."""
     until_s = asyncio.get_running_loop().time() + ACCEPT_WITHIN_S
-    return await _contact(addresses, artifact, clients, until_s)
+    reached = await _contact(addresses, artifact, clients, until_s)
+    return reached if isinstance(reached, Contact) else None
 
 
 async def first_to_accept(addresses: Sequence[Address]) -> Address | None:
     """The first address that accepts a connection in time."""
     until_s = asyncio.get_running_loop().time() + ACCEPT_WITHIN_S
-    return await _first(addresses, partial(_knock, until_s=until_s))
+    first = await _first(addresses, partial(_knock, until_s=until_s))
+    return first if isinstance(first, Address) else None
 
 
 async def _contact(
     addresses: Sequence[Address], artifact: ArtifactId, clients: Clients, until_s: float | None
-) -> Contact | None:
+) -> Contact | StrewError:
     async def greet(address: Address) -> None:
         """Other machines may have the same private addresses as a member, but not its key."""
         if until_s is not None:
             await _knock(address, until_s)
         await clients.at(address).node()
 
-    if (address := await _first(addresses, greet)) is not None:
-        with suppress(UnavailableError, NotFoundError):
-            return Contact(address, await clients.at(address).held_manifest(artifact))
-    return None
+    if isinstance(address := await _first(addresses, greet), StrewError):
+        return address
+    try:
+        return Contact(address, await clients.at(address).held_manifest(artifact))
+    except (UnavailableError, NotFoundError) as error:
+        return error
 
 
 async def _knock(address: Address, until_s: float) -> None:
@@ -294,19 +287,27 @@ async def _knock(address: Address, until_s: float) -> None:
 
 async def _first(
     addresses: Sequence[Address], attempt: Callable[[Address], Awaitable[None]]
-) -> Address | None:
-    """The first address at which an attempt succeeds. All begin within half of ACCEPT_WITHIN_S."""
+) -> Address | StrewError:
+    """The first address at which an attempt succeeds, or else the error at the most likely address.
+    All begin within half of ACCEPT_WITHIN_S."""
     gap_s = min(NEXT_ADDRESS_S, ACCEPT_WITHIN_S / 2 / max(1, len(addresses)))
+    errors: dict[int, StrewError] = {}
 
-    async def in_turn(place: int, address: Address) -> Address:
+    async def in_turn(place: int, address: Address) -> Address | None:
         await asyncio.sleep(place * gap_s)
-        await attempt(address)
-        return address
+        try:
+            await attempt(address)
+        except (PeerError, NotFoundError) as error:
+            errors[place] = error
+        except OSError as error:
+            reason = os.strerror(error.errno) if error.errno else str(error) or "no answer"
+            errors[place] = UnavailableError(f"{address}: {reason}")
+        return None if place in errors else address
 
     async with Tasks() as tasks:
         for ended in asyncio.as_completed(
             [tasks.submit(in_turn(*at)) for at in enumerate(addresses)]
         ):
-            with suppress(PeerError, NotFoundError, OSError):
-                return await ended
-    return None
+            if (address := await ended) is not None:
+                return address
+    return errors.get(0) or UnavailableError("it has no address")
