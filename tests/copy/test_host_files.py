@@ -233,7 +233,8 @@ def generated_inventory(chance: random.Random) -> str:
     return "".join(chance.choice(("", "", "  ", "\n", "; a\n", "# b\n")) + f"{x}\n" for x in lines)
 
 
-def logins_by_ansible(path: Path) -> set[str]:
+def logins_by_ansible(path: Path) -> dict[str, set[str]]:
+    """Those of each group."""
     done = subprocess.run(
         [program("ansible-inventory"), "--list", "-i", path],
         env={
@@ -247,16 +248,22 @@ def logins_by_ansible(path: Path) -> set[str]:
         check=False,
     )
     assert done.returncode == 0, done.stderr
-    listed, logins = json.loads(done.stdout), set()
+    listed, logins = json.loads(done.stdout), {}
     for host in {host for group in listed.values() for host in group.get("hosts", ())}:
         variables = listed["_meta"]["hostvars"].get(host, {})
         name = variables.get("ansible_host", host)
         user = f"{variables['ansible_user']}@" if "ansible_user" in variables else ""
         if port := variables.get("ansible_port"):
-            logins.add(f"ssh://{user}{f'[{name}]' if ':' in name else name}:{port}")
+            logins[host] = f"ssh://{user}{f'[{name}]' if ':' in name else name}:{port}"
         else:
-            logins.add(user + name)
-    return logins
+            logins[host] = user + name
+
+    def of(name: str) -> set[str]:
+        group = listed.get(name, {})
+        own = {logins[host] for host in group.get("hosts", ())}
+        return own.union(*map(of, group.get("children", ())))
+
+    return {name: of(name) for name in listed.keys() - {"_meta"}}
 
 
 @pytest.mark.long
@@ -264,4 +271,42 @@ def logins_by_ansible(path: Path) -> set[str]:
 def test_an_inventory_means_what_it_means_to_ansible(tmp_path: Path, seed: int) -> None:
     (tmp_path / "hosts").write_text(generated_inventory(random.Random(seed)))
     hosts = read_hosts(tmp_path / "hosts", lambda _: None)
-    assert len(hosts) > 20 and set(hosts) == logins_by_ansible(tmp_path / "hosts")
+    groups = logins_by_ansible(tmp_path / "hosts")
+    assert len(hosts) > 20 and set(hosts) == groups["all"] and len(groups) > 7
+    for group, logins in groups.items():
+        assert set(read_hosts(tmp_path / "hosts", lambda _: None, group)) == logins
+
+
+@pytest.mark.parametrize(
+    ("text", "group", "message"),
+    [
+        ("[web]\na\n", "wbe", "hosts: there is no group 'wbe'"),
+        ("[web]\na\n", "", "there is no group ''"),
+        ("[web]\na\n[db]\n", "db", "group 'db' has no host"),
+        ("[web]\na\n", "ungrouped", "group 'ungrouped' has no host"),
+        ("a\nb\n", "all", "has no groups"),
+    ],
+)
+def test_a_wrong_group_never_means_all(tmp_path: Path, text: str, group: str, message: str) -> None:
+    (tmp_path / "hosts").write_text(text)
+    with pytest.raises(UsageError, match=message):
+        read_hosts(tmp_path / "hosts", pytest.fail, group)
+
+
+def test_only_the_variables_of_the_chosen_hosts_count(tmp_path: Path) -> None:
+    (tmp_path / "hosts").write_text(
+        "[web]\na\n[db]\nb ansible_connection=docker\n[eu:children]\nweb"
+    )
+    (tmp_path / "group_vars").mkdir()
+    (tmp_path / "group_vars/db").write_text("ansible_user: postgres")
+    assert read_hosts(tmp_path / "hosts", pytest.fail, "web") == ["a"]
+    (tmp_path / "group_vars/db").rename(tmp_path / "group_vars/eu")
+    with pytest.raises(UsageError, match="eu sets ansible_user"):
+        read_hosts(tmp_path / "hosts", pytest.fail, "web")
+
+
+def test_variables_that_cannot_be_read_are_not_taken_as_none(tmp_path: Path) -> None:
+    (tmp_path / "hosts").write_text("[web]\na\n")
+    (tmp_path / "host_vars").symlink_to("host_vars")
+    with pytest.raises(UsageError, match="host_vars: Too many levels"):
+        read_hosts(tmp_path / "hosts", pytest.fail)

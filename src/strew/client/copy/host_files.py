@@ -46,12 +46,16 @@ _LOGIN = re.compile(r"(?i)user([_-]?name)?|login|port|host(name)?|ip|addr(ess)?"
 """Attributes that say how a host is reached, such as Open MPI's `username` and `port`."""
 
 
-def read_hosts(path: Path, warn: Callable[[str], None]) -> list[str]:
-    """The hosts in a file, from any editor. `warn` is told of variables that are not applied.
-    Raises UsageError."""
+def read_hosts(path: Path, warn: Callable[[str], None], group: str | None = None) -> list[str]:
+    """The hosts in a file, from any editor, or those of one `group` of an inventory. `warn` is told
+    of variables that are not applied. Raises UsageError."""
     lines = _lines_of(path)
     hosts = {number: line for number, line in lines.items() if line[0] not in "#;"}
     is_inventory = any(SECTION.fullmatch(line) or _ANSIBLE.match(line) for line in hosts.values())
+    if group is not None and not is_inventory:
+        raise UsageError(
+            f"{str(path)!r} has no groups", hint="--group is for an Ansible inventory in INI format"
+        )
     inventory, number = Inventory(), 0
     listing = _Listing(is_table=path.suffix.lower() in (".csv", ".tsv"))
     try:
@@ -61,6 +65,9 @@ def read_hosts(path: Path, warn: Callable[[str], None]) -> list[str]:
             else:
                 for pattern in listing.patterns_in(line):
                     inventory.add_hosts(pattern)
+        number = 0
+        if group is not None:
+            inventory.narrow_to(group)
         logins = unique(inventory.logins(lambda text: warn(f"{path}: {text}")))
     except LineError as fault:
         raise _at(path, fault.line, fault.error) from None
@@ -73,7 +80,9 @@ def read_hosts(path: Path, warn: Callable[[str], None]) -> list[str]:
 
 
 def _at(path: Path, line: int, error: UsageError) -> UsageError:
-    return UsageError(f"{path}, line {line}: {error.message}", hint=error.hint)
+    """Line 0 stands for the whole file."""
+    place = f"{path}, line {line}" if line else path
+    return UsageError(f"{place}: {error.message}", hint=error.hint)
 
 
 def _lines_of(path: Path) -> dict[int, str]:

@@ -9,7 +9,7 @@ import graphlib
 import re
 import shlex
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -137,14 +137,34 @@ class Inventory:
         check_count(len(self._hosts), self._mentions)
         return hosts
 
+    def narrow_to(self, group: str) -> None:
+        """Forget the hosts that are neither in a group nor in its children. Raises UsageError if
+        the group is unknown, or none is left."""
+        if group not in self._declared:
+            known = first_few(sorted(self._declared - {"all", "ungrouped"}) or ["all"], 10)
+            raise UsageError(f"there is no group {quoted(group)}", hint=f"name one of {known}")
+        children: dict[str, set[str]] = defaultdict(set)
+        for child, parents in self._parents.items():
+            for parent in parents:
+                children[parent].add(child)
+        inside = _closure({group}, children)
+        if group != "all":
+            kept = (host for host in self._hosts if self._own_groups(host) & inside)
+            self._hosts = {host: self._hosts[host] for host in kept}
+        if not self._hosts:
+            raise UsageError(f"group {quoted(group)} has no host", hint="name another group")
+
+    def _own_groups(self, host: str) -> set[str]:
+        """The groups that name a host themselves."""
+        return self._groups_of[host] - {"all", "ungrouped"} or {"ungrouped"}
+
     def logins(self, warn: Callable[[str], None]) -> list[str]:
         """Each host as ssh takes it. Its own variables count first, then those of its groups by
         their rank. Raises LineError."""
         inherited = self._inherited()
         logins, unapplied = [], dict[str, int]()
         for host, own in self._hosts.items():
-            groups = self._groups_of[host] - {"all", "ungrouped"} or {"ungrouped"}
-            ranked = sorted(each for group in groups for each in inherited[group])
+            ranked = sorted(each for group in self._own_groups(host) for each in inherited[group])
             variables = {name: value for _, name, value in ranked} | own
             logins.append(_login(host, variables))
             for name, value in variables.items():
@@ -192,8 +212,7 @@ class Inventory:
             try:
                 text = path.read_text("utf-8", "replace")
             except OSError as error:
-                unapplied.append(f"{path} ({error.strerror})")
-                continue
+                raise _unreadable(path, error) from None
             if text.startswith("$ANSIBLE_VAULT"):
                 unapplied.append(f"the encrypted {path}")
             for line in text.splitlines():
@@ -210,10 +229,52 @@ class Inventory:
             warn(_warning(unapplied))
 
     def _files_beside(self, folder: Path) -> Iterator[Path]:
-        for kind, names in (("group_vars", self._declared), ("host_vars", self._hosts)):
-            for path in sorted((folder / kind).glob("*")):
+        """Those that apply to a host. Raises UsageError if a folder cannot be read."""
+        groups = _closure({"all"}.union(*map(self._own_groups, self._hosts)), self._parents)
+        for kind, names in (("group_vars", groups), ("host_vars", self._hosts)):
+            for path in _listed(folder / kind):
                 if re.sub(r"\.(ya?ml|json)$", "", path.name) in names:
-                    yield from filter(Path.is_file, [path, *sorted(path.rglob("[!.]*[!~]"))])
+                    yield from _files_at(path)
+
+
+def _closure(groups: set[str], related: Mapping[str, set[str]]) -> set[str]:
+    """These groups, and all that they lead to."""
+    found, waiting = set(groups), list(groups)
+    while waiting:
+        new = related[waiting.pop()] - found
+        found |= new
+        waiting += new
+    return found
+
+
+def _listed(folder: Path) -> list[Path]:
+    """Empty if there is no such folder. Raises UsageError if it cannot be read, since a file in it
+    may name another machine."""
+    try:
+        return sorted(folder.iterdir())
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+    except OSError as error:
+        raise _unreadable(folder, error) from None
+
+
+def _files_at(path: Path) -> Iterator[Path]:
+    """A file, or those in a folder that Ansible reads. Raises UsageError."""
+    try:
+        if path.is_file():
+            yield path
+    except OSError as error:
+        raise _unreadable(path, error) from None
+    for each in _listed(path):
+        if not (each.name.startswith(".") or each.name.endswith("~")):
+            yield from _files_at(each)
+
+
+def _unreadable(path: Path, error: OSError) -> UsageError:
+    return UsageError(
+        f"{path}: {error.strerror}",
+        hint="it may say how to reach a host; give a copy of the inventory in another folder",
+    )
 
 
 def split_words(line: str) -> list[str]:
