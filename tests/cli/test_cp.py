@@ -160,7 +160,7 @@ def test_a_host_may_be_the_machine_with_the_source(hosts: Hosts) -> None:
 @pytest.mark.long
 def test_a_second_run_sends_only_what_changed(hosts: Hosts) -> None:
     first = hosts.cp("m", "a[1-2]:")
-    assert first.code == 0 and first.out.startswith("m (2.00 MiB) is on 2 of 2 hosts after ")
+    assert first.code == 0 and "\nm (2.00 MiB) is on 2 of 2 hosts after " in first.out
     assert hosts.cp("m", "a[1-2]:", "--json").final["sent_bytes"] == 0
     changed = WEIGHTS[:1000] + b"new" + WEIGHTS[1000:]
     (hosts.folder / "m/w.bin").write_bytes(changed)
@@ -254,7 +254,8 @@ def test_the_deadline_names_the_hosts_that_lack_it(hosts: Hosts) -> None:
 def test_a_host_without_strew(hosts: Hosts) -> None:
     done = hosts.cp("m", "a:", "--remote-strew", "/nowhere/strew")
     assert done.code == 8
-    assert "a: cannot find '/nowhere/strew' there (check --remote-strew)" in done.err
+    assert "a: cannot find '/nowhere/strew' there: " in done.err
+    assert "/nowhere/strew: not found (check --remote-strew)" in done.err
 
 
 @pytest.mark.long
@@ -267,7 +268,7 @@ def test_hosts_with_an_odd_umask_a_terminal_or_a_wrong_setting(hosts: Hosts) -> 
 
 CROWD = """#!/bin/sh
 touch logins/$1; ls logins | wc -l >> counts; rm logins/$1
-read script; echo '{"type":"shell"}'; echo '{"type":"ready","merges":true}'; read order
+read script; echo '{"type":"shell"}'; echo '{"type":"ready","revision":2}'; read order
 echo '{"type":"fetched","artifact":"","path":"","size_bytes":1,"fetched_bytes":1,'\\
 '"reused_bytes":0,"seconds":1,"from_origin_ratio":1}'
 read end

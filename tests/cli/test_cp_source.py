@@ -1,5 +1,6 @@
 """How a host recognises the source of `strew cp`."""
 
+import errno
 import shutil
 from pathlib import Path
 from unittest.mock import Mock
@@ -7,11 +8,9 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from strew.client.copy.source import Identity, Source, origin_of
-from strew.client.push.push import Push
-from strew.content.digest import artifact_id_of
+from strew.client.copy.source import Identity, Source
 from strew.content.manifest import Manifest
-from strew.errors import UsageError
+from strew.errors import DiskError, UsageError
 from tests.cli.test_get import manifest_of
 
 
@@ -51,18 +50,18 @@ def test_a_source_on_another_machine(tmp_path: Path, manifest: Manifest) -> None
         source.require_files(path, manifest)
 
 
-def test_what_later_copies_of_a_source_have_in_common(
+def test_a_disk_that_does_not_answer_may_have_the_source(
+    tmp_path: Path, manifest: Manifest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = Source.of(tmp_path / "top/m", manifest)
+    monkeypatch.setattr(Identity, "of", Mock(side_effect=OSError(errno.ESTALE, "Stale handle")))
+    with pytest.raises(DiskError, match="Stale"):
+        source.is_target(tmp_path / "top/m")
+
+
+def test_only_a_machine_with_a_local_disk_is_part_of_an_identity(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def origin(source: object) -> str:
-        return origin_of(Push(source=str(source)))
-
-    (tmp_path / "link").symlink_to("m")
-    assert origin(tmp_path / "m") == origin(tmp_path / "link") != origin(tmp_path / "other/m")
-    assert origin("hf://org/model@one") == origin("hf://org/model@two") != origin("hf://org/other")
-    assert not origin(artifact_id_of(b"m"))
     for is_local in (True, False):
         monkeypatch.setattr("strew.client.copy.source.is_local_disk", Mock(return_value=is_local))
-        here, identity = origin(tmp_path), Identity.of(tmp_path)
-        monkeypatch.setattr("socket.gethostname", Mock(return_value=f"another {is_local}"))
-        assert (origin(tmp_path) != here) == bool(identity.machine) == is_local
+        assert bool(Identity.of(tmp_path).machine) == is_local

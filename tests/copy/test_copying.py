@@ -34,7 +34,7 @@ from tests.copy.listening import Heard
 from tests.library.test_sharing import LOCAL
 from tests.library.test_sharing import alone as alone
 
-READY = {"type": "ready", "merges": True}
+READY = {"type": "ready", "merges": True, "revision": 2}
 FETCHED = {"type": "fetched", **Downloaded("id", "/there/src", 5, 5, 0, 1.0, 1.0).facts()}
 SERVING = {"type": "serving", "hosts": [LOCAL], "port": 7301}
 
@@ -78,6 +78,9 @@ class Hosts(dict):
     async def until_brought(self):
         await self.all_brought.wait()
 
+    def show(self, progress):
+        self.looks += 1
+
     def report(self, out):
         out.note("the report of the logins")
 
@@ -90,6 +93,7 @@ class Hosts(dict):
         self.update((name, Session()) for name in names)
         self.out, self.limit, self.all_brought = Heard(), Deadline(), asyncio.Event()
         self.all_brought.set()
+        self.looks = 0
         push = Push(source=source, kept=KeptAttributes(selection=selection))
         share = Share(push=push, input_name="piped", listen=Address(LOCAL, 0))
         request = Copy(
@@ -112,7 +116,7 @@ async def test_the_order_has_all_that_the_user_has_asked_for(hosts):
     async with hosts.copying("a", selection, replace=True, rules=rules):
         order = await hosts["a"].order()
     assert (order.folder, order.replace, order.selection) == (b"/there", True, selection)
-    assert order.rules.deletes == "all" and order.rules.source
+    assert order.rules.deletes == "all"
     assert order.source.is_target(Path("src")) and order.has_tunnel
     assert parse_ticket(order.ticket).encrypts
 
@@ -165,10 +169,37 @@ async def test_each_host_that_fails_is_named_with_its_reason(hosts):
     assert full == {"host": "full", "code": "disk", "message": "no room", "hint": "free"}
     assert [host["message"] for host in others] == [
         "strew there is too old",
-        "cannot read its answer",
+        "cannot read its answer: Object missing required field `artifact`",
         "strew there is too old for --delete",
     ]
     assert len(hosts.out.all("failed")) == 4 and not hosts["before --delete"].received
+
+
+@pytest.mark.parametrize(
+    ("fields", "flag"),
+    [
+        ({"is_exact": True}, "-T"),
+        ({"replace": True}, "--replace"),
+        ({"shell": Shell(Ssh(None), is_sudo=True)}, "--sudo"),
+        (
+            {"share": Share(push=Push(source="m", kept=KeptAttributes(owners=True)))},
+            "--keep-owners",
+        ),
+        ({"replace": True, "rules": MergeRules(deletes="all")}, ""),
+    ],
+)
+def test_flags_that_a_released_host_would_not_carry_out(fields, flag):
+    plain = {"share": Share(push=Push(source="m")), "shell": Shell(Ssh(None))}
+    request = Copy(hosts=("a",), folder="/there", **plain | fields)
+    assert (request.flag_beyond(1), request.flag_beyond(2)) == (flag, "")
+
+
+async def test_a_dry_run_shows_no_progress_of_a_copy(hosts):
+    async with hosts.copying("a", rules=MergeRules(is_dry_run=True)) as task:
+        await hosts["a"].order()
+        await hosts["a"].says(FETCHED)
+        await task
+    assert hosts.looks and not [shown for shown in hosts.out.shown if shown.stage == "spreading"]
 
 
 async def test_the_progress_is_that_of_the_slowest_host(hosts):
@@ -210,7 +241,8 @@ async def test_no_order_is_sent_while_strew_is_brought_to_other_hosts(hosts):
     async with hosts.copying("a"):
         hosts.all_brought.clear()
         await hosts["a"].says(READY)
-        await until(lambda: any(shown.stage == "spreading" for shown in hosts.out.shown))
+        await until(lambda: hosts.looks)
+        assert not [shown for shown in hosts.out.shown if shown.stage == "spreading"]
         assert not hosts["a"].received
         hosts.all_brought.set()
         await until(lambda: hosts["a"].received)

@@ -6,7 +6,7 @@ from strew.client.copy.results import Host, Sent, reached, report
 from strew.client.get.download import Downloaded
 from strew.client.output.plans import plan_lines
 from strew.errors import PartialError, UnavailableError
-from strew.store.merge.rules import Merged, MergeRules
+from strew.store.merge.rules import Merged
 from tests.agent.test_holds import manifest_of
 from tests.copy.listening import Heard
 
@@ -28,7 +28,8 @@ def test_what_holds_for_several_hosts_is_said_once(tmp_path):
     out = told(tmp_path, *hosts)
     assert out.warnings == ["a, b: a note", "c, d: no answer"]
     assert out.lines[0] == "a: deleted 2 files that are not in the source"
-    assert out.lines[1].startswith("app (4 B) is on 2 of 4 hosts after 2")
+    assert out.lines[1] == "a, b: /to/app"
+    assert out.lines[2].startswith("app (4 B) is on 2 of 4 hosts after 2")
     assert (out.code, out.error.message) == (PartialError.exit_code, "2 of 4 hosts failed: c, d")
     assert reached(hosts) == ("2 of 4 hosts have it", "it is missing on c, d")
 
@@ -54,8 +55,23 @@ def test_a_dry_run_shows_each_plan_once_and_claims_no_copy(tmp_path):
     ]
 
 
-@pytest.mark.parametrize("merges", [False, True])
-def test_the_user_is_warned_of_a_host_that_does_not_merge(merges):
+@pytest.mark.parametrize("ready", [{}, {"merges": True}, {"merges": True, "revision": 2}])
+def test_the_user_is_warned_of_an_older_host(ready):
     host = copied("a")
-    host.greet({"type": "ready", "merges": merges}, MergeRules())
-    assert ["is older" in warning for warning in host.warnings()] == [True] * (not merges)
+    host.greet(ready, lambda revision: "")
+    assert ["is older" in each for each in host.warnings()] == [True] * ("revision" not in ready)
+
+
+def test_one_cause_on_many_hosts_is_one_message(tmp_path):
+    said = {f"gpu{n}": f"ssh: Could not resolve hostname gpu{n}: unknown" for n in (1, 2, 10)}
+    said |= {f"me@db{n}": f"me@10.0.0.{n}: Permission denied (publickey)." for n in (1, 2)}
+    said |= {f"ssh://vm{n}:22": f"Connection closed by fd00::{n} port 22" for n in (1, 2)}
+    said |= {"a": "not a folder", "b": "not a folder", "web": "no route to web"}
+    out = told(tmp_path, *(Host(name, error=UnavailableError(text)) for name, text in said.items()))
+    assert out.warnings == [
+        "gpu1, gpu2, gpu10: ssh: Could not resolve hostname HOST: unknown",
+        "me@db1, me@db2: me@HOST: Permission denied (publickey).",
+        "ssh://vm1:22, ssh://vm2:22: Connection closed by HOST port 22",
+        "a, b: not a folder",
+        "web: no route to web",
+    ]

@@ -1,10 +1,11 @@
 """`strew cp`: copies a file or a folder to hosts that are reached by ssh or srun."""
 
 import dataclasses
+import difflib
 import os
 import re
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 from cyclopts import Parameter
 from msgspec import structs
@@ -16,12 +17,14 @@ from strew.cli.inputs.flags import (
     ConfigFlags,
     RateFlags,
     Text,
+    Texts,
     configuration,
     deadline_in,
     flag,
+    setting,
 )
 from strew.cli.inputs.merging import CAREFULLY, MergeFlags, switch
-from strew.cli.inputs.share_flags import AS_IT_IS, SOURCE, ShareFlags
+from strew.cli.inputs.share_flags import AS_IT_IS, SOURCE, ShareFlags, has_files
 from strew.cli.signals import end_with_terminal, interruptible
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
@@ -33,6 +36,7 @@ from strew.client.copy.receiver import receive
 from strew.client.copy.shells import shell_for
 from strew.client.copy.slurm import job_hosts
 from strew.client.remote_sources import is_address, name_in
+from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.errors import UsageError, quoted
 from strew.store.system.textfile import expanded
 
@@ -42,9 +46,10 @@ app = command_app(
     "It needs only ssh: it brings strew along, and the hosts pass the chunks on to each other, "
     "encrypted. The exit code is 8 if some hosts fail.\n\n"
     "Other files in the folder stay, and one of yours that is replaced is kept in .before-strew. "
-    "Another run sends only what has changed, and deletes the files that have left the source. "
-    "For that, hosts keep a hidden list beside a large folder, and the parts of an interrupted "
-    "copy. 'strew gc' lists what this machine keeps.\n\n"
+    "Another run sends only what has changed. What has left the source is kept aside in "
+    ".before-strew too, unless you give --delete. For that, hosts keep a hidden list beside a "
+    "large folder, and the parts of an interrupted copy. 'strew gc' lists what this machine "
+    "keeps.\n\n"
     "Inside a Slurm job, :FOLDER without hosts means all hosts of the job, by srun.",
 )
 
@@ -52,9 +57,26 @@ LISTED_MAX = 1000
 """The paths that a dry run lists for each host. They must fit into one line of its answer."""
 
 _DESTINATION = Parameter(
-    name="HOSTS:FOLDER", help="Hosts, such as gpu[01-16],me@db, and the folder that gets it."
+    name="HOSTS:FOLDER",
+    help="Hosts, such as gpu[01-16],me@db, and the folder that gets it.",
+    allow_leading_hyphen=True,
 )
-_MORE = Parameter(show=False, allow_leading_hyphen=False)
+_MORE = Parameter(show=False, allow_leading_hyphen=True)
+"""Unknown flags become arguments, wherever they stand, so that `_refuse_flags` sees them."""
+_EXACT = Parameter(
+    name=["--no-target-directory", "-T"],
+    help="FOLDER is the copy itself, as with cp -T. That copies the contents of a folder, or gives "
+    "the copy another name.",
+    negative="",
+    show_default=False,
+)
+_GROUP = Parameter(name="--group", help="Only this group of the inventory.", metavar="NAME")
+_SUDO = switch("--sudo", "Write as root on the hosts, by a sudo that asks for no password.")
+_KEEP_OWNERS = switch(
+    "--keep-owners",
+    "Keep owners, groups, set-uid bits, capabilities and extended attributes. It needs root on the "
+    "hosts.",
+)
 _HOSTS = Parameter(  # not by `flag`: a variable must not add hosts unnoticed
     name="--hosts",
     help="File with more hosts: one on each line, or an Ansible inventory.",
@@ -65,6 +87,52 @@ _REMOTE = flag("--remote-strew", "Command that runs strew on the hosts. [default
 _CHECKSUM = switch("--checksum", "Read all files at both ends, also the unchanged ones.")
 _RECEIVE = Parameter(name="--receive", show=False, negative="")
 
+_HABITS: Final = {
+    r"-[a-zA-Z]*n[a-zA-Z]*": "use --dry-run",
+    r"-[a-zA-Z]*e|-S|-i|-J|-F|--port": "use --rsh, such as --rsh 'ssh -p 2222'",
+    r"-[a-zA-Z]*[rRa][a-zA-Z]*|--recursive|--archive": (
+        "leave it out: a folder is always copied whole"
+    ),
+    r"-P|--partial": "leave it out: a copy shows its progress and resumes; a port goes into --rsh",
+    r"-[vh]+|--verbose|--progress|--info|--stats": "leave it out: a terminal shows the progress",
+    r"-[zC]|--compress": "leave it out: files are compressed on slow links; see --pack",
+    r"--(ex|in)clude-from|--filter": "give each pattern with --exclude or --include",
+    r"--rsync-path": "use --sudo, or --remote-strew",
+    r"--bwlimit|-l": "use --rate, such as --rate 100Mbit",
+    r"-c": "use --checksum",
+    r"-L|--copy-links": "use --follow-links",
+    r"-[pt]": "permissions are always kept, and times with --times keep",
+    r"--owner": "use --keep-owners",
+}
+"""The hints for flags of rsync and scp. The first that fits is shown."""
+
+_UNSHOWN = Parameter(show=False)
+
+
+@Parameter(name="*")
+@dataclasses.dataclass(kw_only=True, repr=False, eq=False)
+class _FetchFlags(ClientFlags):
+    """The flags with which an artifact is fetched from a fleet first. Other sources need none."""
+
+    profile: Annotated[Text, setting("profile"), _UNSHOWN] = None
+    tls_ca: Annotated[Text, setting("tls-ca"), _UNSHOWN] = None
+    tls_cert: Annotated[Text, setting("tls-cert"), _UNSHOWN] = None
+    tls_key: Annotated[Text, setting("tls-key"), _UNSHOWN] = None
+    at: Annotated[Texts, setting("at"), _UNSHOWN] = None
+    fleet_key: Annotated[Text, setting("fleet-key"), _UNSHOWN] = None
+    trust: Annotated[Texts, setting("trust"), _UNSHOWN] = None
+
+
+@Parameter(name="*")
+@dataclasses.dataclass(kw_only=True, repr=False, eq=False)
+class _RateFlags(RateFlags):
+    """This machine downloads only such an artifact."""
+
+    rate_down: Annotated[Text, setting("rate-down"), _UNSHOWN] = None
+
+
+_NO_FLEET, _NO_RATES = _FetchFlags(), _RateFlags()
+
 
 @app.default
 async def cp(
@@ -72,15 +140,19 @@ async def cp(
     destination: Annotated[Text, _DESTINATION] = None,
     /,
     *more: Annotated[str, _MORE],
+    is_exact: Annotated[bool, _EXACT] = False,
     hosts: Annotated[Text, _HOSTS] = None,
+    group: Annotated[Text, _GROUP] = None,
     rsh: Annotated[Text, _RSH] = None,
     remote_strew: Annotated[Text, _REMOTE] = None,
+    sudo: Annotated[bool, _SUDO] = False,
+    keep_owners: Annotated[bool, _KEEP_OWNERS] = False,
     merge: MergeFlags = CAREFULLY,
     checksum: Annotated[bool, _CHECKSUM] = False,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
     how: ShareFlags = AS_IT_IS,
-    rates: RateFlags = RateFlags(),
-    client: ClientFlags = ClientFlags(),
+    rates: _RateFlags = _NO_RATES,
+    client: _FetchFlags = _NO_FLEET,
     file: ConfigFlags = ConfigFlags(),
     is_receiver: Annotated[bool, _RECEIVE] = False,
     out: Output = Output(),
@@ -94,22 +166,33 @@ async def cp(
         async with interruptible():
             await receive(found.settings, out)
         return 0
+    _refuse_flags(source, destination, *more)
     if source is None or destination is None:
         raise UsageError(
             f"{'SOURCE' if source is None else 'HOSTS:FOLDER'} is missing",
-            hint="such as: strew cp model 'gpu[1-16]:/models'",
+            hint="such as: strew cp model 'gpu[1-16]:models'",
         )
-    _refuse_more(source, destination, more)
-    share = dataclasses.replace(how.share(source), remembers=True, reads_all=checksum)
+    _refuse_more(destination, more)
+    _refuse_remote_source(source)
+    if keep_owners and not has_files(source):
+        raise UsageError("--keep-owners is for paths", hint="this source has no owners")
+    share = how.share(source, keeps_owners=keep_owners)
+    share = dataclasses.replace(share, remembers=True, reads_all=checksum)
+    if idle := [*how.idle_for(source), *_idle_for(source, client, rates)]:
+        out.warn(f"not used for this kind of source: {', '.join(idle)}")
     rules = merge.rules(reads_all=checksum)
     named, folder = parse_destination(destination)
-    _check_folder(source, how.file_name, folder, out)
-    named = unique([*named, *(read_hosts(expanded(hosts), out.warn) if hosts is not None else ())])
+    if is_exact:
+        _check_exact(source, destination)
+    else:
+        _check_folder(source, how.file_name, folder, out)
+    named = unique([*named, *_hosts_in(hosts, group, out)])
     request = Copy(
         share=share,
         hosts=tuple(named or _hosts_of_job()),
         folder=folder if named or rsh else _for_srun(folder),
-        shell=shell_for(rsh, remote_strew, is_job=not named),
+        shell=shell_for(rsh, remote_strew, is_job=not named, is_sudo=sudo),
+        is_exact=is_exact,
         replace=merge.replace,
         rules=structs.replace(rules, keeps_manifest=True, listed_max=LISTED_MAX),
     )
@@ -120,14 +203,52 @@ async def cp(
         return await run_copy(request, found.settings, out, limit)
 
 
-def _refuse_more(source: str, destination: str, more: tuple[str, ...]) -> None:
-    """Raises UsageError for the flags and the further arguments that scp and rsync would take."""
-    if re.fullmatch(r"-[a-zA-Z]*[rRa][a-zA-Z]*|--recursive|--archive", source):
+def _refuse_flags(*arguments: str | None) -> None:
+    """Raises UsageError if an argument is an unknown flag."""
+    words = (word for word in arguments if word and word.startswith("-") and word != STDIN)
+    if (word := next(words, None)) is None:
+        return
+    name = word.partition("=")[0] if word.startswith("--") else word  # its value may be secret
+    known = (each for argument in app.assemble_argument_collection() for each in argument.names)
+    hints = [
+        *["use ./-NAME for a file with this name"] * os.path.lexists(word),
+        *(hint for form, hint in _HABITS.items() if re.fullmatch(form, name)),
+        *(f"did you mean {near}?" for near in difflib.get_close_matches(name, list(known), 1, 0.7)),
+        "'strew cp --help' lists all",
+    ]
+    raise UsageError(f"unknown flag {quoted(name)}", hint=hints[0])
+
+
+def _refuse_remote_source(source: str) -> None:
+    """Raises UsageError for HOST:PATH, unless this machine has a file of that name."""
+    if has_files(source) and re.match(r"[^/]+:", source) and not os.path.lexists(expanded(source)):
         raise UsageError(
-            f"unknown flag {quoted(source)}", hint="leave it out: a folder is always copied whole"
+            f"there is no file {quoted(source)}, and strew cp copies only to hosts, not from them",
+            hint="fetch files from a host with scp or rsync",
         )
-    if not more or (source.startswith("-") and source != STDIN):
-        return  # `ShareFlags.share` names the flag
+
+
+def _idle_for(source: str, client: ClientFlags, rates: RateFlags) -> list[str]:
+    """The given flags that only the id of an artifact needs, if the source is none."""
+    if source.lower().startswith(ARTIFACT_ID_PREFIX):
+        return []
+    given = dataclasses.asdict(client) | {"rate_down": rates.rate_down}
+    return [f"--{name.replace('_', '-')}" for name, value in given.items() if value is not None]
+
+
+def _hosts_in(file: str | None, group: str | None, out: Output) -> list[str]:
+    """The hosts of --hosts and --group. Raises UsageError."""
+    if file is not None:
+        return read_hosts(expanded(file), out.warn, group)
+    if group is not None:
+        raise UsageError("--group needs an inventory", hint="give it with --hosts FILE")
+    return []
+
+
+def _refuse_more(destination: str, more: tuple[str, ...]) -> None:
+    """Raises UsageError for the further arguments that scp and rsync would take."""
+    if not more:
+        return
     if ":" in destination and not is_address(destination) and not os.path.lexists(destination):
         raise UsageError(
             "HOSTS:FOLDER must be the last argument, and there is only one",
@@ -139,23 +260,43 @@ def _refuse_more(source: str, destination: str, more: tuple[str, ...]) -> None:
     )
 
 
+def _check_exact(source: str, destination: str) -> None:
+    """Raises UsageError if the destination cannot be meant as the path of the copy. An empty one
+    may come from a variable that is not set."""
+    if destination.endswith(":"):
+        raise UsageError(
+            "-T needs a path after the colon", hint="write HOSTS:. for the home folder"
+        )
+    if destination.endswith("/") and _is_file(source):
+        raise UsageError(
+            f"{quoted(destination)} names a folder, and the source is a file",
+            hint="leave out the slash at its end, or -T",
+        )
+
+
+def _is_file(source: str) -> bool:
+    return source == STDIN or os.path.isfile(source) or source.startswith(("http:", "https:"))
+
+
 def _check_folder(source: str, file_name: str | None, folder: str, out: Output) -> None:
-    """With scp, the destination can be the path of the copy. Here it is always the folder above.
-    Raises UsageError if it looks like the name of a file. A slash at its end says that it is
-    meant."""
+    """With scp, the destination can be the path of the copy, and with rsync `dist/` is what is in
+    that folder. Here that takes -T. Raises UsageError if the folder looks like the name of a file.
+    A slash at its end says that it is meant, unless the source has one too."""
     own = name_in(source) if is_address(source) else os.path.basename(os.path.abspath(source))
     name = file_name or own
-    last = folder.rpartition("/")[2]
+    last = (folder.rstrip("/") if source.endswith("/") else folder).rpartition("/")[2]
     suffix = Path(name).suffix
-    is_file = source == STDIN or os.path.isfile(source) or source.startswith(("http:", "https:"))
-    path = quoted(f"{folder}/{name}")
-    if is_file and suffix[1:2].isalpha() and Path(last).suffix == suffix:
+    path = quoted(f"{folder.rstrip('/')}/{name}")
+    if _is_file(source) and suffix[1:2].isalpha() and Path(last).suffix == suffix:
         raise UsageError(
             f"{quoted(folder)} is taken as a folder, so the file would become {path}",
-            hint="name only the folder, or end it with a slash if you mean that",
+            hint="give -T if it is the name of the copy; end it with a slash if it is a folder",
         )
-    if last and last == name:
-        out.warn(f"{quoted(folder)} is taken as the folder above, so the copy becomes {path}")
+    if (last and last == name) or os.path.basename(source.rstrip("/")) == ".":
+        out.warn(
+            f"{quoted(folder)} is taken as the folder above, so the copy becomes {path} "
+            f"(with -T, it becomes {quoted(folder)})"
+        )
 
 
 def _for_srun(folder: str) -> str:

@@ -51,6 +51,11 @@ _BASE = flag(
     "last push of NAME, if that was packed]",
 )
 _WAVE = flag("--wave", "Fetch an image only on this wave: a label such as canary, or 10%.")
+TIMES_FLAG = flag(
+    "--times",
+    "Modification times: 'keep', or one time for all files, such as 2026-01-31. [default: the time "
+    "of arrival]",
+)
 
 app = command_app(
     "push",
@@ -70,14 +75,7 @@ app = command_app(
 class FileFlags(SelectionFlags):
     """Which files are published, and what of them."""
 
-    times: Annotated[
-        str,
-        flag(
-            "--times",
-            "Modification times: 'keep', or one time for all files, such as 2026-01-31. [default: "
-            "the time of arrival]",
-        ),
-    ] = ""
+    times: Annotated[str, TIMES_FLAG] = ""
     keep_owners: Annotated[
         bool,
         flag(

@@ -4,6 +4,8 @@ import asyncio
 from contextlib import AsyncExitStack
 from typing import Annotated
 
+from cyclopts import Parameter
+
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import ClientFlags, ConfigFlags, RateFlags, configuration
 from strew.cli.inputs.share_flags import AS_IT_IS, SOURCE, ShareFlags
@@ -24,6 +26,9 @@ app = command_app(
     "can see it for a moment.",
 )
 
+_KEEP_OWNERS = Parameter(name="--keep-owners", show=False, negative="")
+"""It was released, and has never done anything here."""
+
 
 @app.default
 async def share(
@@ -31,6 +36,7 @@ async def share(
     /,
     *,
     how: ShareFlags = AS_IT_IS,
+    keep_owners: Annotated[bool, _KEEP_OWNERS] = False,
     rates: RateFlags = RateFlags(),
     client: ClientFlags = ClientFlags(),
     file: ConfigFlags = ConfigFlags(),
@@ -38,6 +44,10 @@ async def share(
 ) -> int:
     """Share the source, and print its ticket."""
     request = how.share(source)
+    if keep_owners:
+        out.warn("--keep-owners does nothing: 'strew get' sets no owners ('strew cp' does)")
+    if idle := how.idle_for(source):
+        out.warn(f"not used for this kind of source: {', '.join(idle)}")
     found = configuration("client", file, client, rates, transfers=True)
     configure_logs(found, quiet=True)
     end_with_terminal()

@@ -7,17 +7,20 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from strew.cli.commands.push import STDIN, FileFlags
-from strew.cli.inputs.flags import Text, flag, read_flag
-from strew.client.push.push import Push
+from strew.cli.commands.push import STDIN, TIMES_FLAG
+from strew.cli.inputs.flags import SelectionFlags, Text, flag, read_flag
+from strew.client.push.push import Push, is_path, times_of
+from strew.client.remote_sources import is_address
 from strew.client.share import ANY_PORT, Share
 from strew.errors import UsageError, quoted
 from strew.settings.quantity import parse_size
 from strew.settings.setting import parse_listen
+from strew.store.ingest.scanning import KeptAttributes
 
 SOURCE = Parameter(
     help="PATH of a file or folder, - for standard input, an address (https://, s3://, gs://, "
-    "az://, hf://), or the id (blake3:...) of an artifact in the fleet at --at.",
+    "az://, hf://), or the id (blake3:...) of an artifact, with the flags by which "
+    "'strew get' reaches it, such as --at.",
     allow_leading_hyphen=True,
 )
 
@@ -37,9 +40,20 @@ _PLAIN = Parameter(  # not by `flag`: no variable may turn encryption off unnoti
 
 @Parameter(name="*")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ShareFlags(FileFlags):
+class ShareFlags(SelectionFlags):
     """How a source is read, and how it is offered."""
 
+    times: Annotated[str, TIMES_FLAG] = ""
+    follow_links: Annotated[
+        bool, flag("--follow-links", "Copy what symbolic links lead to, instead of the links.")
+    ] = False
+    any_name: Annotated[
+        bool,
+        flag(
+            "--any-name",
+            "Also copy file names with control characters or bytes that are not UTF-8.",
+        ),
+    ] = False
     listen: Annotated[Text, _LISTEN] = None
     no_tls: Annotated[bool, _PLAIN] = False
     file_name: Annotated[
@@ -56,7 +70,7 @@ class ShareFlags(FileFlags):
         bool, flag("--hf-cache", "Arrange a model (hf://) as Hugging Face's clients keep it.")
     ] = False
 
-    def share(self, source: str) -> Share:
+    def share(self, source: str, *, keeps_owners: bool = False) -> Share:
         """What these flags ask for. Raises UsageError if they do not fit the source."""
         is_input = source == STDIN
         if source.startswith("-") and not is_input:
@@ -69,7 +83,10 @@ class ShareFlags(FileFlags):
             size_bytes=read_flag("--size", self.size, parse_size, None),
             hf_cache=self.hf_cache,
             file_name=None if is_input else self.file_name,
-            kept=self.kept(),
+            kept=KeptAttributes(
+                *(times_of(self.times), keeps_owners, self.follow_links, self.any_name),
+                selection=self.selection(),
+            ),
             base=self.base,
         )
         return Share(
@@ -78,6 +95,20 @@ class ShareFlags(FileFlags):
             listen=read_flag("--listen", self.listen, partial(parse_listen, port=0), ANY_PORT),
             encrypts=not self.no_tls,
         )
+
+    def idle_for(self, source: str) -> list[str]:
+        """The given flags that do nothing for this kind of source."""
+        idle = {
+            "--times": self.times and is_address(source),
+            "--any-name": self.any_name and is_address(source),
+            "--follow-links": self.follow_links and not has_files(source),
+        }
+        return list(filter(idle.get, idle))
+
+
+def has_files(source: str) -> bool:
+    """Whether a source is a file or a folder of this machine."""
+    return source != STDIN and is_path(source)
 
 
 AS_IT_IS = ShareFlags()

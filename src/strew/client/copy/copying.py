@@ -24,7 +24,7 @@ from strew.client.copy.logins import Logins
 from strew.client.copy.receiver import ORDER_BYTES_MAX, Order
 from strew.client.copy.results import Host, Sent, reached, report
 from strew.client.copy.shells import Session, Shell
-from strew.client.copy.source import Source, origin_of
+from strew.client.copy.source import Source
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
 from strew.client.get.download import Downloaded
 from strew.client.output.listener import Listener, TransferListener, TransferState
@@ -59,6 +59,22 @@ class Copy:
     shell: Shell
     replace: bool = False
     rules: MergeRules = MERGING
+    is_exact: bool = False
+    """Whether `folder` is the path of the copy itself."""
+
+    def flag_beyond(self, revision: int) -> str:
+        """A flag that was given, and that a host of this revision (strew.client.copy.receiver)
+        would not carry out; empty if there is none."""
+        if revision < 1 and self.rules.flag:
+            return self.rules.flag
+        given = {
+            "-T": self.is_exact,
+            "--keep-owners": self.share.push.kept.owners,
+            "--sudo": self.shell.is_sudo,
+            # with it, revision 1 deletes what has left the source
+            "--replace": self.replace and revision == 1 and not self.rules.flag,
+        }
+        return next(filter(given.get, given), "") if revision < 2 else ""
 
 
 async def run_copy(request: Copy, settings: Settings, out: Listener, limit: Deadline) -> int:
@@ -96,7 +112,7 @@ class _Copying:
         """The source once it is read, and the order for it."""
         self._guests = {host.name: Guest(host) for host in self.hosts}
         self._introductions = Introductions()
-        self._has_tunnel = False
+        self._has_tunnel = self._has_ordered = False
         self._logins = Logins(
             request.shell, settings.rate_up_bytes_per_s, request.share.listen.port
         )
@@ -155,7 +171,7 @@ class _Copying:
             while True:
                 match event := await session.event():
                     case {"type": "ready"}:
-                        host.greet(event, self._request.rules)
+                        host.greet(event, self._request.flag_beyond)
                         tasks.start(self._send_order(session))
                     case {"type": "progress", "done_bytes": int(done_bytes)}:
                         host.done_bytes = done_bytes
@@ -178,6 +194,7 @@ class _Copying:
     async def _send_order(self, session: Session) -> None:
         _, order = await asyncio.shield(self._shared)
         await self._logins.until_brought()
+        self._has_ordered = True
         session.send(order)
 
     async def _tunnel_for(self, host: Host, session: Session) -> SenderEnd:
@@ -198,7 +215,11 @@ class _Copying:
             self.ended.set()
 
     def _show(self, source: Shared, progress: TransferListener) -> None:
-        """Show the slowest host, as the copy ends with it."""
+        """Show the slowest host, as the copy ends with it. Nothing is copied before the first
+        order, or in a dry run."""
+        self._logins.show(progress)
+        if self._request.rules.is_dry_run or not self._has_ordered:
+            return
         size_bytes = source.manifest.size_bytes
         busy = [host for host in self.hosts if not (host.outcome or host.error)]
         done = sum(host.outcome is not None for host in self.hosts)
@@ -235,8 +256,8 @@ def _read(event: dict[str, Any], kind: type[_T]) -> _T:
     """The fields of an event. Raises ProtocolError."""
     try:
         return msgspec.convert(event, kind)
-    except msgspec.ValidationError:
-        raise ProtocolError("cannot read its answer", hint=_UPDATE) from None
+    except msgspec.ValidationError as error:
+        raise ProtocolError(f"cannot read its answer: {error}", hint=_UPDATE) from None
 
 
 def _order_for(request: Copy, offer: Shared) -> bytes:
@@ -252,8 +273,11 @@ def _order_for(request: Copy, offer: Shared) -> bytes:
         port=request.share.listen.port,
         selection=EVERYTHING if push.hf_cache else push.kept.selection,  # a cache has other paths
         source=source,
-        rules=msgspec.structs.replace(request.rules, source=origin_of(push)),
+        rules=request.rules,
         has_tunnel=True,
+        is_exact=request.is_exact,
+        keeps_owners=push.kept.owners,
+        is_sudo=request.shell.is_sudo,
     )
     line = msgspec.json.encode(order) + b"\n"
     if len(line) > ORDER_BYTES_MAX:

@@ -8,6 +8,8 @@ from typing import Any, Final
 
 from strew.client.copy.bundle.bringing import Bringing, UnfitError
 from strew.client.copy.questions import Questions
+from strew.client.copy.receiver import REVISION
+from strew.client.copy.results import revision_in
 from strew.client.copy.shells import (
     LOOK_EVERY_S,
     SAY_BARE,
@@ -17,7 +19,7 @@ from strew.client.copy.shells import (
     how_to_install,
     session_with,
 )
-from strew.client.output.listener import Listener
+from strew.client.output.listener import Listener, TransferListener
 from strew.client.output.text import first_few
 from strew.errors import ConfigurationError, StrewError
 from strew.limits.backoff import Backoff
@@ -59,8 +61,8 @@ class Logins:
         self._being_brought = 0
         self._all_brought = asyncio.Event()
         self._all_brought.set()
-        self._broken: list[str] = []
-        """The hosts whose own strew does not start."""
+        self._broken: dict[str, list[str]] = {}
+        """The hosts whose own strew does not start, by the reason."""
 
     async def log_in(self, host: str, stack: AsyncExitStack) -> Session:
         """Start strew on a host: its own if that fits or --remote-strew names it, else the bundle.
@@ -71,11 +73,11 @@ class Logins:
             session = await self._session(host, self._shell.script(), first)
             try:
                 event = await session.event()
-            except StrewError:
-                event = {"type": "error"}
+            except StrewError as error:
+                event = {"type": "error", "message": error.message}
             is_bare = event.get("type") == "bare"
             # a wrong setting on the host would stop the bundle too
-            if is_bare or event.get("merges") or _is_about_settings(event):
+            if is_bare or revision_in(event) >= REVISION or _is_about_settings(event):
                 stack.push_async_exit(first.pop_all())
                 if is_bare:
                     await self._bring(host, session)
@@ -83,11 +85,12 @@ class Logins:
                     session.unread(event)
                 return session
         # Its strew has replaced the shell, which saves the other hosts a start of Python.
-        return await self._pass_over(host, stack, is_older=event.get("type") == "ready")
+        fault = "" if event.get("type") == "ready" else str(event.get("message") or "no message")
+        return await self._pass_over(host, stack, fault)
 
-    async def _pass_over(self, host: str, stack: AsyncExitStack, *, is_older: bool) -> Session:
-        """Bring strew to a host whose own `is_older`, or else does not start. An older one is still
-        used if the host cannot run the bundle."""
+    async def _pass_over(self, host: str, stack: AsyncExitStack, fault: str) -> Session:
+        """Bring strew to a host whose own does not start for a `fault`, or else is older. An older
+        one is still used if the host cannot run the bundle."""
         async with AsyncExitStack() as second:
             session = await self._session(host, SAY_BARE, second)
             try:
@@ -95,12 +98,12 @@ class Logins:
                     session.unread(event)  # a forced command, which starts strew by itself
                 else:
                     await self._bring(host, session)
-                    if not is_older:
-                        self._broken.append(host)
+                    if fault:
+                        self._broken.setdefault(fault, []).append(host)
                 stack.push_async_exit(second.pop_all())
                 return session
             except ConfigurationError:
-                if not is_older:
+                if fault:
                     raise
         return await self._session(host, self._shell.script(), stack)
 
@@ -126,13 +129,16 @@ class Logins:
             async with asyncio.timeout(BROUGHT_WITHIN_S):
                 await self._all_brought.wait()
 
+    def show(self, progress: TransferListener) -> None:
+        """Show how far strew is on its way to hosts, if any needs it."""
+        self._bringing.show(progress)
+
     def report(self, out: Listener) -> None:
         """Say which hosts have not run a strew of their own."""
         self._bringing.report(out)
-        if self._broken:
+        for fault, hosts in self._broken.items():
             out.warn(
-                f"strew on {first_few(self._broken, 5)} does not start or has no 'cp', so it was "
-                "passed over ('strew doctor' there may tell why)"
+                f"strew on {first_few(hosts, 5)} does not start, so it was passed over: {fault}"
             )
 
     async def _session(self, host: str, script: bytes, stack: AsyncExitStack) -> Session:

@@ -7,12 +7,14 @@ store. What an interrupted download has received stays beside the target, and th
 import asyncio
 import os
 from contextlib import AsyncExitStack, aclosing
+from functools import partial
 from pathlib import Path
 from typing import Final, Never
 
 import msgspec
 
 from strew.client.copy.bundle.serving import release_port
+from strew.client.copy.owners import give_owners, planned_owners, require_root
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import HostEnd
 from strew.client.copy.way import Way
@@ -29,12 +31,17 @@ from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MERGING, MergeRules
 from strew.store.system.textfile import expanded
-from strew.tasks import Tasks, in_thread
+from strew.tasks import Tasks, in_thread, stoppable
 
 ALIVE_EVERY_S: Final = 5.0
 """Well within strew.client.copy.shells.SILENT_S."""
 
 ORDER_BYTES_MAX: Final = 64 << 10
+
+REVISION: Final = 2
+"""Of `Order`, as the event `ready` tells it. A host ignores the fields that it does not know, so a
+field that changes what a host does needs a new revision. The event of revision 1 has only `merges`,
+and that of revision 0 has neither."""
 
 _WORDING: Final = Wording("the folder", "--replace")
 
@@ -55,6 +62,19 @@ class Order(msgspec.Struct, frozen=True):
     has_tunnel: bool = False
     """Whether the sender answers the events of strew.client.copy.way. It sends nothing more to a
     host that sends none of them: an older one would take that for the end."""
+    is_exact: bool = False
+    """Whether `folder` is the path of the copy itself (-T)."""
+    keeps_owners: bool = False
+    is_sudo: bool = False
+    """Whether the sender has started strew by sudo."""
+
+    def path(self) -> Path:
+        """`folder` on this host. Raises UsageError if it begins with an unknown name."""
+        text = os.fsdecode(self.folder)
+        if self.is_sudo and text.partition("/")[0] == "~":  # as with rsync, that of the login
+            text = f"~{os.environ.get('SUDO_USER', '')}{text[1:]}"
+        path = expanded(text)
+        return (path.resolve() if path.name in ("", "..") else path).absolute()
 
 
 async def receive(settings: Settings, out: Listener) -> None:
@@ -69,7 +89,7 @@ async def receive(settings: Settings, out: Listener) -> None:
             raise UsageError("--receive is for the hosts that 'strew cp' starts") from None
         try:
             async with aclosing(HostEnd(out)) as tunnel, Tasks() as tasks:
-                out.event("ready", merges=True)
+                out.event("ready", merges=True, revision=REVISION)
                 saying = tasks.submit(_say_alive(out))
                 if line := await reader.readline():
                     way = Way(tunnel, out)
@@ -100,8 +120,10 @@ async def _say_alive(out: Listener) -> Never:
 
 async def _fetch(order: Order, way: Way, settings: Settings, out: Listener) -> None:
     """Download, and serve the other hosts until cancelled."""
-    ticket, output = parse_ticket(order.ticket), os.fsdecode(order.folder).rstrip("/") + "/"
-    own = await _source_in(expanded(output), order.source)
+    if order.keeps_owners:
+        require_root()
+    ticket, path = parse_ticket(order.ticket), await in_thread(order.path)
+    own = await _source_at(path, order)
     release_port()
     # the sharer's own machine may be one of the hosts
     port = order.port if is_free(order.port) else 0
@@ -114,9 +136,11 @@ async def _fetch(order: Order, way: Way, settings: Settings, out: Listener) -> N
         if order.source is not None and own is not None:
             outcome = await _source_as_result(order.source, own, manifest)
         else:
+            if order.is_exact and not manifest.is_tree:
+                await in_thread(_refuse_folder, path)
             request = Get(
                 reference=order.ticket,
-                output=output,
+                output=str(path) if order.is_exact else os.path.join(path, ""),
                 wording=_WORDING,
                 replace=order.replace,
                 rules=msgspec.structs.replace(order.rules, selection=order.selection),
@@ -125,19 +149,32 @@ async def _fetch(order: Order, way: Way, settings: Settings, out: Listener) -> N
             )
             getting = getting_by(TicketWay.of(fleet, manifest, settings), request, out)
             outcome = (await stack.enter_async_context(getting)).outcome
-            if not HAS_ZSTD:
-                outcome = msgspec.structs.replace(outcome, notes=(*outcome.notes, WITHOUT_ZSTD))
+            notes = outcome.notes if HAS_ZSTD else (*outcome.notes, WITHOUT_ZSTD)
+            if order.keeps_owners and order.rules.is_dry_run:
+                notes += await stoppable(partial(planned_owners, outcome.path, manifest))
+            elif order.keeps_owners:
+                await stoppable(partial(give_owners, outcome.path, manifest))
+            outcome = msgspec.structs.replace(outcome, notes=notes)
         await way.settled()
         out.event("fetched", **outcome.facts())
         await asyncio.Event().wait()
 
 
-async def _source_in(folder: Path, source: Source | None) -> Path | None:
-    """The target in a folder, if that is the source itself. Raises UsageError if the download would
-    change the source in another way."""
-    if source is None:
+def _refuse_folder(path: Path) -> None:
+    """Raises UsageError if the path for a file is a folder, into which a download would put it."""
+    if path.is_dir():
+        raise UsageError(
+            f"{str(path)!r} is a folder, and the source is a file",
+            hint="leave -T out to copy it into that folder",
+        )
+
+
+async def _source_at(path: Path, order: Order) -> Path | None:
+    """The target of an order for a path, if that is the source itself. Raises UsageError if the
+    download would change the source in another way."""
+    if (source := order.source) is None:
         return None
-    target = folder / os.fsdecode(source.name)
+    target = path if order.is_exact else path / os.fsdecode(source.name)
     return target if await in_thread(source.is_target, target) else None
 
 

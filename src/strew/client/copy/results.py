@@ -1,5 +1,6 @@
 """How the hosts of a copy have ended, and what the user is told about that."""
 
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -14,12 +15,32 @@ from strew.client.output.text import counted, first_few, one_line, travelled
 from strew.content.manifest import Manifest
 from strew.errors import PartialError, ProtocolError, StrewError
 from strew.settings.quantity import format_duration, format_size
-from strew.store.merge.rules import Merged, MergeRules
+from strew.store.merge.rules import Merged
 
 HOSTS_NAMED: Final = 5
 
 HOSTS_LISTED: Final = 50
 """Hosts that are named before a text that holds for them all. --json has each host's own."""
+
+PATHS_LISTED: Final = 10
+"""Different paths that the result names. Each host may have another home folder."""
+
+ANY_HOST: Final = "HOST"
+"""Stands for each host's own name in an error that several have."""
+
+_OLDER: Final = (
+    "strew there is older: it moves a folder aside that it did not install, and deletes without a "
+    "count (update it there)",
+    "strew there is older: it may delete files that have left the source if an earlier copy spared "
+    "them, as with --no-delete (update it there)",
+)
+"""By the revision of a host."""
+
+
+def revision_in(ready: Mapping[str, Any]) -> int:
+    """See strew.client.copy.receiver.REVISION."""
+    revision = ready.get("revision")
+    return revision if isinstance(revision, int) else int(bool(ready.get("merges")))
 
 
 class Sent(NamedTuple):
@@ -42,16 +63,13 @@ class Host:
     notes: tuple[str, ...] = ()
     """Warnings about the host that this machine has, beside those in its `outcome`."""
 
-    def greet(self, ready: Mapping[str, Any], rules: MergeRules) -> None:
-        """Take the first event of strew there. Raises ProtocolError if it would ignore a flag."""
-        if ready.get("merges"):
-            return
-        if flag := rules.flag:
+    def greet(self, ready: Mapping[str, Any], flag_beyond: Callable[[int], str]) -> None:
+        """Take the first event of strew there. `flag_beyond` names a given flag that a revision
+        would not carry out. Raises ProtocolError if there is one."""
+        revision = revision_in(ready)
+        if flag := flag_beyond(revision):
             raise ProtocolError(f"strew there is too old for {flag}", hint="update it there")
-        self.notes += (
-            "strew there is older: it moves a folder aside that it did not install, and deletes "
-            "without a count (update it there)",
-        )
+        self.notes += _OLDER[revision : revision + 1]
 
     def warnings(self) -> list[str]:
         """What the user is told about this host."""
@@ -91,7 +109,7 @@ def report(hosts: Sequence[Host], sent: Sent, out: Listener, *, is_dry_run: bool
     manifest, sent_bytes, saved_bytes = sent
     copied = [host for host in hosts if host.outcome is not None]
     failed = [host for host in hosts if host.outcome is None]
-    for text, names in _by_text(hosts, Host.warnings).items():
+    for text, names in (*_by_text(copied, Host.warnings).items(), *_by_cause(failed)):
         out.warn(f"{_named(names)}: {one_line(text)}")
     seconds = max((host.after_s for host in copied), default=0.0)
     if is_dry_run:
@@ -100,6 +118,11 @@ def report(hosts: Sequence[Host], sent: Sent, out: Listener, *, is_dry_run: bool
     elif copied and manifest is not None:
         for text, names in _by_text(copied, _deletion_on).items():
             out.line(f"{_named(names)}: {text}")
+        paths = list(_by_text(copied, _path_on).items())
+        for path, names in paths[:PATHS_LISTED]:
+            out.line(f"{first_few(names, HOSTS_NAMED)}: {path}")
+        if others := [name for _, names in paths[PATHS_LISTED:] for name in names]:
+            out.line(f"{first_few(others, HOSTS_NAMED)}: other paths, which --json lists")
         out.line(
             f"{manifest.name} ({format_size(manifest.size_bytes)}) is on {len(copied)} of "
             f"{counted(len(hosts), 'host')} after {format_duration(seconds)}; "
@@ -133,6 +156,30 @@ def _by_text(hosts: Iterable[Host], texts_of: Callable[[Host], list[str]]) -> di
         for text in dict.fromkeys(texts_of(host)):
             names.setdefault(text, []).append(host.name)
     return names
+
+
+def _by_cause(failed: Iterable[Host]) -> list[tuple[str, list[str]]]:
+    """The same for errors, which count as one if they differ only in the host that they name."""
+    causes: dict[tuple[str, bool], list[tuple[str, list[str]]]] = {}
+    for text, names in _by_text(failed, Host.warnings).items():
+        is_own = len(names) == 1
+        cause = _for_any_host(text, names[0]) if is_own else text
+        causes.setdefault((cause, is_own), []).append((text, names))
+    return [
+        alike[0] if len(alike) == 1 else (cause, [names[0] for _, names in alike])
+        for (cause, _), alike in causes.items()
+    ]
+
+
+def _for_any_host(text: str, host: str) -> str:
+    """ssh names a host with or without its user, or by the address that its settings give it."""
+    name = re.sub(r"^ssh://(.*):\d+$", r"\1", host).rpartition("@")[2].strip("[]")
+    text = re.sub(r"\S*[^\s,](?= port \d)|(?<=@)\S+(?=: Permission denied)", ANY_HOST, text)
+    return re.sub(rf"(?i)(?<![\w.-]){re.escape(name)}(?![\w-]|\.\w)", ANY_HOST, text)
+
+
+def _path_on(host: Host) -> list[str]:
+    return [one_line(host.outcome.path)] if host.outcome else []
 
 
 def _named(names: Sequence[str]) -> str:

@@ -26,7 +26,7 @@ from strew.client.copy.questions import Line, Questions
 from strew.client.copy.slurm import Srun
 from strew.client.copy.ssh import DROPPED_REMEDY, Ssh, is_dropped
 from strew.client.output.text import clean_lines
-from strew.errors import ConfigurationError, StrewError, UnavailableError, quoted
+from strew.errors import ConfigurationError, DeniedError, StrewError, UnavailableError, quoted
 from strew.tasks import Tasks, uninterrupted
 
 SILENT_S: Final = 60.0
@@ -47,8 +47,10 @@ SAID_BYTES_MAX: Final = 4 << 10
 
 _EVENT: Final = '{"type":'
 
-_SAY_SHELL: Final = b"""umask u=rwx; [ ! -t 0 ] || stty raw -echo; echo '{"type":"shell"}'; """
+_PREPARE: Final = "umask u=rwx; [ ! -t 0 ] || stty raw -echo; "
 """A remote shell may give `sh` a terminal, which would change and repeat what it is sent."""
+
+_SAY_SHELL: Final = """echo '{"type":"shell"}'; """
 
 SAY_BARE: Final = b"""echo '{"type":"bare"}'\n"""
 """In place of `Shell.script`, it passes over the host's own strew."""
@@ -56,7 +58,8 @@ SAY_BARE: Final = b"""echo '{"type":"bare"}'\n"""
 RECEIVE: Final = ("cp", "--receive", "--json")
 """The arguments of strew on a host."""
 
-_NOT_ALLOWED, _NOT_FOUND = 126, 127
+_NOT_ALLOWED, _NOT_FOUND, _OF_SSH = 126, 127, 255
+"""Exit codes."""
 
 
 class BusyError(UnavailableError):
@@ -89,6 +92,16 @@ class Shell:
 
     launcher: Launcher
     strew: str = ""
+    is_sudo: bool = False
+
+    def first_line(self, script: bytes) -> bytes:
+        """What `sh` gets to run a script, after which it waits for more. With sudo, a shell of root
+        takes its place. The bundle needs the variable, which sudo would remove."""
+        line = _SAY_SHELL + os.fsdecode(script)
+        if self.is_sudo:
+            line = f'export SSH_CONNECTION="$1"; {line.rstrip()}; exec sh'
+            line = f'exec sudo -n -H -- sh -c {shlex.quote(line)} sh "$SSH_CONNECTION"\n'
+        return os.fsencode(_PREPARE + line)
 
     def script(self) -> bytes:
         """The line for `sh` that starts the host's own strew. If there is none, the shell says
@@ -122,7 +135,7 @@ def _own_folder() -> list[str]:
     return []
 
 
-def shell_for(rsh: str | None, strew: str | None, *, is_job: bool) -> Shell:
+def shell_for(rsh: str | None, strew: str | None, *, is_job: bool, is_sudo: bool = False) -> Shell:
     """The shell of --rsh; else srun for the hosts of a job, and ssh for others. Raises UsageError
     if `rsh` is not a command, and ConfigurationError if its program is not installed."""
     launcher: Launcher = Srun(os.environ) if is_job and rsh is None else Ssh(rsh)
@@ -131,7 +144,7 @@ def shell_for(rsh: str | None, strew: str | None, *, is_job: bool) -> Shell:
             f"cannot find the program {launcher.program!r}",
             hint="install it, or name another remote shell with --rsh",
         )
-    return Shell(launcher, strew or "")
+    return Shell(launcher, strew or "", is_sudo)
 
 
 class _Input(asyncio.BaseProtocol):
@@ -198,7 +211,7 @@ class Session:
         """Wait for the login, and have `sh` run a line. Raises UnavailableError, with the remedy,
         if the login fails."""
         await self._listen()
-        self.send(_SAY_SHELL + script)
+        self.send(self._shell.first_line(script))
         async with Tasks() as tasks:
             if line := self._terminal:
                 tasks.start(
@@ -275,8 +288,9 @@ class Session:
         return event or await self._event(clocks.monotonic_s)
 
     async def _event(self, clock: Callable[[], float]) -> dict[str, Any]:
-        end_s = clock() + SILENT_S
-        while clock() < end_s:
+        silent_s = 0.0
+        while silent_s < SILENT_S:
+            before_s = clock()
             had_ended = self._process.poll() is not None  # before the wait: it may write and end
             if line := await self._line():
                 before, begin, rest = line.partition(_EVENT)
@@ -286,9 +300,11 @@ class Session:
                     self._keep(f"{before.strip()}\n".encode())
             elif had_ended:
                 raise self._failure()
+            # the host is not silent while this process is suspended
+            silent_s += min(clock() - before_s, 2 * LOOK_EVERY_S)
         raise UnavailableError(
             f"no answer for {SILENT_S:.0f} s",
-            hint="check that the host is up, and that a login there asks no question",
+            hint="perhaps the host is down, or a login there asks a question",
         )
 
     async def _line(self) -> str:
@@ -312,10 +328,15 @@ class Session:
                 f"ssh has no terminal for its question: {self._refused}",
                 hint="run this at a terminal, or log in to the jump host without a prompt",
             )
+        of_sudo = [line for line in lines if "sudo" in line]
+        if self._shell.is_sudo and not self._has_started and code != _OF_SSH and of_sudo:
+            return DeniedError(
+                of_sudo[-1], hint="--sudo needs 'sudo -n sh' to work there, without a password"
+            )
         if strew and code in (_NOT_ALLOWED, _NOT_FOUND):
             verb = "find" if code == _NOT_FOUND else "run"
             return ConfigurationError(
-                f"cannot {verb} {quoted(strew)} there", hint="check --remote-strew"
+                f"cannot {verb} {quoted(strew)} there: {last}", hint="check --remote-strew"
             )
         for part, remedy in self._shell.launcher.remedies.items():
             for line in reversed(lines):

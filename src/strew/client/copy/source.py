@@ -6,23 +6,22 @@ device number, and may have its own mount point or inodes, or an outdated time. 
 inode and time of the last change must be the same.
 """
 
+import errno
 import os
-import socket
 from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
-from typing import Self
+from typing import Final, Self
 
 import msgspec
 
 from strew.client.get.download_folder import boot_id
-from strew.client.machine.state_folder import short_digest
-from strew.client.push.push import Push, is_path
-from strew.client.remote_sources import is_address, unversioned
 from strew.content.manifest import Manifest
 from strew.errors import UsageError
-from strew.store.system.posix import as_disk_errors, is_local_disk
-from strew.store.system.textfile import expanded
+from strew.store.system.posix import as_disk_errors, disk_error, is_local_disk
+
+_NOT_THERE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.EACCES)
+"""A copy cannot change what this user cannot reach."""
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -42,11 +41,14 @@ class Identity(msgspec.Struct, frozen=True):
         return cls(real, machine, status.st_dev, status.st_ino, status.st_ctime_ns)
 
     def is_at(self, path: Path) -> bool:
-        """Whether this machine has the same file or folder at a path."""
+        """Whether this machine has the same file or folder at a path. Raises DiskError if the disk
+        does not tell."""
         try:
             here = self.of(path)
-        except OSError:
-            return False
+        except OSError as error:
+            if error.errno in _NOT_THERE:
+                return False
+            raise disk_error(error, "read", path) from None
         if here.machine and self.machine:
             is_same_disk = (here.machine, here.device) == (self.machine, self.device)
             return is_same_disk and here.inode == self.inode
@@ -82,7 +84,7 @@ class Source(msgspec.Struct, frozen=True):
             return False
         raise UsageError(
             f"{str(target)!r} {relation} the source of this copy",
-            hint="choose another folder, or leave this host out",
+            hint="choose another path, or leave this host out",
         )
 
     def require_files(self, target: Path, manifest: Manifest) -> None:
@@ -104,22 +106,3 @@ def _stamp(root: Path, manifest: Manifest) -> bytes:
                 stamp.update(b"%d %d" % (status.st_size, int(status.st_mtime)))
             stamp.update(b"\n")
     return stamp.digest()
-
-
-def origin_of(push: Push) -> str:
-    """What later copies of the same source have in common. Hosts keep it, so it is a digest. It is
-    empty for an id, which has no later versions."""
-    source = push.source
-    if not isinstance(source, str):
-        return "standard input"
-    if not is_path(source):
-        return short_digest(unversioned(source)) if is_address(source) else ""
-    path = os.path.realpath(expanded(source))
-    return short_digest(f"{_machine() if is_local_disk(path) else ''}:{path}")
-
-
-def _machine() -> str:
-    """A text that only this machine has, also after a restart. Clones may have the same id."""
-    with suppress(OSError, ValueError):
-        return f"{socket.gethostname()} {Path('/etc/machine-id').read_text().strip()}"
-    return socket.gethostname()

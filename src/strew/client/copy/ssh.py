@@ -41,6 +41,11 @@ _REMEDIES: Final = {
         ("could not resolve", "name or service not known", "in name resolution"),
         "check the name of the host",
     ),
+    **dict.fromkeys(
+        ("has changed and you have requested", "host identification has changed"),
+        "its host key differs from the one that ssh knows; if you expect that, remove the old one "
+        "with ssh-keygen -R",
+    ),
     "host key": "check its host key: at a terminal, ssh asks whether to accept a new one",
     "permission denied (": "ssh must log in without a prompt, or at a terminal: use ssh-copy-id "
     "and ssh-add",
@@ -55,7 +60,7 @@ _REMEDIES: Final = {
     "open failed": "check that the jump host can reach it, and allows forwarding",
 }
 
-DROPPED_REMEDY: Final = "sshd there drops connections: see its log, and its MaxStartups"
+DROPPED_REMEDY: Final = "perhaps sshd there drops connections: see its log, and its MaxStartups"
 
 
 def is_dropped(code: int, line: str) -> bool:

@@ -20,7 +20,7 @@ from strew.client.copy.bundle.parts import CODE, LIBC, PYTHON, Part, make_parts
 from strew.client.copy.bundle.script import FUNCTIONS
 from strew.client.copy.bundle.serving import FANOUT
 from strew.client.copy.shells import RECEIVE, SILENT_S, Session
-from strew.client.output.listener import Listener
+from strew.client.output.listener import Listener, TransferListener, TransferState
 from strew.client.output.text import counted, first_few
 from strew.errors import ConfigurationError, ProtocolError, UnavailableError
 from strew.settings.quantity import format_size
@@ -120,7 +120,9 @@ class Bringing:
         self._seats = {name: _Seats() for name in (CODE, PYTHON, LIBC)}
         self._sent: set[str] = set()
         self._sent_bytes = 0
-        self._hosts = 0
+        self._hosts = self._begun = 0
+        self._needed_bytes = self._arrived_bytes = 0
+        """Of all hosts together."""
         self._alone: dict[str, None] = {}
         """The hosts to which a part was sent that another host had got before."""
 
@@ -130,7 +132,10 @@ class Bringing:
         session.send(FUNCTIONS.encode())
         name = f"python{sys.version_info.major}.{sys.version_info.minor}"
         found = _read(await _call(session, "look", name, _FITS), _Host)
-        parts = await self._made(_parts_for(found))
+        names = _parts_for(found)
+        self._begun += 1
+        parts = await self._made(names)
+        self._needed_bytes += sum(len(part.archive) for part in parts)
         room_bytes = SPARE_BYTES + sum(part.room_bytes for part in parts)
         seeded: list[_Seats] = []
         try:
@@ -150,6 +155,8 @@ class Bringing:
                         seats.give_back(seat)
                 if seat is None or is_missed:
                     await self._send(host, session, part)
+                else:
+                    self._arrived_bytes += len(part.archive)
             serving = _read(await _call(session, "start", self._port, *RECEIVE), _Serving)
             addresses = serving.addresses[:ADDRESSES_MAX]
             addresses = [each for each in addresses if re.fullmatch(r"[\w:][\w:.-]*", each)]
@@ -186,6 +193,7 @@ class Bringing:
                 async with asyncio.timeout(SILENT_S):
                     await session.write(piece)
                 self._sent_bytes += len(piece)
+                self._arrived_bytes += len(piece)
         except TimeoutError:
             raise UnavailableError(
                 f"it has taken no data for {SILENT_S:.0f} s", hint="check that the host is up"
@@ -196,6 +204,15 @@ class Bringing:
         if part.name in self._sent:
             self._alone[host] = None
         self._sent.add(part.name)
+
+    def show(self, progress: TransferListener) -> None:
+        """Show a row for the bundle, once a host needs it."""
+        if self._begun:
+            note = f"bringing it along to {counted(self._begun, 'host')}"
+            state = TransferState(
+                self._arrived_bytes, self._needed_bytes, note=note, stage="spreading"
+            )
+            progress.update("strew", state)
 
     def report(self, out: Listener) -> None:
         """Say what was brought along, if anything was."""
@@ -264,13 +281,13 @@ async def _call(session: Session, *words: str | int) -> dict[str, Any]:
 async def _answer(session: Session) -> dict[str, Any]:
     match event := await session.event():
         case {"type": "unfit", "reason": "digest"}:
-            raise UnfitError("it has arrived damaged", hint="use a shell that passes all bytes on")
+            raise UnfitError("it has arrived damaged", hint="perhaps --rsh changes binary data")
         case {"type": "unfit", "reason": "start"}:
             raise UnfitError(f"it does not start there: {session.last_words() or 'no message'}")
         case {"type": "unfit"}:
             raise UnfitError(
                 f"the host cannot unpack it: {session.last_words()}",
-                hint="set TMPDIR there to a folder with more room",
+                hint="if it lacks room, set TMPDIR there to another folder",
             )
     return event
 
@@ -278,5 +295,7 @@ async def _answer(session: Session) -> dict[str, Any]:
 def _read(event: dict[str, Any], kind: type[_T]) -> _T:
     try:
         return msgspec.convert(event, kind)
-    except msgspec.ValidationError:
-        raise ProtocolError("cannot read what its shell says", hint="install strew there") from None
+    except msgspec.ValidationError as error:
+        raise ProtocolError(
+            f"cannot read what its shell says: {error}", hint="install strew there"
+        ) from None
