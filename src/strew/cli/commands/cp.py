@@ -110,8 +110,8 @@ _UNSHOWN = Parameter(show=False)
 
 
 @Parameter(name="*")
-@dataclasses.dataclass(kw_only=True, repr=False, eq=False)
-class _FetchFlags(ClientFlags):
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class _FetchFlags:
     """The flags with which an artifact is fetched from a fleet first. Other sources need none."""
 
     profile: Annotated[Text, setting("profile"), _UNSHOWN] = None
@@ -121,17 +121,22 @@ class _FetchFlags(ClientFlags):
     at: Annotated[Texts, setting("at"), _UNSHOWN] = None
     fleet_key: Annotated[Text, setting("fleet-key"), _UNSHOWN] = None
     trust: Annotated[Texts, setting("trust"), _UNSHOWN] = None
-
-
-@Parameter(name="*")
-@dataclasses.dataclass(kw_only=True, repr=False, eq=False)
-class _RateFlags(RateFlags):
-    """This machine downloads only such an artifact."""
-
     rate_down: Annotated[Text, setting("rate-down"), _UNSHOWN] = None
 
+    def client(self) -> ClientFlags:
+        given = dataclasses.asdict(self)
+        del given["rate_down"]
+        return ClientFlags(**given)
 
-_NO_FLEET, _NO_RATES = _FetchFlags(), _RateFlags()
+    def idle_for(self, source: str) -> list[str]:
+        """The given flags, unless the source is the id of an artifact."""
+        if source.lower().startswith(ARTIFACT_ID_PREFIX):
+            return []
+        given = (name for name, value in dataclasses.asdict(self).items() if value is not None)
+        return [f"--{name.replace('_', '-')}" for name in given]
+
+
+_NO_FLEET = _FetchFlags()
 
 
 @app.default
@@ -151,14 +156,17 @@ async def cp(
     checksum: Annotated[bool, _CHECKSUM] = False,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
     how: ShareFlags = AS_IT_IS,
-    rates: _RateFlags = _NO_RATES,
-    client: _FetchFlags = _NO_FLEET,
+    rate: Annotated[Text, setting("rate")] = None,
+    rate_up: Annotated[Text, setting("rate-up")] = None,
+    pack: Annotated[Text, setting("pack")] = None,
+    fetch: _FetchFlags = _NO_FLEET,
     file: ConfigFlags = ConfigFlags(),
     is_receiver: Annotated[bool, _RECEIVE] = False,
     out: Output = Output(),
 ) -> int:
     """Copy the source to all hosts; with --receive, be one of them."""
-    found = configuration("client", file, client, rates, transfers=True)
+    rates = RateFlags(rate=rate, rate_up=rate_up, rate_down=fetch.rate_down, pack=pack)
+    found = configuration("client", file, fetch.client(), rates, transfers=True)
     configure_logs(found, quiet=True)
     end_with_terminal()
     if is_receiver:
@@ -178,7 +186,7 @@ async def cp(
         raise UsageError("--keep-owners is for paths", hint="this source has no owners")
     share = how.share(source, keeps_owners=keep_owners)
     share = dataclasses.replace(share, remembers=True, reads_all=checksum)
-    if idle := [*how.idle_for(source), *_idle_for(source, client, rates)]:
+    if idle := [*how.idle_for(source), *fetch.idle_for(source)]:
         out.warn(f"not used for this kind of source: {', '.join(idle)}")
     rules = merge.rules(reads_all=checksum)
     named, folder = parse_destination(destination)
@@ -226,14 +234,6 @@ def _refuse_remote_source(source: str) -> None:
             f"there is no file {quoted(source)}, and strew cp copies only to hosts, not from them",
             hint="fetch files from a host with scp or rsync",
         )
-
-
-def _idle_for(source: str, client: ClientFlags, rates: RateFlags) -> list[str]:
-    """The given flags that only the id of an artifact needs, if the source is none."""
-    if source.lower().startswith(ARTIFACT_ID_PREFIX):
-        return []
-    given = dataclasses.asdict(client) | {"rate_down": rates.rate_down}
-    return [f"--{name.replace('_', '-')}" for name, value in given.items() if value is not None]
 
 
 def _hosts_in(file: str | None, group: str | None, out: Output) -> list[str]:
