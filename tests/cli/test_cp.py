@@ -342,8 +342,8 @@ def test_folders_that_strew_did_not_install(hosts: Hosts) -> None:
         (hosts.folder / "hosts" / path).parent.mkdir(parents=True, exist_ok=True)
         (hosts.folder / "hosts" / path).write_text("mine")
     done = hosts.cp("m", "similar,other:")
-    assert "similar: 1 file ('w.bin') was replaced, and kept in" in done.err
-    assert (hosts.folder / "hosts/similar/.before-strew/first/m/w.bin").read_text() == "mine"
+    assert "similar: kept 1 file ('w.bin') that was replaced in" in done.err
+    assert (hosts.folder / "hosts/similar/.before-strew/1/m/w.bin").read_text() == "mine"
     assert "m/log" in hosts.files("similar")
     assert hosts.files("other") == ["m", "m/letter", "m/sub", "m/sub/notes", "m/w.bin"]
     done = hosts.cp("m", "similar,other:", "--delete")
@@ -368,8 +368,8 @@ def test_another_source_of_the_same_name_deletes_nothing(hosts: Hosts) -> None:
     (hosts.folder / "feb/m").mkdir(parents=True)
     (hosts.folder / "feb/m/w.bin").write_bytes(WEIGHTS)
     done = hosts.cp("feb/m", "a:")
-    assert done.code == 0 and "has another source" in done.err
-    assert (hosts.folder / "hosts/a/.before-strew/first/m/sub/notes").read_text() == "text"
+    assert done.code == 0 and "that the source lacks" in done.err
+    assert (hosts.folder / "hosts/a/.before-strew/1/m/sub/notes").read_text() == "text"
 
 
 @pytest.mark.long
@@ -385,8 +385,8 @@ def test_a_dry_run_shows_the_plan_of_each_host_and_changes_nothing(hosts: Hosts)
     assert done.code == 0 and portrait(hosts.folder / "hosts") == before
     lines = [" ".join(line.split()) for line in done.out.replace(str(hosts.folder), "").split("\n")]
     assert lines[:4] == [
-        "a: /hosts/a/m: would replace 1 file, delete 1 file, in one step",
-        "delete sub/gone",
+        "a: /hosts/a/m: would replace 1 file, keep aside 1 file, in one step",
+        "keep aside sub/gone",
         "replace sub/twin",
         "b: /hosts/b/m: would add 4 files, in one step",
     ]

@@ -74,9 +74,7 @@ def test_a_get_keeps_what_it_leaves_out_and_the_files_of_the_user(
     assert files_in(into) == model.files("model.safetensors", *onnx) | mine
 
     got = model.call(*get)
-    assert files_in(tmp_path / ".before-strew/first/model") == {
-        "config.json": mine.pop("config.json")
-    }
+    assert files_in(tmp_path / ".before-strew/1/model") == {"config.json": mine.pop("config.json")}
     assert files_in(into) == model.files(*SIZES) | mine
     assert got["reused_bytes"] > 3_000_000 - EDGE_BYTES
 

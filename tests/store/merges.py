@@ -28,7 +28,7 @@ def merge(
     source: Path, target: Path, /, *, times: bool = False, share: float = 1.0, **flags
 ) -> Outcome:
     """`flags` are those of MergeRules. With a `share` below 1, the download is interrupted."""
-    rules = MergeRules(**{"keeps_manifest": True, "source": str(source), **flags})
+    rules = MergeRules(**{"keeps_manifest": True, **flags})
     kept, bases = KeptAttributes(times=times, selection=rules.selection), []
     with tempfile.TemporaryDirectory() as folder, closing(DiskStore(Path(folder, "a"))) as origin:
         manifest = origin.ingest(source, kept=kept)

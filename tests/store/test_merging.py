@@ -30,8 +30,8 @@ def target(tmp_path: Path) -> Path:
     return tmp_path / "host/m"
 
 
-def kept(target: Path, shelf: str = "first") -> dict[str, str]:
-    return texts(target.parent / ".before-strew" / shelf / target.name)
+def kept(target: Path, shelf: int = 1) -> dict[str, str]:
+    return texts(target.parent / ".before-strew" / str(shelf) / target.name)
 
 
 def shards(top: Path, seed: int = 1, count: int = 4) -> Path:
@@ -48,7 +48,7 @@ def test_a_folder_of_the_user_keeps_its_other_files(source: Path, target: Path) 
     mine = dict.fromkeys(("key", "sub/log", "db/rows"), "mine")
     assert texts(target) == {"a": "1", "sub/b": "2", **mine}
     assert [path.stat().st_ino for path in untouched] == inodes
-    assert kept(target) == {"a": "old"} and "1 file ('a') was replaced, and kept in" in done.notes
+    assert kept(target) == {"a": "old"} and "kept 1 file ('a') that was replaced in" in done.notes
     assert sorted(os.listdir(target.parent)) == [".before-strew", "m"]
     assert (target.parent / ".before-strew").stat().st_mode & 0o77 == 0
     assert (target / "sub/b").stat().st_nlink == 1 and not done.merged.in_one_step
@@ -66,11 +66,11 @@ def test_a_file_that_was_there_already_never_becomes_strews(source: Path, target
     write(target, {"sub/b": "2"})
     merge(source, target)
     shutil.rmtree(source / "sub")
-    assert merge(source, target).merged.deleted_files == 0
+    assert merge(source, target).merged.kept_files == 0
     assert texts(target) == {"a": "1", "sub/b": "2"}
 
 
-def test_what_has_left_the_source_is_deleted_and_counted(source: Path, target: Path) -> None:
+def test_what_has_left_the_source_is_kept_aside_and_counted(source: Path, target: Path) -> None:
     write(target, {"sub/log": "mine"})
     write(source, {"sub/c": "3", "other/d": "4"})
     merge(source, target)
@@ -78,40 +78,81 @@ def test_what_has_left_the_source_is_deleted_and_counted(source: Path, target: P
     for folder in ("sub", "other"):
         shutil.rmtree(source / folder)
     done = merge(source, target)
-    assert (done.merged.deleted_files, done.notes) == (2, "")
+    assert (done.merged.deleted_files, done.merged.kept_files) == (0, 2)
+    assert kept(target) == {"other/d": "4", "sub/b": "2"}
     assert texts(target) == {"a": "1", "sub/c": "edited", "sub/log": "mine"}
     assert not (target / "other").exists()
 
 
-def test_the_files_of_another_source_are_kept_aside(tmp_path: Path, target: Path) -> None:
-    merge(write(tmp_path / "jan/m", {"jan": "1", "sum": "1", "same": "0"}), target)
-    done = merge(write(tmp_path / "feb/m", {"feb": "2", "sum": "2", "same": "0"}), target)
-    assert texts(target) == {"feb": "2", "sum": "2", "same": "0"}
-    assert kept(target) == {"jan": "1", "sum": "1"}
-    assert "has another source" in done.notes and done.merged.deleted_files == 0
-
-
-def test_files_of_another_source_that_stay_are_never_deleted(tmp_path: Path, target: Path) -> None:
-    merge(write(tmp_path / "jan/m", {"jan": "1"}), target)
-    february = write(tmp_path / "feb/m", {"feb": "2"})
-    merge(february, target, deletes="none")
-    merge(february, target)
-    assert texts(target) == {"jan": "1", "feb": "2"}
-
-
-def test_an_unknown_source_deletes_nothing(source: Path, target: Path) -> None:
-    merge(source, target, source="")
-    (source / "a").unlink()
-    done = merge(write(source, {"sub/b": "new"}), target, source="")
-    assert kept(target) == {"a": "1"} and "may have another source" in done.notes
-
-
-def test_files_are_kept_aside_if_all_would_go(source: Path, target: Path) -> None:
+def test_the_note_has_the_size_and_a_command_that_frees_it(source: Path, tmp_path: Path) -> None:
+    target = write(tmp_path / "it's a host", {}) / "m"
+    os.link(shards(source, count=2) / "shard0", source / "twin")
     merge(source, target)
-    shutil.rmtree(source)
-    done = merge(write(source, {"c": "3"}), target, replaces=True)
-    assert texts(target) == {"c": "3"} and kept(target) == {"a": "1", "sub/b": "2"}
-    assert "none of the files that strew installed would be left" in done.notes
+    for name in ("shard0", "shard1", "twin"):
+        (source / name).unlink()
+    note, _, command = merge(source, target).notes.partition(" (to free the space: ")
+    assert note == (
+        "kept 3 files ('shard0', 'shard1', 'twin') that the source lacks in "
+        f"{f'{target.parent}/.before-strew/1'!r}: 2.00 MiB"
+    )
+    subprocess.run(command.removesuffix(")"), shell=True, check=True)
+    assert not os.listdir(target.parent / ".before-strew") and texts(target) == texts(source)
+
+
+@pytest.mark.parametrize("replaces", [False, True])
+def test_each_job_leaves_its_results_on_the_host(tmp_path, target: Path, replaces: bool) -> None:
+    for month in ("jan", "feb", "mar"):
+        shutil.rmtree(tmp_path / "out", ignore_errors=True)
+        out = write(tmp_path / "out", {month: month, "log": month})
+        assert merge(out, target, replaces=replaces).merged.in_one_step
+    assert texts(target.parent) == {"m/mar": "mar", "m/log": "mar"}
+    assert texts(target.parent / ".before-strew") == {"1/m/jan": "jan", "2/m/feb": "feb"}
+
+
+def test_an_update_keeps_no_old_version(source: Path, target: Path) -> None:
+    for seed in range(3):
+        assert merge(shards(source, seed, count=1), target).notes == ""
+    assert os.listdir(target.parent) == ["m"]
+
+
+def test_a_file_that_gives_way_to_a_folder_or_a_link_is_kept(source: Path, target: Path) -> None:
+    merge(source, target)
+    for path in ("a", "sub/b"):
+        (source / path).unlink()
+    (source / "sub/b").symlink_to("../a")
+    merge(write(source, {"a/inner": "3"}), target)
+    assert picture(target) == picture(source) and kept(target) == {"a": "1", "sub/b": "2"}
+
+
+def test_nothing_leaves_if_it_cannot_be_kept(source: Path, target: Path) -> None:
+    merge(source, target)
+    write(target.parent, {".before-strew": "", f".before-strew-{os.geteuid()}": ""})
+    (source / "a").unlink()
+    with pytest.raises(DiskError, match="cannot keep files in"):
+        merge(source, target)
+    assert texts(target) == {"a": "1", "sub/b": "2"}
+
+
+def test_a_file_that_appears_after_the_plan_is_kept_and_named(source, target, monkeypatch) -> None:
+    take_place = merging.Merging.take_place
+
+    def late(self, copy):
+        write(target, {"a": "late"})
+        take_place(self, copy)
+
+    monkeypatch.setattr(merging.Merging, "take_place", late)
+    assert "kept 1 file ('a')" in merge(source, write(target, {"log": "mine"})).notes
+    assert kept(target) == {"a": "late"}
+
+
+def test_a_mark_gives_released_versions_no_source_to_match(source: Path, target: Path) -> None:
+    """They delete if the first field is their digest. For a download of the same artifact by its
+    id, they take any first field for theirs."""
+    merge(source, target)
+    assert mark_at(str(target)).record.for_released == "-"
+    (source / "a").unlink()
+    merge(source, target, deletes="none")
+    assert mark_at(str(target)).record.for_released == ""
 
 
 def test_an_empty_source_removes_nothing(source: Path, target: Path) -> None:
@@ -119,7 +160,7 @@ def test_an_empty_source_removes_nothing(source: Path, target: Path) -> None:
     source.rename(source.with_name("away"))
     done = merge(write(source, {}), target)
     assert texts(target) == {"a": "1", "sub/b": "2"} and "the source has no files" in done.notes
-    assert merge(write(source, {"a": "1"}), target).merged.deleted_files == 1
+    assert merge(write(source, {"a": "1"}), target).merged.kept_files == 1
     (source / "a").unlink()
     merge(source, target, deletes="all")
     assert os.listdir(target) == []
@@ -139,15 +180,23 @@ def test_what_was_left_out_once_is_still_strews(source: Path, target: Path) -> N
     merge(write(source, {"a": "2"}), target, selection=Selection.of("a", None))
     merge(write(source, {"a": "3"}), target, deletes="none")
     assert texts(target) == {"a": "3", "sub/b": "2"}
-    assert merge(source, target).merged.deleted_files == 1 and os.listdir(target) == ["a"]
+    assert merge(source, target).merged.kept_files == 1 and os.listdir(target) == ["a"]
 
 
-def test_kept_files_do_not_pile_up(source: Path, target: Path) -> None:
-    for number in range(5):
-        write(target, {"a": f"edit {number}"})
-        done = merge(source, target)
-    assert (kept(target), kept(target, "last")) == ({"a": "edit 0"}, {"a": "edit 4"})
-    assert "only the first and the latest" in done.notes
+def test_no_run_overwrites_what_another_has_kept(source: Path, target: Path) -> None:
+    earlier = {"first/m/a": "of a released version", "last/m/a": "also", "9/m/a": "nine"}
+    aside = write(target.parent / ".before-strew", earlier)
+    for number in (10, 11, 12):
+        merge(source, write(target, {"a": f"edit {number}"}))
+    assert texts(aside) == earlier | {f"{n}/m/a": f"edit {n}" for n in (10, 11, 12)}
+
+
+def test_a_folder_is_kept_after_the_files_of_strew_in_it(source: Path, target: Path) -> None:
+    merge(source, target)
+    shutil.rmtree(source / "sub")
+    done = merge(write(source, {"sub": "3"}), write(target, {"sub/c": "mine"}), replaces=True)
+    assert (kept(target), kept(target, 2)) == ({"sub/b": "2"}, {"sub/c": "mine"})
+    assert ".before-strew': 5 B" in done.notes
 
 
 def test_a_kept_file_never_takes_the_place_of_a_kept_folder(source: Path, target: Path) -> None:
@@ -187,7 +236,7 @@ def test_a_single_file_is_kept_where_no_wildcard_finds_it(tmp_path: Path, target
     merge(write(tmp_path, {"site": "1"}) / "site", site)
     assert merge(write(tmp_path, {"site": "2"}) / "site", site).notes == ""
     assert sorted(os.listdir(target)) == [".before-strew", "site"] and site.read_text() == "2"
-    assert texts(target / ".before-strew") == {"first/site": "mine"}
+    assert texts(target / ".before-strew") == {"1/site": "mine"}
 
 
 def test_a_folder_in_the_way_is_refused_before_any_change(source: Path, target: Path) -> None:
@@ -395,6 +444,7 @@ def test_a_merge_that_is_killed_at_any_call_loses_nothing(tmp_path: Path, monkey
                 assert texts(target)["own"] in "12" and texts(target)["conf"] in ("mine", "2")
         merge(source, target)
         assert texts(target) == {**texts(source), "log": "mine"}
-        assert kept(target) == {"conf": "mine"} and not list(target.parent.glob(".strew*"))
+        assert kept(target) | kept(target, 2) == {"conf": "mine", "gone/x": "1", "swap/y": "1"}
+        assert not list(target.parent.glob(".strew*"))
         assert mark_at(str(target)).has_file("new/z", (target / "new/z").stat())
     assert 10 < count < 99

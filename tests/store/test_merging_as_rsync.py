@@ -86,27 +86,39 @@ def test_the_target_ends_as_with_rsync(tmp_path: Path, seed: int, deletes: str) 
             assert picture(source, times=True).items() <= picture(ours, times=True).items()
 
 
-@pytest.mark.parametrize("seed", range(24))
-def test_no_file_of_the_user_is_lost(tmp_path: Path, seed: int) -> None:
-    """It stays, or is kept aside if the source has its path. Only strew's own files go."""
-    rng, target = random.Random(seed), tmp_path / "host/m"
-    sources, installed, last = (tmp_path / "one", tmp_path / "two"), dict[str, tuple](), None
-    for _ in range(5):
-        source = sources[rng.random() < 0.2]
+@pytest.mark.parametrize("seed", range(32))
+def test_only_what_rsync_overwrites_is_lost(tmp_path: Path, seed: int) -> None:
+    """Several sources and the user take turns at one folder. Without --delete, all that rsync
+    leaves on the host is in the folder or kept aside, and so is every file of the user. What is
+    kept aside stays as it is."""
+    rng, target, theirs = random.Random(seed), tmp_path / "host/m", tmp_path / "judge/m"
+    aside, installed = target.parent / ".before-strew", dict[str, tuple]()
+    for _ in range(7):
+        source = tmp_path / rng.choice(("one", "one", "two"))
+        if rng.random() < 0.15:  # a job makes its folder anew
+            shutil.rmtree(source, ignore_errors=True)
         change(rng, source, 8)
-        change(rng, target, rng.choice((0, 0, 5)))
-        shutil.rmtree(aside := target.parent / ".before-strew", ignore_errors=True)
-        before, wanted = files(picture(target)), files(picture(source))
+        change(rng, target, rng.choice((0, 0, 0, 5)))
+        shutil.rmtree(theirs, ignore_errors=True)
+        theirs.parent.mkdir(exist_ok=True)
+        subprocess.run(["cp", "-a", target, theirs], check=True)
+        before, wanted, earlier = (files(picture(top)) for top in (target, source, aside))
+        flags = {"deletes": rng.choice(("own", "own", "none")), "replaces": rng.random() < 0.3}
         try:
-            merged = merge(source, target, times=rng.random() < 0.3).merged
+            done = merge(source, target, times=rng.random() < 0.3, **flags)
         except UsageError:
-            assert files(picture(target)) == before
+            assert not rsync(source, theirs) and files(picture(target)) == before
             continue
-        after, kept = files(picture(target)), files(picture(aside / "first/m"))
+        after, shelves = files(picture(target)), files(picture(aside))
+        assert earlier.items() <= shelves.items()
+        kept = {path.split("/", 2)[2]: shelves[path] for path in shelves.keys() - earlier.keys()}
         assert wanted.items() <= after.items() and kept.items() <= before.items()
-        lost = before.items() - after.items() - kept.items()
-        assert lost <= installed.items() if source == last else not lost
-        assert merged.deleted_files == len({path for path, _ in lost} - picture(source).keys())
-        assert merged.kept_files == len(kept)
-        assert all(installed.get(p) == kept[p] for p in kept.keys() - picture(source).keys())
-        installed, last = {**installed, **wanted}, source
+        assert done.merged.deleted_files == 0 and ("kept" in done.notes) >= bool(kept)
+        lost = dict(before.items() - after.items() - kept.items())
+        assert lost.items() <= installed.items() and lost.keys() <= wanted.keys()
+        if rsync(source, theirs):
+            assert files(picture(theirs)).items() <= after.items() | kept.items()
+            assert done.merged.kept_files == len(kept)
+        if not flags["replaces"]:  # the user's other files stay in their places
+            assert all(installed.get(p) == kept[p] for p in kept.keys() - picture(source).keys())
+        installed |= wanted

@@ -52,9 +52,10 @@ def three_versions(source: Path, target: Path, aside: Path) -> None:
     assert merge(source, target).fetched_bytes < 700_000
     (source / "large").unlink()
     done = merge(write(source, {"sub/b": "new"}), target)
-    assert (done.merged.deleted_files, done.notes) == (1, "")
+    assert (done.merged.kept_files, done.notes.count("\n")) == (1, 0)
     assert texts(target) == {"a": "1", "sub/b": "new", "log": "mine"}
-    assert texts(aside / ".before-strew") == {"first/m/a": "mine"}
+    assert texts(aside / ".before-strew/1") == {"m/a": "mine"}
+    assert (aside / ".before-strew/2/m/large").read_bytes() == random.Random(1).randbytes(1 << 20)
     assert not list(target.glob(".*.part"))
 
 

@@ -5,7 +5,6 @@ import sys
 from contextlib import AsyncExitStack
 from typing import Annotated
 
-import msgspec
 from cyclopts import Parameter
 
 from strew.cli.call import command_app
@@ -34,16 +33,10 @@ from strew.cli.terminal.output import Output
 from strew.client.connection import deadline
 from strew.client.get.download import Downloaded
 from strew.client.get.get import STANDARD_OUTPUT, Get, Got, getting
-from strew.client.machine.state_folder import short_digest
 from strew.client.output.plans import deletion_note, plan_lines
 from strew.client.output.text import clean, travelled
-from strew.client.tickets.ticket import parse_ticket, read_reference
-from strew.content.reference import (
-    NODE_PORT,
-    Address,
-    is_ticket,
-    parse_address,
-)
+from strew.client.tickets.ticket import read_reference
+from strew.content.reference import NODE_PORT, Address, parse_address
 from strew.errors import UsageError, quoted
 from strew.settings.quantity import format_duration
 from strew.tasks import in_detached_thread
@@ -55,7 +48,7 @@ app = command_app(
     "Run the same command again to resume an interrupted download, or to repair damaged files: "
     "only missing chunks are downloaded. Files appear at the target once all of them are verified. "
     "In a folder that exists, your other files stay. Files that an earlier version had, and this "
-    "one lacks, are deleted.",
+    "one lacks, are moved to .before-strew.",
 )
 
 
@@ -121,11 +114,8 @@ async def get(
         )
     if stay and rules.is_dry_run:
         raise UsageError("--dry-run does not go with --stay", hint="it downloads nothing")
-    if is_ticket(reference := _reference_in(reference)):  # each is a source of its own
-        source = short_digest(parse_ticket(reference).key.fingerprint())
-        rules = msgspec.structs.replace(rules, source=source)
     request = Get(
-        reference=reference,
+        reference=_reference_in(reference, out),
         output=output,
         replace=merge.replace,
         rules=rules,
@@ -150,9 +140,11 @@ async def get(
     return EXIT_BY_SIGNAL[number] if stay else 0
 
 
-def _reference_in(argument: str) -> str:
+def _reference_in(argument: str, out: Output) -> str:
     """The reference that an argument gives."""
     if argument == "-":
+        if sys.stdin.isatty():
+            out.note("paste the ticket or the name, and press Enter")
         return read_reference(sys.stdin.buffer)
     if argument.startswith("-"):
         raise UsageError(f"unknown flag {quoted(argument)}", hint="'strew get --help' lists all")

@@ -24,8 +24,7 @@ _NO_DELETE = switch("--no-delete", "Leave the files in place that have left the 
 _DRY_RUN = switch("--dry-run", "Show what would be added, replaced and deleted; change nothing.")
 _REPLACE = flag(
     "--replace",
-    "Replace the files of another source without keeping them. A file of yours where a folder "
-    "goes, or the reverse, is kept aside.",
+    "Go on if a folder of yours is where a file should go, or the reverse, and keep it aside.",
 )
 
 

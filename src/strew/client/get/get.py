@@ -15,9 +15,8 @@ from strew.client.connection import Deadline, Found
 from strew.client.get.download import Downloaded, Job, download, found_at_target, recorded_at
 from strew.client.get.download_folder import without_new_folders
 from strew.client.get.ways import ModelWay, TicketWay, TokenWay, Way
-from strew.client.machine.state_folder import short_digest
 from strew.client.output.listener import Listener
-from strew.client.remote_sources import Import, is_address, unversioned
+from strew.client.remote_sources import Import
 from strew.client.tickets.ticket import parse_ticket
 from strew.client.versions.finding import find_manifest, find_version, patiently
 from strew.client.versions.records import remember_name, remembered_manifest
@@ -130,7 +129,7 @@ async def getting_by(way: Way, request: Get, out: Listener) -> AsyncIterator[Got
         job = Job(
             way=way,
             target=target,
-            rules=_rules_for(request, found),
+            rules=_rules_for(request),
             stays=request.stays,
             keeps_state=request.keeps_state,
             trusts_records=request.trusts_records,
@@ -208,19 +207,10 @@ async def _downloaded_earlier(request: Get, settings: Settings, artifact: Artifa
     return Got(outcome, manifest.name) if outcome is not None else None
 
 
-def _rules_for(request: Get, found: Found) -> MergeRules:
-    """The rules of a request, with its source. An id or a ticket says nothing of that."""
-    source = ""
-    if is_address(request.reference):
-        source = unversioned(request.reference)
-    elif found.publication is not None:
-        source = found.reference.partition(":")[0]
+def _rules_for(request: Get) -> MergeRules:
     selection = EVERYTHING if request.hf_cache else request.selection  # a cache has other paths
     return msgspec.structs.replace(
-        request.rules,
-        source=request.rules.source or (source and short_digest(source)),
-        replaces=request.replace,
-        selection=selection or request.rules.selection,
+        request.rules, replaces=request.replace, selection=selection or request.rules.selection
     )
 
 

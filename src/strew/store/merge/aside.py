@@ -1,12 +1,13 @@
 """The folder for files that a merge replaces or removes, and may not delete.
 
-    .before-strew/first/NAME/PATH    the first file that was at this path of the target NAME
-    .before-strew/last/NAME/PATH     the latest one, if there were more
+    .before-strew/NUMBER/NAME/PATH    what was at this path of the target NAME
 
-It is hidden, so that no `*` finds it, and only its owner can enter it. A third file at the same
-path replaces the second, so a file that changes before each copy does not pile up."""
+It is hidden, so that no `*` finds it, and only its owner can enter it. Each merge that keeps
+something creates a *shelf* with the next number, so none overwrites what another has kept."""
 
+import contextlib
 import errno
+import itertools
 import os
 import stat
 
@@ -19,94 +20,100 @@ from strew.store.system.folders import (
     kind_in,
     open_below,
     open_folder,
+    opened_folder,
+    walk,
 )
 from strew.store.system.linking import copy_file
 from strew.store.system.posix import keeps_modes
-from strew.store.target.hidden import free_aside
 
-_FIRST, _LAST = "first", "last"
+
+class Tally:
+    """Adds up the sizes of files. One with several names counts once."""
+
+    def __init__(self) -> None:
+        self.size_bytes = 0
+        self._seen: set[tuple[int, int]] = set()
+
+    def add(self, folder_fd: int, name: str) -> None:
+        """Count a file, or all that can be read of a folder. Raises OSError if it is missing."""
+        status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+        if stat.S_ISDIR(status.st_mode):
+            # the sum is only shown, and a folder is kept whether or not it can be read
+            with contextlib.suppress(OSError), opened_folder(folder_fd, name) as below_fd:
+                for _, entry, _ in walk(below_fd, on_error=lambda _: None):
+                    self._count(entry.stat(follow_symlinks=False))
+        self._count(status)
+
+    def _count(self, status: os.stat_result) -> None:
+        identity = status.st_dev, status.st_ino
+        if stat.S_ISREG(status.st_mode) and identity not in self._seen:
+            self.size_bytes += status.st_size
+            if status.st_nlink > 1:
+                self._seen.add(identity)
 
 
 class Aside:
-    """Keeps the files of one target. The folder is created with the first of them. It must be
+    """Keeps the files of one merge. The folder is created with the first of them. It must be
     closed, and its methods raise OSError if a file cannot be kept."""
 
     def __init__(self, place: Place) -> None:
         self._place = place
         self._fd = -1
-        self._folder = ""
-        self._shelves: dict[str, OpenFolders] = {}
-        self._used: set[str] = set()
-        self.has_dropped = False
-        """Whether a file has replaced one that was kept earlier."""
+        self._folders: OpenFolders | None = None
+        self._shelves: list[str] = []
+        self.folder = f"{place.aside_parent}/{ASIDE_FOLDER}"
+        self.paths: list[str] = []
+        """Those of all that was kept; the target itself has its name."""
+        self.tally = Tally()
 
     @property
     def shown(self) -> str:
-        """The path below which the user finds what was kept."""
-        if len(self._used) != 1:
-            return self._folder
-        return f"{self._folder}/{min(self._used)}/{self._place.name}"
+        """The folder in which the user finds what was kept."""
+        return f"{self.folder}/{self._shelves[0]}" if len(self._shelves) == 1 else self.folder
 
     def keep(self, folder_fd: int, name: str, path: str) -> None:
         """Keep what has this name in an open folder. `path` is that within the target; '' for the
         target itself. The name may go on to exist, for the caller to replace or remove."""
         *steps, last = filter(None, f"{self._place.name}/{path}".split("/"))
-        is_folder = kind_in(folder_fd, name) == "dir"
-        to_fd = self._free_place(_FIRST, steps, last, is_folder=is_folder)
-        if to_fd is None:
-            to_fd = self._free_place(_LAST, steps, last, is_folder=is_folder)
-        assert to_fd is not None
+        self.tally.add(folder_fd, name)
+        to_fd = self._free_place(steps, last)
         try:
             os.link(name, last, src_dir_fd=folder_fd, dst_dir_fd=to_fd, follow_symlinks=False)
+        except FileExistsError:
+            raise
         except OSError:  # a folder, another user's file, or a disk without hard links
             _move(folder_fd, name, to_fd, last)
+        self.paths.append(path or self._place.name)
 
     def close(self) -> None:
         """Close the folders."""
-        for folders in self._shelves.values():
-            folders.close()
-        self._shelves.clear()
+        if self._folders is not None:
+            self._folders.close()
+            self._folders = None
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
 
-    def _free_place(
-        self, shelf: str, steps: list[str], name: str, *, is_folder: bool
-    ) -> int | None:
-        """The open folder in which a name is free. Only the last shelf makes room for it."""
-        if shelf not in self._shelves:
-            self._shelves[shelf] = OpenFolders(self._open())
-        folders, steps = self._shelves[shelf], [shelf, *steps]
-        try:
-            folder_fd = folders.open("/".join(steps))
-        except (FileNotFoundError, NotADirectoryError):
-            folder_fd = self._fd
-            for depth, step in enumerate(steps, 1):
-                kind = kind_in(folder_fd, step)
-                if kind not in ("", "dir") and not self._make_room(
-                    shelf, folder_fd, step, is_folder=True
-                ):
-                    return None
-                if kind != "dir":
-                    os.mkdir(step, OWNER_FOLDER, dir_fd=folder_fd)
-                folder_fd = folders.open("/".join(steps[:depth]))
-        if kind_in(folder_fd, name) and not self._make_room(
-            shelf, folder_fd, name, is_folder=is_folder
-        ):
-            return None
-        self._used.add(shelf)
-        return folder_fd
+    def _free_place(self, steps: list[str], name: str) -> int:
+        """The open folder in which a name is free. It takes a second shelf if a folder is kept
+        after some of its files."""
+        for shelf in self._shelves:
+            with contextlib.suppress(NotADirectoryError):
+                if not kind_in(folder_fd := self._made([shelf, *steps]), name):
+                    return folder_fd
+        self._shelves.append(shelf := _new_shelf(self._open()))
+        return self._made([shelf, *steps])
 
-    def _make_room(self, shelf: str, folder_fd: int, name: str, *, is_folder: bool) -> bool:
-        """Only a file gives way to a file. Anything else has other paths, and gets another name."""
-        if shelf == _FIRST:
-            return False
-        if is_folder or kind_in(folder_fd, name) == "dir":
-            os.rename(name, free_aside(folder_fd, name), src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
-        else:
-            os.unlink(name, dir_fd=folder_fd)
-            self.has_dropped = True
-        return True
+    def _made(self, steps: list[str]) -> int:
+        """Open a folder, and create what is missing of its path."""
+        if self._folders is None:
+            self._folders = OpenFolders(self._open())
+        try:
+            return self._folders.open("/".join(steps))
+        except FileNotFoundError:
+            parent_fd = self._made(steps[:-1])
+        os.mkdir(steps[-1], OWNER_FOLDER, dir_fd=parent_fd)
+        return self._folders.open("/".join(steps))
 
     def _open(self) -> int:
         """Users who share the parent folder get one each. Raises DiskError if none is private."""
@@ -116,7 +123,7 @@ class Aside:
         parent_fd = open_folder(parent)
         try:
             for name in (ASIDE_FOLDER, f"{ASIDE_FOLDER}-{os.geteuid()}"):
-                self._folder = f"{parent}/{name}"
+                self.folder = f"{parent}/{name}"
                 try:
                     os.mkdir(name, OWNER_FOLDER, dir_fd=parent_fd)
                 except FileExistsError:
@@ -127,9 +134,19 @@ class Aside:
         finally:
             os.close(parent_fd)
         raise DiskError(
-            f"cannot keep files in {self._folder!r}: it is not a folder of this user",
+            f"cannot keep files in {self.folder!r}: it is not a folder of this user",
             hint="move it away",
         )
+
+
+def _new_shelf(aside_fd: int) -> str:
+    """Create the folder with the next number. Other merges may do the same at this moment."""
+    numbers = (int(name) for name in os.listdir(aside_fd) if name.isdecimal())
+    names = map(str, itertools.count(max(numbers, default=0) + 1))
+    while True:
+        with contextlib.suppress(FileExistsError):
+            os.mkdir(name := next(names), OWNER_FOLDER, dir_fd=aside_fd)
+            return name
 
 
 def _is_own_folder(parent_fd: int, name: str, *, has_owners: bool) -> bool:

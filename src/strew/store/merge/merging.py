@@ -75,6 +75,7 @@ class Merging:
         self.signatures, self._is_own_root = copy.signatures[:], True
         root, is_tree = self._place.root, self._manifest.is_tree
         if is_tree and kind_at(root) == "dir":
+            self._keep_before_swap()
             return swap.take_place(copy, None)
         with (
             folder_of(root) as (folder_fd, name),
@@ -92,6 +93,16 @@ class Merging:
             os.rename(part, name, src_dir_fd=part_fd, dst_dir_fd=folder_fd)
             remove_in(folder_fd, hidden.of_inode(name, old_inode, hidden.MARK))
         return None
+
+    def _keep_before_swap(self) -> None:
+        """Give the files that are to be kept a second name, as the old version is deleted whole."""
+        if not (paths := self.plan.kept_paths()):
+            return
+        with _Folders.of(self._place.root) as target:
+            for path in paths:
+                folder_fd, name = target.parent_of(path)
+                if kind_in(folder_fd, name):
+                    self.aside.keep(folder_fd, name, path)
 
     def _file_by_file(self, copy: LocalCopy) -> None:
         """Move the new and changed files of a download into a folder, and delete the rest of it."""
@@ -115,7 +126,7 @@ class Merging:
         """Give the files and folders their permissions and times. Returns the target's new mark."""
         manifest, survey, plan = self._manifest, self._survey, self.plan
         survey.placement.close_files()
-        mark = plan.staying
+        mark, has_earlier_files = plan.staying, bool(plan.staying)
         for index, entry in enumerate(manifest.entries):
             status = survey.status(entry.path) if entry.kind != "dir" else None
             if status is None or not self._is_in_place(index, entry, status):
@@ -138,7 +149,8 @@ class Merging:
         if self._is_own_root:
             mark.add_root(manifest.name)
         keeps_manifest = plan.rules.keeps_manifest and manifest.is_tree
-        mark.record = Record(plan.source, manifest.id, manifest.raw if keeps_manifest else b"")
+        raw = manifest.raw if keeps_manifest else b""
+        mark.record = Record.of(manifest.id, raw, has_earlier_files=has_earlier_files)
         return mark
 
     def settle_root(self) -> None:
@@ -178,7 +190,7 @@ class Merging:
     def _mark_as_unfinished(self, copy: LocalCopy) -> None:
         old = self._survey.mark
         mark = old.copy() if old else Mark(needs_inodes=self.plan.staying.needs_inodes)
-        mark.record = Record(old.record.source, _UNFINISHED)
+        mark.record = Record.of(_UNFINISHED)
         for index, action in self.plan.actions.items():
             entry = self._manifest.entries[index]
             if action != "adjust":
@@ -191,13 +203,15 @@ class Merging:
 
     def _remove(self, target: "_Folders", path: str, *, is_folder: bool) -> None:
         folder_fd, name = target.parent_of(path)
+        if not kind_in(folder_fd, name):
+            return
+        if not is_folder and (self.plan.keeps_leaving or self._was_edited(folder_fd, name)):
+            self.aside.keep(folder_fd, name, path)
         with contextlib.suppress(FileNotFoundError):
             if is_folder:
                 remove_empty(folder_fd, name)
-                return
-            if self.plan.keeps_leaving or self._was_edited(folder_fd, name):
-                self.aside.keep(folder_fd, name, path)
-            os.unlink(name, dir_fd=folder_fd)
+            else:
+                os.unlink(name, dir_fd=folder_fd)
 
     def _was_edited(self, folder_fd: int, name: str) -> bool:
         """Whether a file that was to be deleted has changed since the plan was made."""

@@ -2,9 +2,10 @@
 
 import math
 import os
+import shlex
 from collections.abc import Sequence
 
-from strew.content.paths import ASIDE_FOLDER
+from strew.content.sizes import format_size
 from strew.errors import NoRoomError
 from strew.store.chunks.copy import OldVersion
 from strew.store.merge.aside import Aside
@@ -17,26 +18,7 @@ PATHS_NAMED = 3
 
 def of_merge(plan: Plan, aside: Aside | None, *, in_one_step: bool) -> list[str]:
     """What the user must know of a plan that was carried out. Without `aside` it is a dry run."""
-    place, lines = plan.survey.place, []
-    changes = list(plan.changes())
-    where = aside.shown if aside else f"{place.aside_parent}/{ASIDE_FOLDER}"
-    if gone := [path for action, path in changes if action == "keep aside"]:
-        reason = "none of the files that strew installed would be left"
-        if not plan.is_same_source:
-            reason = (
-                f"{place.root!r} {'has' if plan.is_other_source else 'may have'} another source"
-            )
-        lines.append(
-            f"{_files(gone)} {_was(gone, aside)} moved to {where!r} and not deleted, as {reason} "
-            "(--no-delete leaves such files in place, and --delete deletes them)"
-        )
-    if kept := [path for action, path in changes if action == "replace and keep"]:
-        lines.append(
-            f"{_files(kept)} {_was(kept, aside)} replaced, and kept in {where!r}, as strew keeps "
-            "what it has not installed from this source"
-        )
-    if aside is not None and aside.has_dropped:
-        lines.append(f"{where!r} keeps only the first and the latest file of each path")
+    place, lines = plan.survey.place, _of_kept(plan, aside)
     if plan.opened and not in_one_step:
         lines.append(
             f"{_named(plan.opened)} {_was(plan.opened, aside)} opened to other users, as in the "
@@ -54,6 +36,25 @@ def of_merge(plan: Plan, aside: Aside | None, *, in_one_step: bool) -> list[str]
             "replaced one at a time: restart it if it must not mix two versions"
         )
     return lines
+
+
+def _of_kept(plan: Plan, aside: Aside | None) -> list[str]:
+    """A line with what is kept aside, its size, and how to free that."""
+    paths = plan.kept_paths() if aside is None else aside.paths
+    if not paths:
+        return []
+    leaving = {each.path for each in plan.leaving if not each.is_folder}
+    kinds = []
+    if gone := [path for path in paths if path in leaving]:
+        kinds.append(f"{_files(gone)} that the source lacks")
+    if replaced := [path for path in paths if path not in leaving]:
+        kinds.append(f"{_files(replaced)} that {_was(replaced, aside)} replaced")
+    what = " and ".join(kinds)
+    if aside is None:
+        folder, size = Aside(plan.survey.place).folder, format_size(plan.kept_bytes())
+        return [f"would keep {what} in {folder!r}: {size} (--delete keeps nothing)"]
+    size, command = format_size(aside.tally.size_bytes), f"rm -rf {shlex.quote(aside.shown)}"
+    return [f"kept {what} in {aside.shown!r}: {size} (to free the space: {command})"]
 
 
 def of_old_version(old: OldVersion | None, place: Place) -> list[str]:
@@ -84,18 +85,16 @@ def of_lost_mark(error: OSError, place: Place) -> str:
 
 
 def with_way_on(error: NoRoomError, plan: Plan) -> NoRoomError:
-    """The error for a download that does not fit, with the remedies if it is an update."""
-    if not plan.leaving and set(plan.actions.values()) <= {"add", "adjust"}:
-        return error
-    ways = "delete the old file there first"
-    if plan.survey.manifest.is_tree:
-        ways = "update a part at a time with --include, or delete the old files there first"
-    return NoRoomError(
-        error.message,
-        hint=f"the old files stay until all new ones are verified: free some space, or {ways}",
-        need_bytes=error.need_bytes,
-        folder=error.folder,
-    )
+    """The error for a download that does not fit, with the remedies that its target has."""
+    hint = error.hint
+    if plan.leaving or not set(plan.actions.values()) <= {"add", "adjust"}:
+        ways = "delete the old file there first"
+        if plan.survey.manifest.is_tree:
+            ways = "update a part at a time with --include, or delete the old files there first"
+        hint = f"the old files stay until all new ones are verified: free some space, or {ways}"
+    if os.path.isdir(kept := Aside(plan.survey.place).folder):
+        hint += f"; earlier runs have kept files in {kept!r}"
+    return NoRoomError(error.message, hint=hint, need_bytes=error.need_bytes, folder=error.folder)
 
 
 def _files(paths: Sequence[str]) -> str:

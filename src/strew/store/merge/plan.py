@@ -1,15 +1,17 @@
 """Decides what a merge does to each path of a target. It changes nothing.
 
-    at the target                      in the artifact      not in the artifact
-    strew's, unchanged                 replaced             removed
-    the same, from another source      replaced and kept    kept aside
-    a user's, or edited                replaced and kept    stays
-    left out by the patterns                                stays
+    at the target               in the artifact      not in the artifact
+    strew's, unchanged          replaced             kept aside
+    a user's, or edited         replaced and kept    stays
+    left out by the patterns                         stays
 
-A file that has the right content stays, whoever put it there. If none of strew's files would be
-left, they are kept aside too, and an artifact without files removes nothing. With `deletes="all"`
-everything goes that the patterns select, and nothing is kept."""
+A file that has the right content stays, whoever put it there. Only a file replaces a file of
+strew's, and only a link a link; what gives way to another kind is kept. An artifact without files
+removes nothing. With `deletes="all"` everything goes that the patterns select, and nothing is kept.
 
+Where the files of strew's came from does not count, as no path or name identifies a source."""
+
+import contextlib
 import os
 import stat
 from collections import Counter
@@ -21,10 +23,11 @@ from strew.content.paths import is_strews
 from strew.content.selection import Match
 from strew.errors import DiskError, UsageError
 from strew.store.chunks.placement import is_signed, signature_of
+from strew.store.merge.aside import Tally
 from strew.store.merge.rules import Action, Merged, MergeRules
 from strew.store.merge.survey import Content, Survey
 from strew.store.system import mounts
-from strew.store.system.folders import join, kind_at, opened_folder
+from strew.store.system.folders import folder_of, join, kind_at, opened_folder
 from strew.store.system.usage import is_working_folder
 from strew.store.target.mark import Mark
 
@@ -32,6 +35,11 @@ _ORDER: tuple[Action, ...] = (
     *("delete", "keep aside", "replace and keep"),
     *("replace", "unknown", "add", "adjust"),
 )
+
+
+_KEEPING: tuple[Action, ...] = ("keep aside", "replace and keep")
+
+_FORMATS = {"file": stat.S_IFREG, "hard": stat.S_IFREG, "dir": stat.S_IFDIR, "link": stat.S_IFLNK}
 
 
 class Leaving(NamedTuple):
@@ -51,18 +59,16 @@ class Plan:
 
     def __init__(self, survey: Survey, rules: MergeRules) -> None:
         self.survey, self.rules = survey, rules
-        self._manifest, self._mark = manifest, mark = survey.manifest, survey.mark
+        self._manifest = manifest = survey.manifest
+        self._mark = mark = survey.mark
         self.actions: dict[int, Action] = {}
         self.leaving: list[Leaving] = []
         self.staying = Mark(needs_inodes=manifest.root.time_ns is not None)
         self.is_own = bytearray(len(manifest.entries))
         """1 for each entry that is strew's afterwards."""
-        before, is_same_artifact = mark.record.source, mark.record.artifact == manifest.id
-        self.source = rules.source or (before if is_same_artifact else "")
-        self.is_same_source = rules.replaces or bool(before and before == self.source)
-        self.is_other_source = not self.is_same_source and bool(before and self.source)
         has_files = any(entry.kind != "dir" for entry in manifest.entries)
         self._deletes = "none" if rules.deletes == "own" and not has_files else rules.deletes
+        self.keeps_leaving = self._deletes != "all"
         self.spared_files = 0
         """Files of strew's that stay only because the artifact has none."""
         self.opened: list[str] = []
@@ -70,7 +76,6 @@ class Plan:
         is_users = not mark.has_root() and rules.deletes != "all"
         self.sets_root = not is_users or survey.place.name == manifest.root.path
         """False for a folder that only gets the files, such as the user's home."""
-        self._has_own_left = False
         self._judged: set[tuple[int, int, int]] = set()
         self._is_alone = True
         """Whether all at the target is strew's, and either goes or is in the artifact."""
@@ -81,9 +86,6 @@ class Plan:
             self._plan()
         finally:
             survey.placement.close_files()
-        self.keeps_leaving = self._deletes == "own" and not (
-            self.is_same_source and self._has_own_left
-        )
 
     @property
     def has_new_entries(self) -> bool:
@@ -96,10 +98,8 @@ class Plan:
         place = self.survey.place
         if not self._manifest.is_tree or self._is_missing:
             return True
-        is_kept = self.keeps_leaving and any(not each.is_folder for each in self.leaving)
         return (
             self._is_alone
-            and not (is_kept or "replace and keep" in self.actions.values())
             and not place.is_inside
             and (self._mark.has_root() or not os.listdir(place.root))
             and os.lstat(place.root).st_uid == os.geteuid()
@@ -123,7 +123,7 @@ class Plan:
             replaced_files=counts["replace"] + counts["replace and keep"] + counts["unknown"],
             adjusted_files=counts["adjust"],
             deleted_files=counts["delete"],
-            kept_files=counts["keep aside"] + counts["replace and keep"],
+            kept_files=sum(counts[action] for action in _KEEPING),
             in_one_step=in_one_step,
             plan=tuple(listed),
             unlisted_files=len(ordered) - len(listed),
@@ -140,6 +140,20 @@ class Plan:
             entry = self._manifest.entries[index]
             if entry.kind != "dir" or action.startswith("replace"):
                 yield action, entry.path if self._manifest.is_tree else self.survey.place.name
+
+    def kept_paths(self) -> list[str]:
+        """The paths of all that is to be kept aside."""
+        return [path for action, path in self.changes() if action in _KEEPING]
+
+    def kept_bytes(self) -> int:
+        """The size of all that is to be kept aside. It must still be at the target."""
+        is_inside = self._manifest.is_tree and not self._is_missing
+        root, tally = self.survey.place.root, Tally()
+        for path in self.kept_paths():
+            where = f"{root}/{path}" if is_inside else root
+            with contextlib.suppress(FileNotFoundError), folder_of(where) as (folder_fd, name):
+                tally.add(folder_fd, name)
+        return tally.size_bytes
 
     def _plan(self) -> None:
         if self._manifest.is_tree and not self._is_missing:
@@ -177,7 +191,6 @@ class Plan:
         link = survey.placement.link_target(entry.path) if stat.S_ISLNK(status.st_mode) else ""
         is_own = self._mark.has(survey.path_in_mark(entry), status, link)
         self.is_own[index] = is_own
-        self._has_own_left |= is_own and not is_folder
         if is_folder and entry.kind == "dir" and not is_own:
             self._note_if_opened(entry, entry.path, status)
         content = self._content_of(index, entry, status, link)
@@ -197,8 +210,9 @@ class Plan:
                 f"{self._shown(entry.path)!r} is a folder with other files, where a file should go",
                 hint="move it away, or have it kept aside with --replace",
             )
+        is_same_kind = stat.S_IFMT(status.st_mode) == _FORMATS[entry.kind]
         is_lost = content != Content.SAME and (
-            self.is_other_source or not is_own or survey.hides_edit(entry.path)
+            not (is_own and is_same_kind) or survey.hides_edit(entry.path)
         )
         return (
             "replace and keep" if is_folder or (is_lost and self._deletes != "all") else "replace"
@@ -277,7 +291,7 @@ class Plan:
             self._is_alone &= is_own
             return True
         self._is_alone = False
-        if is_known and self.is_same_source:
+        if is_known:
             self.staying.add_folder(path, is_own=is_own)
         return False
 
@@ -296,10 +310,8 @@ class Plan:
             self._judged.add(signature_of(status))
             return True
         self._is_alone = False
-        self._has_own_left |= is_own
         self.spared_files += is_own and match.is_selected and self._deletes != self.rules.deletes
-        # the file of another source becomes the user's, so that no later version removes it
-        if is_own and self.is_same_source:
+        if is_own:
             self.staying.add(path, status, link)
         return False
 

@@ -7,7 +7,8 @@ import msgspec
 from strew.content.selection import EVERYTHING, Selection
 
 Deletes = Literal["own", "all", "none"]
-"""Which files go if the artifact lacks them: those that strew installed, all, or none."""
+"""Which files leave the target if the artifact lacks them: those that strew installed, all, or
+none. Only `all` deletes; `own` keeps the files aside."""
 
 Action = Literal["add", "replace", "replace and keep", "adjust", "delete", "keep aside", "unknown"]
 """What happens to one path. `adjust` changes permissions or times. Only a dry run has `unknown`,
@@ -17,8 +18,6 @@ for a file whose content could not be compared."""
 class MergeRules(msgspec.Struct, frozen=True):
     """The flags of one merge."""
 
-    source: str = ""
-    """What the versions of one source have in common; empty if that is unknown."""
     deletes: Deletes = "own"
     reads_all: bool = False
     """Whether files are compared by their content even if their lengths and times are known."""
@@ -28,7 +27,7 @@ class MergeRules(msgspec.Struct, frozen=True):
     keeps_manifest: bool = False
     """Whether a folder's mark gets its manifest, with which an update reads only changed files."""
     replaces: bool = False
-    """Whether the artifact may take the place of another source, and of a folder in its way."""
+    """Whether a folder that is in the way of a file is kept aside, instead of being refused."""
     selection: Selection = EVERYTHING
     """Files at the target that it leaves out stay there."""
     only_over: int | None = None

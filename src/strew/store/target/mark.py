@@ -28,6 +28,7 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Iterable
 from hashlib import blake2b
+from typing import Self
 
 import msgspec
 
@@ -53,11 +54,19 @@ _MANIFEST_BYTES_MAX = 16 << 20
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
-    """Where the files of a target came from. Each field is empty if it is not known."""
+    """The artifact that a target has. Each field is empty if it is not known."""
 
-    source: str = ""
+    for_released: str = ""
+    """Released versions keep a digest of the source here, and delete files if theirs is equal."""
     artifact: str = ""
     manifest: bytes = b""
+
+    @classmethod
+    def of(cls, artifact: str, manifest: bytes = b"", *, has_earlier_files: bool = False) -> Self:
+        """A record with which released versions keep files aside. They take "-" for another source,
+        unless they fetch this very artifact by its id. They would then delete the files that stay
+        of earlier versions, so a mark with such files names no source."""
+        return cls("" if has_earlier_files else "-", artifact, manifest)
 
 
 class Mark:
