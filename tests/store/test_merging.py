@@ -84,8 +84,9 @@ def test_what_has_left_the_source_is_kept_aside_and_counted(source: Path, target
     assert not (target / "other").exists()
 
 
-def test_the_note_has_the_size_and_a_command_that_frees_it(source: Path, tmp_path: Path) -> None:
-    target = write(tmp_path / "it's a host", {}) / "m"
+def test_the_note_has_the_size_and_a_command_that_frees_it(source, tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    target = write(tmp_path / "my host", {}) / "m"
     os.link(shards(source, count=2) / "shard0", source / "twin")
     merge(source, target)
     for name in ("shard0", "shard1", "twin"):
@@ -93,7 +94,7 @@ def test_the_note_has_the_size_and_a_command_that_frees_it(source: Path, tmp_pat
     note, _, command = merge(source, target).notes.partition(" (to free the space: ")
     assert note == (
         "kept 3 files ('shard0', 'shard1', 'twin') that the source lacks in "
-        f"{f'{target.parent}/.before-strew/1'!r}: 2.00 MiB"
+        "~/'my host/.before-strew/1': 2.00 MiB"
     )
     subprocess.run(command.removesuffix(")"), shell=True, check=True)
     assert not os.listdir(target.parent / ".before-strew") and texts(target) == texts(source)
@@ -196,7 +197,7 @@ def test_a_folder_is_kept_after_the_files_of_strew_in_it(source: Path, target: P
     shutil.rmtree(source / "sub")
     done = merge(write(source, {"sub": "3"}), write(target, {"sub/c": "mine"}), replaces=True)
     assert (kept(target), kept(target, 2)) == ({"sub/b": "2"}, {"sub/c": "mine"})
-    assert ".before-strew': 5 B" in done.notes
+    assert ".before-strew: 5 B" in done.notes
 
 
 def test_a_kept_file_never_takes_the_place_of_a_kept_folder(source: Path, target: Path) -> None:

@@ -51,10 +51,18 @@ def _of_kept(plan: Plan, aside: Aside | None) -> list[str]:
         kinds.append(f"{_files(replaced)} that {_was(replaced, aside)} replaced")
     what = " and ".join(kinds)
     if aside is None:
-        folder, size = Aside(plan.survey.place).folder, format_size(plan.kept_bytes())
-        return [f"would keep {what} in {folder!r}: {size} (--delete keeps nothing)"]
-    size, command = format_size(aside.tally.size_bytes), f"rm -rf {shlex.quote(aside.shown)}"
-    return [f"kept {what} in {aside.shown!r}: {size} (to free the space: {command})"]
+        folder, size = _as_typed(Aside(plan.survey.place).folder), format_size(plan.kept_bytes())
+        return [f"would keep {what} in {folder}: {size} (--delete keeps nothing)"]
+    folder, size = _as_typed(aside.shown), format_size(aside.tally.size_bytes)
+    return [f"kept {what} in {folder}: {size} (to free the space: rm -rf {folder})"]
+
+
+def _as_typed(path: str) -> str:
+    """A path for a shell. With `~` it is the same on hosts whose home folders differ."""
+    home = os.path.realpath(os.path.expanduser("~"))
+    if path.startswith(f"{home}/"):
+        return f"~/{shlex.quote(path.removeprefix(f'{home}/'))}"
+    return shlex.quote(path)
 
 
 def of_old_version(old: OldVersion | None, place: Place) -> list[str]:
@@ -93,7 +101,7 @@ def with_way_on(error: NoRoomError, plan: Plan) -> NoRoomError:
             ways = "update a part at a time with --include, or delete the old files there first"
         hint = f"the old files stay until all new ones are verified: free some space, or {ways}"
     if os.path.isdir(kept := Aside(plan.survey.place).folder):
-        hint += f"; earlier runs have kept files in {kept!r}"
+        hint += f"; earlier runs have kept files in {_as_typed(kept)}"
     return NoRoomError(error.message, hint=hint, need_bytes=error.need_bytes, folder=error.folder)
 
 
