@@ -125,9 +125,9 @@ def test_a_program_gets_no_rights_of_another_user_if_it_cannot_be_given_to_its_o
 @pytest.mark.parametrize(
     ("function", "number", "message"),
     [
-        ("symlink", errno.EPERM, "'link': it has no symbolic links"),
-        ("mkdir", errno.EINVAL, "'a:b': it refuses the name"),
-        ("ftruncate", errno.EFBIG, "'long': file too large"),
+        ("symlink", errno.EPERM, "'link': Operation not permitted.*no symbolic links"),
+        ("mkdir", errno.EINVAL, "'a:b': Invalid argument.*this name"),
+        ("ftruncate", errno.EFBIG, "'long': File too large.*FAT32"),
     ],
 )
 def test_what_a_disk_can_never_have_is_told_before_it_is_fetched(

@@ -14,7 +14,7 @@ import stat
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import IndexRow
-from strew.store.system.folders import chmod_in, folder_of, inode_at, remove_in
+from strew.store.system.folders import chmod_in, folder_of, inode_at, kind_at, remove_in
 from strew.store.system.usage import is_used
 from strew.store.target import hidden, parts
 
@@ -31,16 +31,16 @@ def settle(catalogue: Catalogue, row: IndexRow, *, may_rename: bool) -> None:
         catalogue.index.set_kept_name(row.artifact, "")
         return
     with copy.placement.moving():
-        if not os.path.lexists(beside):  # the swap ended halfway
+        if not kind_at(beside):  # the swap ended halfway
             for name in parts.old_names_in(folder):
                 if hidden.is_of(name, target_name) and inode_at(f"{folder}/{name}") == inode:
                     os.rename(f"{folder}/{name}", beside)
-        if may_rename and os.path.lexists(beside) and not (row.is_tree and is_used(beside)):
+        if may_rename and kind_at(beside) and not (row.is_tree and is_used(beside)):
             with contextlib.suppress(OSError):  # another disk
                 rename_into_store(beside, own)
-        if os.path.lexists(beside):
+        if kind_at(beside):
             catalogue.move(copy, "installed", beside)
-        elif os.path.lexists(own):
+        elif kind_at(own):
             catalogue.move(copy, "held", own)
         else:  # it was edited and moved aside, or a user deleted it
             catalogue.index.set_kept_name(row.artifact, "")

@@ -69,7 +69,7 @@ class Place(NamedTuple):
         return (self.root, f"{self.root}/.") if kind_at(self.root) == "dir" else (self.root,)
 
     def read_mark(self) -> Mark:
-        """The mark of the target; an empty one if it has none."""
+        """The mark of the target; an empty one if it has none. Raises OSError if the disk fails."""
         return next(filter(None, map(mark_at, self.anchors)), Mark())
 
     def write_mark(self, mark: Mark) -> None:

@@ -30,6 +30,12 @@ _NO_METADATA = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
 """Errors of chmod(2), chown(2), utimensat(2) and setxattr(2) on file systems that do not keep what
 they set."""
 
+NOT_THERE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+"""The errors which say that nothing is at a path, or that a file or a link is on the way to it."""
+
+NO_ATTRIBUTE = (errno.ENODATA, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
+"""The errors of getxattr(2) which say that a file or its file system has no such attribute."""
+
 _OCCUPIED = (errno.ENOTEMPTY, errno.EEXIST)
 OWNER_FOLDER = 0o700
 """The permissions that strew needs to change a folder."""
@@ -171,7 +177,9 @@ def inherited(folder_fd: int) -> tuple[int | None, bytes]:
     status = os.fstat(folder_fd)
     try:
         access = os.getxattr(folder_fd, "system.posix_acl_default")
-    except OSError:
+    except OSError as error:
+        if error.errno not in (*NO_ATTRIBUTE, errno.EACCES, errno.EPERM):  # some mounts hide all
+            raise
         access = b""
     return status.st_gid if status.st_mode & stat.S_ISGID else None, access
 

@@ -1,13 +1,15 @@
 """Owners, groups and extended attributes of files, for nodes that run as root and keep them."""
 
+import contextlib
 import functools
 import grp
 import os
 import pwd
 import stat
+from collections.abc import Iterator
 
 from strew.content.listing import Entry, Owner
-from strew.store.system.folders import is_kept
+from strew.store.system.folders import NO_ATTRIBUTE, is_kept
 from strew.store.system.linux import O_PATH
 
 _CAPABILITY = "security.capability"
@@ -38,13 +40,24 @@ def has_rights(path: str, status: os.stat_result) -> bool:
 
 def attributes_of(path: str) -> dict[str, bytes] | None:
     """The extended attributes that are kept, of a file that is no link; None if there are none. A
-    file system without attributes has none."""
+    file system without attributes has none. Raises OSError if they cannot be read: a file must not
+    be published without its ACL."""
+    found: dict[str, bytes] = {}
+    with _unless_none():
+        for name in os.listxattr(path, follow_symlinks=False):
+            if name.startswith(_KEPT_PREFIXES) and name != _OURS:
+                with _unless_none():  # it was removed just now
+                    found[name] = os.getxattr(path, name, follow_symlinks=False)
+    return found or None
+
+
+@contextlib.contextmanager
+def _unless_none() -> Iterator[None]:
     try:
-        names = os.listxattr(path, follow_symlinks=False)
-        kept = [name for name in names if name.startswith(_KEPT_PREFIXES) and name != _OURS]
-        return {name: os.getxattr(path, name, follow_symlinks=False) for name in kept} or None
-    except OSError:
-        return None
+        yield
+    except OSError as error:
+        if error.errno not in NO_ATTRIBUTE:
+            raise
 
 
 def give(folder_fd: int, name: str, entry: Entry) -> bool:

@@ -5,6 +5,7 @@ import ctypes
 import errno
 import os
 import re
+import resource
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -44,6 +45,8 @@ _OPENED_BYTES = 64 * 1024
 _NO_ROOM_HINT = "free some space or choose another folder"
 
 _HINTS = {
+    errno.ENOSPC: _NO_ROOM_HINT,
+    errno.EDQUOT: "a quota limits bytes or files; delete some files, or choose another disk",
     errno.EROFS: "the file system is read-only: remount it or choose another folder",
     errno.EACCES: "check owner and permissions of the folder",
     errno.EPERM: "check owner and permissions of the folder",
@@ -77,12 +80,26 @@ def disk_error(error: OSError, doing: str, path: str | os.PathLike[str]) -> Disk
             need_bytes=error.need_bytes,
             folder=error.folder,
         )
-    reason = os.strerror(error.errno) if error.errno else str(error)
-    message = f"cannot {doing} {os.fspath(path)!r}: {reason}"
+    message, hint = f"cannot {doing} {os.fspath(path)!r}: {reason_of(error)}", hint_for(error)
     if error.errno in _NO_ROOM:
         folder = os.path.dirname(os.fspath(path))
-        return NoRoomError(message, hint=_NO_ROOM_HINT, need_bytes=NEED_BYTES_MIN, folder=folder)
-    return DiskError(message, hint=_HINTS.get(error.errno or 0, ""))
+        return NoRoomError(message, hint=hint, need_bytes=NEED_BYTES_MIN, folder=folder)
+    return DiskError(message, hint=hint)
+
+
+def reason_of(error: OSError) -> str:
+    """The system's words for an error."""
+    return os.strerror(error.errno) if error.errno else str(error)
+
+
+def hint_for(error: OSError) -> str:
+    """The remedy for a failed system call; empty if none is known."""
+    if error.errno != errno.EFBIG:
+        return _HINTS.get(error.errno or 0, "")
+    limit_bytes, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
+    if limit_bytes != resource.RLIM_INFINITY:
+        return f"this process may write files of up to {format_size(limit_bytes)}: raise ulimit -f"
+    return "the disk may limit the size of files, as FAT32 does: choose a folder on another disk"
 
 
 @contextlib.contextmanager
@@ -94,15 +111,22 @@ def as_disk_errors(doing: str, path: str | os.PathLike[str]) -> Iterator[None]:
         raise disk_error(error, doing, path) from None
 
 
-def no_room_error(path: str, need_bytes: int, free_bytes: int) -> NoRoomError:
-    """The error for a download that cannot fit."""
+def no_room_error(
+    path: str, need_bytes: int, free_bytes: int, cause: OSError | None = None
+) -> NoRoomError:
+    """The error for a download that cannot fit. `cause` is the error of a call that has failed. The
+    free bytes are given as its reason only if they explain it."""
     need, free = format_size(need_bytes), format_size(free_bytes)
-    return NoRoomError(
-        f"not enough space for {path!r}: {need} needed, {free} free",
-        hint=_NO_ROOM_HINT,
-        need_bytes=need_bytes,
-        folder=os.path.dirname(path),
-    )
+    message, hint = f"not enough space for {path!r}: {need} needed, {free} free", _NO_ROOM_HINT
+    if cause is not None:
+        message = f"cannot write {path!r}: {reason_of(cause)}"
+        if cause.errno == errno.EDQUOT:
+            hint = f"{need} are needed: {_HINTS[errno.EDQUOT]}"
+        elif need_bytes > free_bytes:
+            message += f": {need} needed, {free} free"
+        else:
+            hint = f"the disk has {free} free, so it may lack inodes ('df -i' shows them): {hint}"
+    return NoRoomError(message, hint=hint, need_bytes=need_bytes, folder=os.path.dirname(path))
 
 
 def is_disk_full(error: OSError) -> bool:

@@ -17,6 +17,7 @@ a version counts as used for UNSEEN_S.
 """
 
 import contextlib
+import errno
 import fcntl
 import os
 import signal
@@ -31,6 +32,9 @@ from strew.store.system.mounts import Mount, is_below, mount_of, mounts_in
 UNSEEN_S: Final = 24 * 3600.0
 """How long an old version is kept where /proc does not show the mounts of others. Lower: a
 container that runs for longer loses its files; higher: old versions fill the disk."""
+
+_ENDED: Final = (errno.ENOENT, errno.ESRCH, errno.EINVAL)
+"""The errors of reading the mounts of a process that has ended; the last is that of a zombie."""
 
 
 def is_used(path: str, idle_s: float | None = None) -> bool:
@@ -76,11 +80,9 @@ class Uses:
             try:
                 with open(f"/proc/{process}/mountinfo", "rb") as file:
                     mountinfo = file.read()
-            except PermissionError:
-                self._is_all_seen = False
+            except OSError as error:
+                self._is_all_seen &= error.errno in _ENDED
                 continue
-            except OSError:
-                continue  # it has ended
             if mountinfo not in views:
                 views[mountinfo] = self._view(mounts_in(mountinfo), within.device, root)
             for seen in views[mountinfo]:

@@ -9,6 +9,7 @@
 Nothing about edits is stored. Content is hashed only if the mark does not fit."""
 
 import contextlib
+import errno
 import os
 import stat
 from enum import Enum, auto
@@ -17,7 +18,7 @@ from functools import cached_property
 from strew.content.bitfield import Bitfield
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.placement import is_signed
-from strew.store.system.folders import folder_of, kind_in, opened_folder, walk
+from strew.store.system.folders import NOT_THERE, folder_of, kind_in, opened_folder, walk
 from strew.store.target.mark import Mark
 
 
@@ -47,7 +48,9 @@ class Changes:
     @classmethod
     def from_copy(cls, copy: LocalCopy) -> "Changes":
         """The comparison for a repair, which also covers files that strew only found."""
-        return cls(mark_at(copy.root) or None, copy)
+        with contextlib.suppress(OSError):  # the index knows the same
+            return cls(mark_at(copy.root) or None, copy)
+        return cls(None, copy)
 
     def __bool__(self) -> bool:
         return bool(self._found) if self._found is not None else self._copy is not None
@@ -153,9 +156,12 @@ class Changes:
 
 
 def mark_at(root: str) -> Mark | None:
-    """The mark of the file or folder at a target; None if there is none that can be read."""
+    """The mark of the file or folder at a target; None if it has none, or this user may not look.
+    Raises OSError if the disk fails: the files must not pass for a user's then."""
     try:
         with folder_of(root) as (folder_fd, name):
             return Mark.read(folder_fd, name, name)
-    except OSError:
+    except OSError as error:
+        if error.errno not in (*NOT_THERE, errno.EACCES):
+            raise
         return None

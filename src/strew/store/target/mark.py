@@ -35,7 +35,7 @@ import msgspec
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.store.chunks.placement import SIGNATURE_WORDS
-from strew.store.system.folders import OPEN_SAFELY, chmod_in
+from strew.store.system.folders import NO_ATTRIBUTE, OPEN_SAFELY, chmod_in
 from strew.store.system.linux import O_PATH
 from strew.store.target import hidden
 
@@ -312,9 +312,10 @@ def _get_attribute(fd: int) -> bytes:
     try:
         return os.getxattr(f"/proc/self/fd/{fd}", ATTRIBUTE)
     except OSError as error:
-        if error.errno == errno.EIO:
+        # the marks of what this user may not read are not its own
+        if error.errno not in (*NO_ATTRIBUTE, errno.EACCES, errno.EPERM):
             raise
-        return b""  # there is none, or the file system has no attributes
+        return b""
 
 
 def _read_file(folder_fd: int, name: str) -> bytes:

@@ -121,7 +121,7 @@ def open_part(
             if fresh:
                 remove_part(root, manifest.id)
             need_bytes = manifest.size_bytes + room.keep_free_bytes(placement.folder)
-            raise no_room_error(root, need_bytes, _free_bytes(root)) from None
+            raise no_room_error(root, need_bytes, _free_bytes(root), error) from None
         raise disk_error(error, "prepare", path) from None
     return Part(placement, *loaded)
 

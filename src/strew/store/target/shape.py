@@ -19,6 +19,7 @@ from strew.errors import DiskError, UsageError
 from strew.store.chunks.placement import Files, Placement, keeping_time
 from strew.store.system import owners
 from strew.store.system.folders import (
+    NOT_THERE,
     OPEN_FOLDER,
     OPEN_SAFELY,
     OWNER_FOLDER,
@@ -35,8 +36,10 @@ from strew.store.system.folders import (
 )
 from strew.store.system.linking import link_or_copy
 from strew.store.system.posix import (
+    hint_for,
     keeps_modes,
     preallocate,
+    reason_of,
     sync_file_system,
     sync_folder,
     syncfs_reports_errors,
@@ -62,12 +65,7 @@ _OWNER_FILE = 0o600
 _NO_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 """Errors of symlink(2) on FAT, exFAT and many network disks."""
 
-_REFUSALS = {
-    errno.EFBIG: "file too large (FAT32 takes up to 4 GB)",
-    errno.EILSEQ: "it refuses the name",
-    errno.EINVAL: "it refuses the name",
-    errno.ENAMETOOLONG: "the name is too long for it",
-}
+_REFUSED_NAMES = (errno.EILSEQ, errno.EINVAL, errno.ENAMETOOLONG)
 
 HasFile = Callable[[int, Entry, int], bool]
 
@@ -126,15 +124,15 @@ def as_refusals(entry: Entry) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        refusal = _REFUSALS.get(error.errno or 0)
         if entry.kind == "link" and error.errno in _NO_LINKS:
-            refusal = "it has no symbolic links"
-        if refusal is None:
+            hint = "the disk may have no symbolic links: choose a folder on another disk"
+        elif error.errno in _REFUSED_NAMES:
+            hint = "the disk may not take this name: choose a folder on another disk"
+        elif error.errno == errno.EFBIG:
+            hint = hint_for(error)
+        else:
             raise
-        raise UsageError(
-            f"the disk of this folder cannot have {entry.path!r}: {refusal}",
-            hint="choose a folder on another disk",
-        ) from None
+        raise UsageError(f"cannot create {entry.path!r}: {reason_of(error)}", hint=hint) from None
 
 
 def is_created_late(entry: Entry) -> bool:
@@ -293,8 +291,8 @@ def discrepancies(placement: Files, manifest: Manifest) -> list[str]:
     if placement.is_tree:
         try:
             status = placement.stat_root()
-        except OSError:
-            return [f"{manifest.name}: missing"]
+        except OSError as error:
+            return [f"{manifest.name}: {_failure(error)}"]
         if not stat.S_ISDIR(status.st_mode):
             return [f"{manifest.name}: not a folder"]
         mode = _mode_given(status)
@@ -311,8 +309,8 @@ def _difference(placement: Files, entry: Entry, *, has_modes: bool) -> str:
     try:
         status = placement.stat(entry.path)
         target = placement.link_target(entry.path) if stat.S_ISLNK(status.st_mode) else ""
-    except OSError:
-        return "missing"
+    except OSError as error:
+        return _failure(error)
     expected = {"dir": stat.S_ISDIR, "link": stat.S_ISLNK}.get(entry.kind, stat.S_ISREG)
     if not expected(status.st_mode):
         return f"not a {'file' if entry.kind == 'hard' else entry.kind}"
@@ -331,9 +329,13 @@ def _difference(placement: Files, entry: Entry, *, has_modes: bool) -> str:
 def _difference_of_name(placement: Files, entry: Entry) -> str:
     try:
         is_same = placement.is_same_file(entry.path, entry.target)
-    except OSError:
-        return ""  # reported for the file
+    except OSError as error:
+        return "" if error.errno in NOT_THERE else _failure(error)  # the file is reported missing
     return "" if is_same else f"differs from {entry.target!r}, should be the same file"
+
+
+def _failure(error: OSError) -> str:
+    return "missing" if error.errno in NOT_THERE else f"cannot be examined: {reason_of(error)}"
 
 
 def _mode_given(status: os.stat_result) -> int:

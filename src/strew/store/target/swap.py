@@ -24,6 +24,7 @@ from strew.errors import DiskError
 from strew.store.chunks.copy import LocalCopy, OldVersion
 from strew.store.system import mounts
 from strew.store.system.folders import (
+    NOT_THERE,
     exchange_at_once,
     folder_of,
     kind_at,
@@ -148,7 +149,8 @@ def followed(root: str, *, is_tree: bool) -> str:
 
     An administrator may have moved `app` to a larger disk and left a link. The link is followed if
     it belongs to root or this user, and leads to something that strew installed, to an empty
-    folder, or to a free name. Otherwise the link itself is moved aside."""
+    folder, or to a free name. Otherwise the link itself is moved aside. Raises OSError if a disk
+    fails."""
     try:
         status = os.lstat(root)
         if not stat.S_ISLNK(status.st_mode) or status.st_uid not in (0, os.geteuid()):
@@ -161,7 +163,9 @@ def followed(root: str, *, is_tree: bool) -> str:
             return root
         if kind == "dir" and not os.listdir(real):
             return real
-    except OSError:
+    except OSError as error:
+        if error.errno not in (*NOT_THERE, errno.EACCES, errno.ENAMETOOLONG):
+            raise
         return root
     return real if mark_at(real) else root
 
