@@ -105,6 +105,8 @@ async def get(
     found = configuration("client", file, client, access, rates, disks, site, transfers=True)
     configure_logs(found, quiet=True)
     named = _addresses(sources or [])
+    if output == "":  # an unset variable must not direct --delete to another folder
+        raise UsageError("--output is empty", hint="give a path, or leave the flag out")
     output = STANDARD_OUTPUT if output in _ITS_FILES else output
     rules = merge.rules(reads_all=True)  # so that a second run repairs
     other = "--json" if out.json else "--stay" if stay else rules.flag
@@ -153,6 +155,8 @@ def _reference_in(argument: str, out: Output) -> str:
 
 def _addresses(texts: list[str]) -> tuple[Address, ...]:
     parts = [part.strip() for text in texts for part in text.split(",") if part.strip()]
+    if texts and not parts:  # without the flag, any machine would be asked
+        raise UsageError("--from is empty", hint="give HOST:PORT, or leave the flag out")
     if len(parts) > SOURCES_MAX:
         raise UsageError(f"--from: {len(parts)} addresses, at most {SOURCES_MAX} are allowed")
     return read_flag("--from", ",".join(parts) or None, _parse_addresses, ())

@@ -145,13 +145,15 @@ async def _download(held: HeldVersion, found: Found, settings: Settings, out: Li
 
 
 def _is_in_place(installed: OnDisk) -> bool:
-    with suppress(OSError):
+    with suppress(FileNotFoundError, NotADirectoryError):
         return signature_of(os.lstat(installed.path)) == installed.signature
     return False
 
 
 def _require_in_place(installed: OnDisk, found: Found) -> None:
-    if not _is_in_place(installed):
+    with as_disk_errors("read", installed.path):
+        is_in_place = _is_in_place(installed)
+    if not is_in_place:
         raise InputChangedError(
             f"{found.shown} at {installed.path!r} was replaced while it was in use",
             hint="load the next version, or start the node with --layout releases",

@@ -1,7 +1,7 @@
 """Says what a download would do at its target, and changes nothing there."""
 
 import asyncio
-from contextlib import AsyncExitStack, closing, suppress
+from contextlib import AsyncExitStack, closing
 from functools import partial
 from typing import Final
 
@@ -27,17 +27,19 @@ async def dry_run(job: Job) -> Downloaded:
     with closing(FilePool()) as pool, as_disk_errors("read", place.root):
         survey = await in_thread(lambda: Survey(place, manifest, place.read_mark(), pool))
         await stoppable(lambda step: survey.run(reads_all=job.rules.reads_all, step=step))
-        fetched_bytes = await _decide(job, survey)
-        return await in_thread(_result, survey, job, fetched_bytes)
+        fetched_bytes, notes = await _decide(job, survey)
+        return await in_thread(_result, survey, job, fetched_bytes, notes)
 
 
-async def _decide(job: Job, survey: Survey) -> int:
-    """Compare the undecided files with their chunks, as far as these arrive. Returns their size."""
+async def _decide(job: Job, survey: Survey) -> tuple[int, list[str]]:
+    """Compare the undecided files with their chunks, as far as these arrive. Returns their size,
+    and a warning with the reason if some have not arrived."""
     way, manifest, wanted, size_bytes = job.way, job.way.manifest, list[int](), 0
     for chunk in await in_thread(survey.undecided_chunks):
         if (size_bytes := size_bytes + manifest.length(chunk)) <= FETCHED_BYTES_MAX:
             wanted.append(chunk)
     compared: set[int] = set()
+    notes = []
 
     def compare(chunk: int, data: bytes) -> None:
         if digest_of(data) != manifest.digest(chunk):
@@ -46,7 +48,7 @@ async def _decide(job: Job, survey: Survey) -> int:
         compared.add(chunk)
 
     if wanted:
-        with suppress(StrewError, TimeoutError):
+        try:
             async with asyncio.timeout(NO_PEER_S), AsyncExitStack() as stack:
                 reader = await stack.enter_async_context(
                     chunk_reader(way.access, way.found, manifest)
@@ -55,11 +57,14 @@ async def _decide(job: Job, survey: Survey) -> int:
                 await supply.reader.for_each(
                     wanted, lambda each: supply.read(each, partial(compare, each))
                 )
+        except (StrewError, TimeoutError) as error:
+            reason = error.message if isinstance(error, StrewError) else "the time has run out"
+            notes.append(f"cannot fetch the chunks with which to compare all files: {reason}")
         await in_thread(survey.conclude, frozenset(compared))
-    return sum(map(manifest.length, compared))
+    return sum(map(manifest.length, compared)), notes
 
 
-def _result(survey: Survey, job: Job, fetched_bytes: int) -> Downloaded:
+def _result(survey: Survey, job: Job, fetched_bytes: int, notes: list[str]) -> Downloaded:
     plan, manifest = Plan(survey, job.rules), job.way.manifest
     in_one_step = bool(plan.has_new_entries or plan.leaving) and plan.is_one_step()
     return Downloaded(
@@ -70,6 +75,6 @@ def _result(survey: Survey, job: Job, fetched_bytes: int) -> Downloaded:
         reused_bytes=sum(map(manifest.length, survey.chunks)),
         seconds=0.0,
         from_origin_ratio=0.0,
-        notes=tuple(messages.of_merge(plan, None, in_one_step=in_one_step)),
+        notes=(*notes, *messages.of_merge(plan, None, in_one_step=in_one_step)),
         merged=plan.summary(in_one_step=in_one_step),
     )

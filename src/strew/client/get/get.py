@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from strew.api.formats.places import place_proof, signature_of
 from strew.client.access import Access
 from strew.client.chunks.reader import chunk_reader
 from strew.client.connection import Deadline, Found
@@ -24,13 +25,25 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, is_ticket, parse_reference
 from strew.content.selection import EVERYTHING, Selection
-from strew.errors import ConfigurationError, IntegrityError, UnavailableError, UsageError
+from strew.errors import (
+    ConfigurationError,
+    DeniedError,
+    IntegrityError,
+    NotFoundError,
+    UnavailableError,
+    UsageError,
+)
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MergeRules
+from strew.store.system.mounts import is_below
+from strew.store.system.posix import as_disk_errors
 from strew.store.system.textfile import expanded
 from strew.tasks import in_thread
 
 STANDARD_OUTPUT = "-"
+
+_ELSEWHERE = (FileNotFoundError, NotADirectoryError, PermissionError)
+"""The errors for the path of a sharer that runs in a container, or as another user."""
 
 
 class Wording(NamedTuple):
@@ -99,6 +112,8 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
                 return
             fleet, manifest = await running.enter_async_context(joined(ticket, settings))
             way: Way = TicketWay.of(fleet, manifest, settings)
+            if request.rules.deletes == "all" and manifest.is_tree:
+                await _require_apart(_target(request, manifest), way)
         else:
             way = await _way_in_fleet(request, settings, out, running)
         yield await running.enter_async_context(getting_by(way, request, out))
@@ -207,6 +222,38 @@ async def _downloaded_earlier(request: Get, settings: Settings, artifact: Artifa
     return Got(outcome, manifest.name) if outcome is not None else None
 
 
+async def _require_apart(target: Path | None, way: Way) -> None:
+    """Raises UsageError if --delete would reach into the folder that a ticket shares from this
+    machine. The sharer may have left files out, and its patterns are not known here."""
+    shared = await _shared_folder(way)
+    if target is None or shared is None:
+        return
+    real = await in_thread(os.path.realpath, target)
+    if is_below(real, shared) or is_below(shared, real):
+        raise UsageError(
+            f"--delete at {real!r} would delete files of {shared!r}, which this ticket shares",
+            hint="choose another folder, or leave --delete out",
+        )
+
+
+async def _shared_folder(way: Way) -> str | None:
+    """Where the sharer reads its folder; None if that is on another machine."""
+    access, artifact = way.access, way.manifest.id
+    path = next((entry.path for entry in way.manifest.entries if entry.kind == "file"), None)
+    if path is None or access.key is None:
+        return None
+    async with access.clients() as clients:
+        sharer = access.client_at(clients, access.settings.at[0])
+        # those are the answers of another machine and of an older version
+        with suppress(NotFoundError, DeniedError):
+            place, proof = await sharer.place(artifact, path, access.key.read_token(artifact))
+            with as_disk_errors("read", place), suppress(*_ELSEWHERE):
+                signature = signature_of(await in_thread(os.lstat, place))
+                if proof == place_proof(access.key, artifact, path, signature):
+                    return await in_thread(os.path.realpath, place.removesuffix(f"/{path}"))
+    return None
+
+
 def _rules_for(request: Get) -> MergeRules:
     selection = EVERYTHING if request.hf_cache else request.selection  # a cache has other paths
     return msgspec.structs.replace(
@@ -255,6 +302,8 @@ def _target(request: Get, manifest: Manifest) -> Path | None:
             path.mkdir(parents=True, exist_ok=True)
         inside = not output or output.endswith("/") or (path.is_dir() and not manifest.is_tree)
         target = path / manifest.root.path if inside else path
+        if target.name in ("", ".."):  # the folder's own name is needed for the files beside it
+            target = Path(os.path.realpath(target, strict=True))
         _require_replaceable(target)
     except OSError as error:
         raise UsageError(
