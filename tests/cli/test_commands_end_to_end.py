@@ -177,7 +177,7 @@ def test_get_replaces_what_it_put_there_and_nothing_else(
     done = fleet.run("get", "app:2", "-o", "mine.bin")
     assert same_content(mine, fleet.folder / "new/app.bin")
     (kept,) = fleet.folder.glob(".before-strew/*/mine.bin")
-    assert kept.read_text() == "a letter" and str(kept) in done.err
+    assert kept.read_text() == "a letter" and f".before-strew/{kept.parent.name}: 8 B" in done.err
 
 
 def test_a_node_that_was_named_and_has_not_got_it_is_named(

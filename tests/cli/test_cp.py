@@ -168,7 +168,7 @@ def test_a_second_run_sends_only_what_changed(hosts: Hosts) -> None:
     (hosts.folder / "hosts/a1/m/mine").touch()
     done = hosts.cp("m", "a[1-2]:", "--json", "--no-tls")
     assert all(0 < host["fetched_bytes"] < len(WEIGHTS) / 4 for host in done.final["copied"])
-    assert hosts.files("a1") == ["m", "m/mine", "m/sub", "m/w.bin"]
+    assert hosts.files("a1/m") == ["mine", "sub", "w.bin"]
     assert (hosts.folder / "hosts/a2/m/w.bin").read_bytes() == changed
     assert hosts.is_clean()
 
@@ -325,15 +325,16 @@ def test_a_source_that_strew_installed_is_never_changed(hosts: Hosts) -> None:
 @pytest.mark.long
 def test_an_installed_folder_is_updated_whatever_is_in_it(hosts: Hosts) -> None:
     assert hosts.cp("m", "a:").code == 0
-    logs = [f"m/log{number}" for number in range(5)]
-    for log in logs:
-        (hosts.folder / "hosts/a" / log).touch()
+    names = [f"log{number}" for number in range(5)]
+    for name in names:
+        (hosts.folder / "hosts/a/m" / name).touch()
     (hosts.folder / "m/sub").rename(hosts.folder / "m/new")
     assert hosts.cp("m", "a:", "--exclude", "*.bin").code == 0
-    assert hosts.files("a") == ["m", *logs, "m/new", "m/new/notes", "m/w.bin"]
+    assert hosts.files("a/m") == [*names, "new", "new/notes", "w.bin"]
     (hosts.folder / "m/w.bin").unlink()
     assert hosts.cp("m", "a:").code == 0
-    assert hosts.files("a") == ["m", *logs, "m/new", "m/new/notes"]
+    assert hosts.files("a/m") == [*names, "new", "new/notes"]
+    assert (hosts.folder / "hosts/a/.before-strew/2/m/w.bin").read_bytes() == WEIGHTS
 
 
 @pytest.mark.long

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from strew.content.selection import Selection
@@ -13,6 +14,7 @@ from strew.errors import DiskError, UsageError
 from strew.packing.bases import key_of
 from strew.store.chunks.placement import Placement
 from strew.store.merge import merging
+from strew.store.merge.rules import MergeRules
 from strew.store.target.changes import mark_at
 from tests.store.merges import merge, picture, texts, write
 
@@ -154,6 +156,11 @@ def test_a_mark_gives_released_versions_no_source_to_match(source: Path, target:
     (source / "a").unlink()
     merge(source, target, deletes="none")
     assert mark_at(str(target)).record.for_released == ""
+
+
+def test_the_rules_in_the_order_of_a_released_sender_are_read() -> None:
+    order = b'{"source": "0123456789abcdef", "deletes": "none"}'
+    assert msgspec.json.decode(order, type=MergeRules) == MergeRules(deletes="none")
 
 
 def test_an_empty_source_removes_nothing(source: Path, target: Path) -> None:

@@ -125,7 +125,7 @@ def no_room_error(
         elif need_bytes > free_bytes:
             message += f": {need} needed, {free} free"
         else:
-            hint = f"the disk has {free} free, so it may lack inodes ('df -i' shows them): {hint}"
+            hint = f"the disk has {free} free, so it may lack inodes: check with 'df -i'"
     return NoRoomError(message, hint=hint, need_bytes=need_bytes, folder=os.path.dirname(path))
 
 
