@@ -294,7 +294,7 @@ async def test_a_bad_key_counts_only_if_it_is_selected(
 ) -> None:
     bucket.put({"a": b"1"})
     bucket.list_also({key: 1})
-    with pytest.raises(UsageError, match="cannot publish") as refused:
+    with pytest.raises(UsageError, match="cannot send") as refused:
         await bucket.read()
     assert "--exclude" in refused.value.hint
     tree, remote = await bucket.read("", Selection.of(None, pattern))

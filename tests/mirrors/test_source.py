@@ -208,7 +208,7 @@ def test_a_folder_is_listed_as_a_push_of_its_files(tmp_path: Path, odd: str) -> 
 @pytest.mark.parametrize("path", ["../x", "/x", "a//b", "a\nb", "file/below"])
 def test_paths_that_no_folder_can_have(path: str) -> None:
     files = [RemoteFile(name, Expected(0), Inline(b"")) for name in ("file", path)]
-    with pytest.raises(UsageError, match="cannot publish"):
+    with pytest.raises(UsageError, match="cannot send"):
         Remote.folder("", "tree", files)
 
 

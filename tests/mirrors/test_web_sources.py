@@ -114,6 +114,15 @@ def test_bytes_of_another_etag_are_not_kept_for_the_first(server: Source, tmp_pa
     assert len(artifacts) == 2
 
 
+def test_a_push_says_that_it_has_read_with_one_request(server: Source, tmp_path: Path) -> None:
+    balance(server, (OLD, {"ETag": '"1"'}), (OLD, {"ETag": '"2"'}))
+    with Members(tmp_path) as fleet:
+        at = fleet.tracker("serve", "--mirror-upstream", "127.0.0.1").at
+        done = fleet.call("push", server.url("/file"), "a:1", "--at", at)
+    warnings = [event["message"] for event in done.events if event["type"] == "warning"]
+    assert done.code == 0 and "so it was read with one request" in "".join(warnings)
+
+
 async def test_a_source_that_refuses_later_ranges(server: Source, urls: Urls) -> None:
     def refuse(asked: BaseHTTPRequestHandler) -> None:
         if not asked.headers.get("Range", "bytes=0-").startswith("bytes=0-"):

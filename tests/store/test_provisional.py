@@ -92,7 +92,7 @@ class TestManifest:
         early = Manifest.provisional(root, [Entry("a/b/c", "file", 0o644, 3)], key)
         assert [entry.path for entry in early.entries] == ["a", "a/b", "a/b/c"]
         for paths in (["../x"], ["/x"], ["x", "x"], ["x", "x/y"], ["a//b"], [""]):
-            with pytest.raises(UsageError, match="cannot publish"):
+            with pytest.raises(UsageError, match="cannot send"):
                 Manifest.provisional(root, [Entry(path, "file", 0o644, 3) for path in paths], key)
 
     def test_damaged_bytes_are_refused_or_another_manifest(self) -> None:

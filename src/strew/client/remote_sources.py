@@ -121,7 +121,7 @@ class Import:
             raise ProtocolError(f"{self.client.address} did not say what it read")
         self.report = report
         if progress is not None:
-            note = f"{report.stage}, at the origin"
+            note = report.stage
             row = TransferState(report.have_bytes, report.size_bytes, note=note, stage="reading")
             progress.update(self._shown, row)
 

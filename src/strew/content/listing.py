@@ -178,7 +178,7 @@ def pack(entries: Iterable[Entry]) -> Iterator[Block]:
         if left_bytes < 0:
             raise UsageError(
                 "paths, links and attributes of the files are too long together",
-                hint="publish it in parts, or without --keep-owners",
+                hint="send it in parts, or without --keep-owners",
             )
         yield Block(
             first=encoded(batch[0].path),

@@ -216,7 +216,7 @@ class Manifest:
             raw = MAGIC + _ENCODER.encode(body)
         except UnicodeEncodeError:
             raise UsageError(
-                f"cannot publish {name!r}: a name must be UTF-8",
+                f"cannot send {name!r}: a name must be UTF-8",
                 hint="rename the files whose names are not",
             ) from None
         rule = _broken_rule_1(raw, body)
@@ -523,7 +523,7 @@ def rule_against_format_1(root: Entry, entries: Iterable[Entry]) -> str:
 
 def unpublishable(name: str, rule: str) -> UsageError:
     return UsageError(
-        f"cannot publish {name!r}: {rule}", hint="publish it in parts, or as an archive"
+        f"cannot send {name!r}: {rule}", hint="send it in parts, or as an archive"
     )
 
 

@@ -355,7 +355,7 @@ def _require_complete(path: Path, request: Push, step: Step) -> None:
     """Raises IntegrityError if standard input, which is in `path`, lacks the given size or digest.
     Nothing else tells its end from the death of the program that wrote it."""
     size_bytes = path.stat().st_size
-    hint = "nothing was published; check whether the program that wrote it was interrupted"
+    hint = "nothing was sent; check whether the program that wrote it was interrupted"
     if request.size_bytes not in (None, size_bytes):
         raise IntegrityError(
             f"standard input has {size_bytes} bytes, but --size is {request.size_bytes}", hint=hint

@@ -200,6 +200,7 @@ class Imports:
             with contextlib.ExitStack() as holds:
                 async with contextlib.aclosing(remote):
                     artifact, is_new = await self._store(job, remote, holds)
+                job.update(warnings=job.report.warnings + remote.warnings_of_reading)
                 del remote  # it may list 500,000 files
                 await self._offer(job, artifact, is_new=is_new)
         except StrewError as error:

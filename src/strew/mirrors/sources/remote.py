@@ -119,7 +119,7 @@ class Remote:
         for entry in entries:
             if entry.path in above:
                 raise UsageError(
-                    f"cannot publish {entry.path[:200]!a}: it is a file and a folder",
+                    f"cannot send {entry.path[:200]!a}: it is a file and a folder",
                     hint="rename one of them",
                 )
         entries += (Entry(path, "dir", FOLDER_MODE) for path in above)
@@ -233,7 +233,7 @@ def check_count(count: int) -> None:
 def checked_name(name: str) -> str:
     """Check the name of a file or folder. Raises UsageError if it is not valid."""
     if "/" in name:
-        raise UsageError(f"cannot publish {name[:200]!a}: a name may not contain '/'")
+        raise UsageError(f"cannot send {name[:200]!a}: a name may not contain '/'")
     _check_path(name)
     return name
 
@@ -244,4 +244,4 @@ def _check_path(path: str) -> None:
     else:
         rule = broken_linux_path_rule(path.encode())
     if rule:
-        raise UsageError(f"cannot publish {path[:200]!a}: {rule}")
+        raise UsageError(f"cannot send {path[:200]!a}: {rule}")

@@ -209,13 +209,13 @@ def scan(
         status = os.stat(real)
         if not (stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)):
             raise UsageError(
-                f"cannot publish {os.fspath(path)!r}: it is {_kind_name(status.st_mode)}",
-                hint="publish a regular file or a folder",
+                f"cannot send {os.fspath(path)!r}: it is {_kind_name(status.st_mode)}",
+                hint="name a regular file or a folder",
             )
         if not kept.any_name and paths.hides_something(name):
             raise UsageError(
-                f"cannot publish {name!r}: {_HIDES}",
-                hint="rename it, or publish it all the same with --any-name",
+                f"cannot send {name!r}: {_HIDES}",
+                hint="rename it, or send it all the same with --any-name",
             )
         looking = _Looking(real, kept, is_wanted)
         root = looking.entry_of(name, real, status)
@@ -260,8 +260,8 @@ class _Looking:
         for entry, status in self._walk("", self.root, (), self.kept.selection.top()):
             if len(self.identities) // IDENTITY_WORDS == ENTRIES_MAX:
                 raise UsageError(
-                    f"cannot publish {self.root!r}: more than {ENTRIES_MAX} files",
-                    hint="publish an archive of them, or parts",
+                    f"cannot send {self.root!r}: more than {ENTRIES_MAX} files",
+                    hint="send an archive of them, or parts",
                 )
             if rule := rules.broken(entry):
                 self._refuse(rule, entry.path)
@@ -281,11 +281,11 @@ class _Looking:
         ]
         hint = "remove it, or leave it out with --exclude"
         if _LEADS_OUT in self.refused:
-            hint = "--follow-links publishes what links lead to"
+            hint = "--follow-links sends what links lead to"
         elif _HIDES in self.refused:
-            hint = "rename it, or publish it all the same with --any-name"
+            hint = "rename it, or send it all the same with --any-name"
         raise UsageError(
-            f"cannot publish {self.root!r}, for {count} of its entries: {'; '.join(lines)}",
+            f"cannot send {self.root!r}, for {count} of its entries: {'; '.join(lines)}",
             hint=hint,
         )
 

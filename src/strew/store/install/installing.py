@@ -135,7 +135,7 @@ def _unshare_edited(copy: LocalCopy) -> None:
         copy.lose([chunk for index in edited for chunk in copy.manifest.chunks_of_file(index)])
         raise DiskError(
             f"files of {copy.root!r} were edited while its next version was prepared",
-            hint="a node tries again by itself; a command must be repeated",
+            hint="if a command has ended with this, repeat it",
         )
 
 
