@@ -158,7 +158,7 @@ def test_a_disk_that_becomes_read_only_is_waited_for(
         pytest.param(
             "pwrite64",
             "ENOSPC",
-            "not enough space",
+            "No space left on device",
             id="ENOSPC while chunks are written",
             marks=LONG,
         ),

@@ -87,8 +87,8 @@ def get(
             folder, and both do if it ends with a slash. The default is "./".
         include: One pattern or several, such as "*.json". Only files that match are taken.
         exclude: Patterns of files to leave out, even if they are included.
-        replace: Whether to replace the files of another name, id or ticket at the target.
-            Otherwise they are kept aside.
+        replace: Whether to go on if a folder of yours is where a file should go, or the reverse.
+            It is then kept aside.
         hf_cache: Whether to arrange an hf:// model as Hugging Face's clients keep it.
         progress: A function that is called with each `Progress`.
         timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.

@@ -22,9 +22,6 @@ from strew.mirrors.sources.verifier import Verifier
 FILES_MAX = 500_000
 """Each takes about 1 kB of memory until all are read."""
 
-FILES_AT_ONCE = 16
-"""So many are asked about at a time, before the reading begins."""
-
 FILE_MODE, FOLDER_MODE = 0o644, 0o755
 
 

@@ -483,7 +483,7 @@ class LocalCopy(ReadableCopy):
         need_bytes = sum(lengths[index] for index in self.have.missing())
         folder = os.path.dirname(self.root)
         need_bytes += self.placement.room.keep_free_bytes(folder)
-        return no_room_error(self.root, need_bytes, free_bytes_at(folder))
+        return no_room_error(self.root, need_bytes, free_bytes_at(folder), error)
 
     def open_writer(self, index: int, spare_folder: str) -> ChunkWriter:
         """A writer for a chunk that arrives in slices. If the chunk's place is taken, the writer
