@@ -84,8 +84,8 @@ LAB_TOOLS := ip iperf3 curl aria2c nginx nc skopeo iptables-restore
 SSH_PACKAGES := openssh-server openssh-client rsync clustershell
 SSH_TOOLS := sshd ssh rsync clush
 # What else the tests of 'strew cp' compare it with, or have on their hosts.
-COPY_PACKAGES := ansible-core busybox git openssl
-COPY_TOOLS := ansible-inventory busybox git openssl
+COPY_PACKAGES := ansible-core busybox git openssl sudo
+COPY_TOOLS := ansible-inventory busybox git openssl sudo
 # What breaks processes, disks and clocks in the tests of faults.
 FAULT_PACKAGES := strace faketime e2fsprogs mount systemd
 FAULT_TOOLS := strace faketime mkfs.ext4 losetup systemd-analyze
