@@ -205,6 +205,29 @@ def test_no_handler_of_an_exception_group_raises() -> None:
     ]
 
 
+def drops_any_error(node: ast.AST) -> bool:
+    """Whether it catches every error, and neither raises, logs nor uses it."""
+    if isinstance(node, ast.Call):
+        kinds = {each.id for each in node.args if isinstance(each, ast.Name)}
+        is_broad = not kinds.isdisjoint({"Exception", "BaseException"})
+        return is_broad and ast.unparse(node.func).endswith("suppress")
+    if not isinstance(node, ast.ExceptHandler) or node.name:
+        return False
+    is_broad = node.type is None or re.search(r"\b(Base)?Exception\b", ast.unparse(node.type))
+    return bool(is_broad) and not re.search(r"\braise\b|\.exception\(|exc_info", ast.unparse(node))
+
+
+def test_no_failure_of_any_kind_passes_for_an_answer() -> None:
+    assert drops_any_error(ast.parse("suppress(OSError, Exception)", mode="eval").body)
+    assert any(map(drops_any_error, ast.walk(ast.parse("try: a()\nexcept Exception: b = []"))))
+    assert not [
+        f"{name_of(path)}:{node.lineno}"
+        for path in MODULES
+        for node in ast.walk(tree_of(path))
+        if drops_any_error(node)
+    ]
+
+
 def test_the_repository_names_no_machine() -> None:
     """No absolute path of the machine it was written on."""
     listed = [*MODULES, *sorted((ROOT / "tests").rglob("*.py")), *sorted(ROOT.glob("docs/**/*.md"))]

@@ -162,7 +162,8 @@ def test_a_clock_that_is_ahead_is_seen_by_the_other_sides(fleet: Fleet) -> None:
     variables = (f"LD_PRELOAD={library}", f"FAKETIME=+{AHEAD_S}s", "FAKETIME_DONT_FAKE_MONOTONIC=1")
     findings = wrapped(fleet, ["env", *variables])
     assert findings["clock skew"]["level"] == "warning"
-    assert f"{AHEAD_S} s" in findings["clock skew"]["detail"]
+    skew_s = int(findings["clock skew"]["detail"].split()[-2])
+    assert AHEAD_S - 30 <= skew_s <= AHEAD_S  # the time that the request took is left out
 
 
 def test_a_slow_disk_and_a_clock_that_nobody_keeps_are_seen(fleet: Fleet, tmp_path: Path) -> None:

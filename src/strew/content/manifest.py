@@ -522,9 +522,7 @@ def rule_against_format_1(root: Entry, entries: Iterable[Entry]) -> str:
 
 
 def unpublishable(name: str, rule: str) -> UsageError:
-    return UsageError(
-        f"cannot send {name!r}: {rule}", hint="send it in parts, or as an archive"
-    )
+    return UsageError(f"cannot send {name!r}: {rule}", hint="send it in parts, or as an archive")
 
 
 def _with_folders(entries: Iterable[Entry]) -> list[Entry]:

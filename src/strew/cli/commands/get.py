@@ -105,8 +105,6 @@ async def get(
     found = configuration("client", file, client, access, rates, disks, site, transfers=True)
     configure_logs(found, quiet=True)
     named = _addresses(sources or [])
-    if output == "":  # an unset variable must not direct --delete to another folder
-        raise UsageError("--output is empty", hint="give a path, or leave the flag out")
     output = STANDARD_OUTPUT if output in _ITS_FILES else output
     rules = merge.rules(reads_all=True)  # so that a second run repairs
     other = "--json" if out.json else "--stay" if stay else rules.flag
