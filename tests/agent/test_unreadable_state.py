@@ -2,6 +2,7 @@
 
 import errno
 import os
+import time
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ from strew.security.trust.keys import KeyId
 from strew.security.trust.policy import Floor
 from strew.security.vault import ADMIN_FILE, Vault
 from strew.store.disk import DiskStore
+from strew.tracker.view import followers
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 from tests.agent.test_wanted import A, record_of, short
 from tests.cli.processes import call, environment
@@ -47,6 +49,12 @@ def test_a_node_does_not_start_without_its_state(tmp_path: Path, name: str) -> N
         cwd=tmp_path,
     )
     assert done.code == 7 and f"{name}': Is a directory" in done.err, done.err
+
+
+def test_followers_are_not_forgotten(tmp_path: Path) -> None:
+    (tmp_path / followers.FILE).mkdir()
+    with pytest.raises(DiskError, match="Is a directory"):
+        followers.Followers(tmp_path, time.time)
 
 
 def test_the_admin_token_is_not_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

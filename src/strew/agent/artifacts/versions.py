@@ -31,7 +31,6 @@ import msgspec
 
 from strew.agent.artifacts.safe_clock import SavedClock
 from strew.agent.install.followed_names import all_tags
-from strew.agent.needed_file import NeededFile
 from strew.api.server.turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follows, name_of
@@ -40,6 +39,7 @@ from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import ArtifactText, Publication, is_withdrawn, named_s
 from strew.protocol.releases import CURRENT, RELEASES_MAX, Deleted, is_pointer, is_previous
 from strew.settings.settings import Settings
+from strew.store.system.saved import NeededFile
 from strew.tasks import in_thread
 
 VERSIONS_FILE = "versions.json"

@@ -16,7 +16,6 @@ from pathlib import Path
 import msgspec
 
 from strew.agent.driver import Driver
-from strew.agent.needed_file import NeededFile
 from strew.api.client.client import NodeClient
 from strew.discovery.announce.announcer import SPREAD_MAX_S
 from strew.errors import NotFoundError, StrewError
@@ -24,6 +23,7 @@ from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.security.access.node_tokens import Readers, SharedKey, salt_of
 from strew.security.access.tokens import Tokens
+from strew.store.system.saved import NeededFile
 from strew.tasks import in_thread
 
 READERS_FILE = "readers.json"

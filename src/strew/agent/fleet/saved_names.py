@@ -12,13 +12,13 @@ from pathlib import Path
 
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
-from strew.agent.needed_file import NeededFile
 from strew.agent.trust.trusting import Trusting
 from strew.api.server.turns import LoopTurns
 from strew.discovery.gossip.names import NAMES_MAX
 from strew.discovery.gossip.protocol import Named
 from strew.node import Remembered
 from strew.protocol.name_index import rank
+from strew.store.system.saved import NeededFile
 from strew.tasks import in_thread, next_beat
 
 NAMES_FILE = "names.json"

@@ -35,7 +35,6 @@ from typing import IO, NamedTuple
 import msgspec
 
 from strew.agent.driver import Driver
-from strew.agent.needed_file import NeededFile
 from strew.agent.observe.metrics import AgentMetrics
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name, parse_name
@@ -59,6 +58,7 @@ from strew.protocol.releases import (
 )
 from strew.settings.hook import SHELL, Hook, hook_for
 from strew.settings.settings import Settings
+from strew.store.system.saved import NeededFile
 from strew.tasks import in_thread
 
 HOOKS_FILE = "hooks.json"

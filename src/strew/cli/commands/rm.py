@@ -88,7 +88,7 @@ async def rm(
                 wanted += [other for other in map(parse_name, others) if other not in wanted]
             elif others and not is_pointer(present.reference):
                 shown = ", ".join(others[:NAMES_SHOWN_MAX])
-                out.note(f"its files stay: they are also named {shown}")
+                out.note(f"its files stay at the origin, and on machines that follow {shown}")
             _warn_of_signers(present, withdrawals[-1], member_key(key).public.id, out)
     for failure in failures:
         out.failure(failure)

@@ -9,7 +9,7 @@ import msgspec
 from strew.discovery.announce.protocol import decoded
 from strew.errors import ProtocolError
 from strew.logs import Logger
-from strew.store.system.posix import write_whole
+from strew.store.system.posix import disk_error, write_whole
 from strew.store.system.private import make_private_folder
 
 T = TypeVar("T")
@@ -45,9 +45,13 @@ class SavedFile(Generic[T]):
         except FileNotFoundError:
             return None
         except (OSError, ProtocolError) as error:
-            self._is_unreadable = isinstance(error, OSError)
+            if isinstance(error, OSError):
+                self._on_unreadable(error, self._path)
             _log.warning("cannot read saved state", file=str(self._path), reason=str(error))
             return None
+
+    def _on_unreadable(self, error: OSError, path: Path) -> None:
+        self._is_unreadable = True
 
     def save(self, value: T) -> bool:
         """Replace the file. Returns whether the value is saved."""
@@ -61,3 +65,12 @@ class SavedFile(Generic[T]):
             _log.warning("cannot save state", file=str(self._path), reason=str(error))
             return False
         return True
+
+
+class NeededFile(SavedFile[T]):
+    """A file that is read once, at the start. `load` raises DiskError if the disk does not give it:
+    a process that took that for its first start would run hooks again, delete versions that it has
+    to keep, or admit evicted machines."""
+
+    def _on_unreadable(self, error: OSError, path: Path) -> None:
+        raise disk_error(error, "read", path) from None

@@ -28,7 +28,7 @@ from strew.protocol.forgotten import is_forgotten
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.releases import Deployment
-from strew.store.system.saved import SavedFile
+from strew.store.system.saved import NeededFile
 from strew.tasks import in_thread
 
 FILE: Final = "followers"
@@ -84,7 +84,7 @@ class Followers:
         *,
         comes_back_s: float = COMES_BACK_S,
     ) -> None:
-        self._file: SavedFile[Saved] = SavedFile(folder / FILE if folder else None, Saved)
+        self._file: NeededFile[Saved] = NeededFile(folder / FILE if folder else None, Saved)
         self._clock = clock
         self._away_for_s = away_for_s
         self._steady = steady
