@@ -13,6 +13,7 @@ from strew.content.selection import Selection
 from strew.errors import DiskError, UsageError
 from strew.packing.bases import key_of
 from strew.store.chunks.placement import Placement
+from strew.store.disk import DiskStore
 from strew.store.merge import merging
 from strew.store.merge.rules import MergeRules
 from strew.store.target.changes import mark_at
@@ -88,18 +89,41 @@ def test_what_has_left_the_source_is_kept_aside_and_counted(source: Path, target
 
 def test_the_note_has_the_size_and_a_command_that_frees_it(source, tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("SUDO_USER", raising=False)
     target = write(tmp_path / "my host", {}) / "m"
     os.link(shards(source, count=2) / "shard0", source / "twin")
     merge(source, target)
     for name in ("shard0", "shard1", "twin"):
         (source / name).unlink()
-    note, _, command = merge(source, target).notes.partition(" (to free the space: ")
+    note, _, command = merge(source, target).notes.partition(" (to free the space there: ")
     assert note == (
         "kept 3 files ('shard0', 'shard1', 'twin') that the source lacks in "
         "~/'my host/.before-strew/1': 2.00 MiB"
     )
     subprocess.run(command.removesuffix(")"), shell=True, check=True)
     assert not os.listdir(target.parent / ".before-strew") and texts(target) == texts(source)
+
+
+def test_the_command_frees_only_what_its_own_run_has_kept(source, target, monkeypatch) -> None:
+    monkeypatch.setenv("SUDO_USER", "login")
+    write(target, {"a": "mine"})
+    merge(source, target)
+    write(target, {"sub/log": "mine"})
+    shutil.rmtree(source / "sub")
+    write(source, {"sub": "a file"})
+    command = merge(source, target, replaces=True).notes.partition(" space there: ")[2]
+    assert command.startswith("sudo ") == (os.geteuid() == 0)
+    subprocess.run(command.removeprefix("sudo ").removesuffix(")"), shell=True, check=True)
+    assert texts(target.parent / ".before-strew") == {"1/m/a": "mine"}
+
+
+def test_delete_leaves_the_data_folders_of_strew(source: Path, target: Path) -> None:
+    keys = {".local/share/strew/client/key": "1", "srv/data/fleet.key": "2"}
+    write(target, {**keys, ".local/other": "3", "srv/other": "4"})
+    DiskStore(target / "srv/data").close()
+    done = merge(source, target, deletes="all")
+    assert all((target / path).read_text() == text for path, text in keys.items())
+    assert done.merged.deleted_files == 2 and "leaves the data folders of strew" in done.notes
 
 
 @pytest.mark.parametrize("replaces", [False, True])
@@ -204,7 +228,7 @@ def test_a_folder_is_kept_after_the_files_of_strew_in_it(source: Path, target: P
     shutil.rmtree(source / "sub")
     done = merge(write(source, {"sub": "3"}), write(target, {"sub/c": "mine"}), replaces=True)
     assert (kept(target), kept(target, 2)) == ({"sub/b": "2"}, {"sub/c": "mine"})
-    assert ".before-strew: 5 B" in done.notes
+    assert ".before-strew/2: 5 B" in done.notes
 
 
 def test_a_kept_file_never_takes_the_place_of_a_kept_folder(source: Path, target: Path) -> None:

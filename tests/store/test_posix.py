@@ -37,7 +37,7 @@ def test_a_file_is_replaced_whole_whatever_was_left_half_done(tmp_path: Path) ->
     ("code", "remedy"),
     [
         (errno.ENOSPC, "free some space"),
-        (errno.EDQUOT, "free some space"),
+        (errno.EDQUOT, "a quota limits bytes or files"),
         (errno.EROFS, "read-only"),
         (errno.EMFILE, "ulimit"),
         (errno.EIO, "kernel log"),

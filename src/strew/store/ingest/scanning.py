@@ -373,7 +373,7 @@ def _selected_in(folder: str, match: Match, kept: KeptAttributes) -> list[tuple[
             inner = match.below(entry.name, is_folder=is_folder)
             if not (inner.may_contain if is_folder else inner.is_selected):
                 continue
-            if not (is_folder and kept.own_folders and kept.own_folders.has(entry)):
+            if not (is_folder and kept.own_folders and kept.own_folders.has(entry.path)):
                 selected.append((entry.name, inner))
     return sorted(selected, key=lambda pair: order_of(pair[0]))
 

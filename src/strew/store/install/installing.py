@@ -134,7 +134,8 @@ def _unshare_edited(copy: LocalCopy) -> None:
             unsign(shared, index)
         copy.lose([chunk for index in edited for chunk in copy.manifest.chunks_of_file(index)])
         raise DiskError(
-            f"files of {copy.root!r} were edited while its next version was prepared",
+            f"files of {copy.root!r} were edited while its next version was prepared, such as "
+            f"{copy.manifest.entries[edited[0]].path!r}",
             hint="if a command has ended with this, repeat it",
         )
 

@@ -67,9 +67,9 @@ class Aside:
         self.tally = Tally()
 
     @property
-    def shown(self) -> str:
-        """The folder in which the user finds what was kept."""
-        return f"{self.folder}/{self._shelves[0]}" if len(self._shelves) == 1 else self.folder
+    def shelves(self) -> list[str]:
+        """The folders that have what this merge has kept, and nothing else."""
+        return [f"{self.folder}/{shelf}" for shelf in self._shelves]
 
     def keep(self, folder_fd: int, name: str, path: str) -> None:
         """Keep what has this name in an open folder. `path` is that within the target; '' for the

@@ -24,6 +24,8 @@ def of_merge(plan: Plan, aside: Aside | None, *, in_one_step: bool) -> list[str]
             f"{_named(plan.opened)} {_was(plan.opened, aside)} opened to other users, as in the "
             "source (if that is not meant, change the permissions of the source, and copy again)"
         )
+    if own := sorted(plan.own_folders.found):
+        lines.append(f"--delete leaves the data folders of strew: {_named(own)}")
     if plan.spared_files:
         lines.append(
             f"the source has no files, so nothing is removed from {place.root!r} (if it is on a "
@@ -53,14 +55,16 @@ def _of_kept(plan: Plan, aside: Aside | None) -> list[str]:
     if aside is None:
         folder, size = _as_typed(Aside(plan.survey.place).folder), format_size(plan.kept_bytes())
         return [f"would keep {what} in {folder}: {size} (--delete keeps nothing)"]
-    folder, size = _as_typed(aside.shown), format_size(aside.tally.size_bytes)
-    return [f"kept {what} in {folder}: {size} (to free the space: rm -rf {folder})"]
+    folders, size = list(map(_as_typed, aside.shelves)), format_size(aside.tally.size_bytes)
+    sudo = ["sudo"] * ("SUDO_USER" in os.environ and not os.geteuid())
+    command = " ".join([*sudo, "rm", "-rf", *folders])
+    return [f"kept {what} in {' and '.join(folders)}: {size} (to free the space there: {command})"]
 
 
 def _as_typed(path: str) -> str:
     """A path for a shell. With `~` it is the same on hosts whose home folders differ."""
     home = os.path.realpath(os.path.expanduser("~"))
-    if path.startswith(f"{home}/"):
+    if path.startswith(f"{home}/") and "SUDO_USER" not in os.environ:  # the login has another home
         return f"~/{shlex.quote(path.removeprefix(f'{home}/'))}"
     return shlex.quote(path)
 

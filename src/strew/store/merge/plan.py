@@ -23,6 +23,7 @@ from strew.content.paths import is_strews
 from strew.content.selection import Match
 from strew.errors import DiskError, UsageError
 from strew.store.chunks.placement import is_signed, signature_of
+from strew.store.ingest.own_folders import OwnFolders
 from strew.store.merge.aside import Tally
 from strew.store.merge.rules import Action, Merged, MergeRules
 from strew.store.merge.survey import Content, Survey
@@ -69,6 +70,8 @@ class Plan:
         has_files = any(entry.kind != "dir" for entry in manifest.entries)
         self._deletes = "none" if rules.deletes == "own" and not has_files else rules.deletes
         self.keeps_leaving = self._deletes != "all"
+        self.own_folders = OwnFolders()
+        """Data folders of strew at the target. No source has them, so they stay."""
         self.spared_files = 0
         """Files of strew's that stay only because the artifact has none."""
         self.opened: list[str] = []
@@ -268,7 +271,9 @@ class Plan:
         """A folder in which strew has put nothing is not entered without need: it may be huge."""
         is_own, is_known = self._mark.has_folder(path), self._mark.knows_folder(path)
         takes_all = self._deletes == "all" and match.may_contain
-        is_mounted = f"{self.survey.place.root}/{path}" in self._mounts
+        whole_path = f"{self.survey.place.root}/{path}"
+        takes_all = takes_all and not self.own_folders.has(whole_path)
+        is_mounted = whole_path in self._mounts
         if takes_all and is_mounted:
             raise UsageError(
                 f"cannot delete {self._shown(path)!r}: it is a mount point",
