@@ -161,6 +161,13 @@ async def bucket(
             yield Bucket(scheme, tmp_path.name, store, relay)
 
 
+def page_for(real: Answer) -> Answer:
+    """The login page of a proxy, which happens to be as long as the real answer."""
+    length = real.headers.get("Content-Length", "6")
+    headers = CIMultiDict({"Content-Type": "text/html", "ETag": '"5f-6"', "Content-Length": length})
+    return Answer(200, headers, b"<html>".ljust(int(length)))
+
+
 each_store = pytest.mark.parametrize("real", ["s3", "gs", "az"], indirect=True)
 
 FAULTS: dict[str, tuple[Callable[[Answer], Answer], str]] = {
@@ -168,6 +175,7 @@ FAULTS: dict[str, tuple[Callable[[Answer], Answer], str]] = {
     "expired": (lambda _: refusal(400, "ExpiredToken"), "answered 400"),
     "busy": (lambda _: refusal(503, "SlowDown"), "answered 503"),
     "failed": (lambda _: Answer(500, body=b"<html>"), "answered 500"),
+    "page": (page_for, "is not valid"),
     "cut": (lambda real: replace(real, is_cut=True), "broke off|ServerDisconnected"),
 }
 """What becomes of an answer, and how a message names that."""
@@ -390,3 +398,17 @@ async def test_an_object_that_is_replaced_after_the_listing_is_refused(bucket: B
     bucket.relay.change = change
     with pytest.raises(StrewError, match="changed while it was read"):
         await bucket.read("/")
+
+
+@each_store
+async def test_the_page_of_a_proxy_is_no_object(bucket: Bucket) -> None:
+    bucket.put(FILES)
+    bucket.relay.change = lambda _, real: page_for(real)
+    with pytest.raises(StrewError, match="without the headers of an object store"):
+        await bucket.read()
+
+
+async def test_an_empty_object_becomes_a_file_with_a_warning(bucket: Bucket) -> None:
+    bucket.put({"empty": b""})
+    [warning] = (await bucket.read("/empty"))[1].warnings
+    assert "so it becomes an empty file" in warning

@@ -237,7 +237,7 @@ async def test_a_wrong_login_does_not_get_the_form(server: Source, urls: Urls, n
     server.before, server.guarded, server.files["/form"] = admit, {"/guarded": ()}, b"<form>"
     with pytest.raises(SourceRefused) as refused:
         await read(urls, server.url("/file"))
-    assert refused.value.for_command().hint == f"the login was that in {netrc}"
+    assert refused.value.for_command().hint.startswith(f"the login was that in {netrc};")
 
 
 async def test_a_file_that_cannot_be_read_is_named(server: Source, urls: Urls, netrc: Path) -> None:

@@ -126,6 +126,10 @@ class _Bucket(msgspec.Struct, frozen=True):
         if single is None or objects:
             return await in_thread(self._folder, prefix, objects, selection)
         remote = Remote.file(self._mark([single]), self._file(key.rpartition("/")[2], single))
+        if not single.size_bytes:
+            empty = f"{self.store.address_of(key)} is an empty object without others below it"
+            hint = "if it stands for a folder, end the address with a slash"
+            remote = replace(remote, warnings=(f"{empty}, so it becomes an empty file ({hint})",))
         return replace(remote, released_mark=_version(single)).selected(selection)
 
     async def _folder_despite(
@@ -178,7 +182,8 @@ class _Bucket(msgspec.Struct, frozen=True):
         folders -= files | folders_above((*files, *folders))
         if not files and not folders:
             address = self.store.address_of(prefix)
-            raise NotFoundError(f"nothing is at {address}", hint="check the address")
+            hint = "only the marker of a folder is there" if objects else "check the address"
+            raise NotFoundError(f"nothing is at {address}", hint=hint)
         mark = f"{prefix} {self._mark(found for path, found in objects.items() if path)}"
         released = "\n".join(f"{path} {_version(objects[path])}" for path in sorted(files))
         leaves = dict.fromkeys(files, False) | dict.fromkeys(folders, True)
@@ -196,7 +201,7 @@ class _Bucket(msgspec.Struct, frozen=True):
             chosen = (self._file(path, objects[path]) for path in sorted(files))
             remote = Remote.folder(mark, name, chosen, folders=folders)
         except UsageError as error:
-            hint = "rename it in the bucket, or leave it out with --exclude"
+            hint = "rename it in the bucket, or give --exclude a folder above it, or its last part"
             raise UsageError(error.message, hint=hint) from None
         return replace(remote, released_mark=released, warnings=warnings)
 

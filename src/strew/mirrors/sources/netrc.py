@@ -65,7 +65,8 @@ def login_for(url: URL, allowed: Allowed) -> Login:
         reason = f"the login in {path} is sent without TLS only with --mirror-upstream {listed}"
         return Login("", reason)
     pair = b":".join(entry.values.get(name, b"") for name in (b"login", b"password"))
-    return Login(f"Basic {base64.b64encode(pair).decode()}", f"the login was that in {path}")
+    hint = f"the login was that in {path}; it follows no redirect to another host or port"
+    return Login(f"Basic {base64.b64encode(pair).decode()}", hint)
 
 
 def _entries(text: bytes) -> list[_Entry]:

@@ -55,6 +55,8 @@ _MAY_BE_ELSEWHERE = (301, 307, 400)
 """What S3 answers in the wrong region."""
 
 _RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
+_OF_STORES = ("x-amz-", "x-goog-", "x-guploader-", "x-ms-")
+_MD5 = re.compile("[0-9a-fA-F]{32}")
 _FOLDER_TYPES = ("application/x-directory", "httpd/unix-directory")
 _ARCHIVED = {
     "InvalidObjectState": "restore it first: aws s3api restore-object",
@@ -123,6 +125,7 @@ class ObjectStore:
             response = await self._as_stored(stack, hdrs.METH_GET, key, headers)
             if response.status not in (200, 206):
                 raise await self._refusal(response, "read", key)
+            self._require_object(response, key)
             span, size_bytes = None, response.content_length
             # Some servers, such as that of rclone, send a range with the status 200.
             if response.status == 206 or (headers and hdrs.CONTENT_RANGE in response.headers):
@@ -146,6 +149,7 @@ class ObjectStore:
                 return None
             if response.status != 200:
                 raise await self._refusal(response, "read", key)
+        self._require_object(response, key)
         if response.content_length is None:
             raise self._invalid("read", key, "it has no length")
         headers = response.headers
@@ -259,6 +263,17 @@ class ObjectStore:
                 f"{self._cannot(verb, key)}: the answer broke off: {error.message}", hint=error.hint
             ) from None
 
+    def _require_object(self, response: aiohttp.ClientResponse, key: str) -> None:
+        """Raises UnavailableError unless an answer is the store's. A proxy may answer every request
+        with a page of its own, which has an ETag too if a web server reads it from a file."""
+        etag = _etag_in(response)
+        if any(name.lower().startswith(_OF_STORES) for name in response.headers):
+            return
+        if not etag or (response.content_type == "text/html" and not _MD5.search(etag)):
+            reason = f"it is {response.content_type!a} without the headers of an object store"
+            error = self._invalid("read", key, reason)
+            raise UnavailableError(error.message, hint="perhaps a proxy has answered instead")
+
     def _cannot(self, verb: str, key: str) -> str:
         return f"cannot {verb} {self.address_of(key)}"
 
@@ -278,6 +293,8 @@ class ObjectStore:
             return SourceRefused(status if status in BUSY else 408, message, wait)
         if code in _ARCHIVED:
             return DeniedError(f"{message}: it is archived", hint=_ARCHIVED[code])
+        if code == "RequestTimeTooSkewed":
+            return DeniedError(message, hint="set the clock of the machine that reads the bucket")
         if status in (401, 403) or code in ("ExpiredToken", "InvalidToken"):
             return DeniedError(message, hint=self.access.credentials_hint)
         if status == 404:
