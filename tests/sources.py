@@ -2,7 +2,7 @@
 
 A source is watched while its command runs, in a process of tests.cli.processes or in this one. Only
 the paths to which the test itself writes in that time may differ. An audit hook tells which these
-are, so no test has to declare them."""
+are, so no test has to declare them. It sees only files that are opened while the command runs."""
 
 import os
 import stat

@@ -214,11 +214,9 @@ def test_a_file_that_changes_while_it_is_read_is_refused(daemons: Daemons, place
     stop = threading.Event()
 
     def change() -> None:
-        with source.open("r+b") as file:
-            while not stop.wait(0.001):
-                file.seek(0)
+        while not stop.wait(0.001):
+            with source.open("r+b") as file:
                 file.write(os.urandom(16))
-                file.flush()
 
     changing = threading.Thread(target=change)
     changing.start()

@@ -125,7 +125,10 @@ def no_room_error(
         elif need_bytes > free_bytes:
             message += f": {need} needed, {free} free"
         else:
-            hint = f"the disk has {free} free, so it may lack inodes: check with 'df -i'"
+            hint = (
+                f"free some space; the disk shows {free} for the {need} needed, so it may lack "
+                "inodes: check with 'df -i'"
+            )
     return NoRoomError(message, hint=hint, need_bytes=need_bytes, folder=os.path.dirname(path))
 
 
