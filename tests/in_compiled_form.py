@@ -19,7 +19,7 @@ def test_every_listed_module_is_an_extension_module() -> None:
 
 
 def test_compiled_processes_share_a_fleet_with_one_that_runs_the_source(tmp_path: Path) -> None:
-    file = tmp_path / "source/app.bin"
+    file = tmp_path / "input/app.bin"
     make_file(file, 20_000_000)
     with Members(tmp_path) as members:
         serve = members.tracker("serve")
