@@ -27,6 +27,7 @@ from strew.store.index.database import STATE_FILE
 from strew.store.inspection import inspect
 from strew.store.system import reserve
 from strew.store.target.parts import claims_path, part_path
+from strew.tracker.view import followers
 from tests.cli.processes import Running, until
 from tests.faults.injection import (
     CHANGES,
@@ -299,6 +300,8 @@ def kill_at_all(folder: Path, kind: str, choose: int | None) -> tuple[Outcome, s
     ends = {call for call, _ in outcome.died_at}
     # the link to the data folder is named by pid and port, so no point can be set on it beforehand
     calls = {call for call in calls if not call[1].startswith("new-")}
+    # a timer saves the followers, which only a slow life lasts long enough to see
+    calls = {call for call in calls if call[1] != f"{followers.FILE}.new"}
     missed = {call for call in calls - outcome.died_at if call[0] != REMOVES or REMOVES not in ends}
     return outcome, missed, len(points)
 
