@@ -145,7 +145,8 @@ class Imports:
         """Begin a job, or tell how far it is. With `reference` the caller may publish under that
         name. Raises UnavailableError if too many jobs run, and UsageError for a bad pattern."""
         # What these addresses stand for may have changed since another job has looked them up.
-        is_own = bool(reference) and request.address.partition("://")[0] in ("hf", *BUCKET_SCHEMES)
+        scheme = request.address.partition("://")[0].lower()
+        is_own = bool(reference) and scheme in ("hf", *BUCKET_SCHEMES)
         what = _What(
             request.address,
             request.sha256,
