@@ -177,7 +177,7 @@ class Pushing:
                     tracker, self.settings, self.name, artifact, self.out
                 )
             if self.activation is not None:
-                self.activation.rollout.client = self.tracker
+                self.activation.rollout.pointing.client = self.tracker
             self.activates = False
         return self.published
 

@@ -116,7 +116,7 @@ class _Waves:
                 self._rollout.warn_of_unknown(out)
                 facts |= {"waves": reports, "complete": False}
                 raise await self._stop(wave, progress, len(readiness.nodes), facts)
-        await self._rollout.save_result(out)
+        await self._rollout.pointing.save_result(out)
         self._rollout.warn_of_unknown(out)
         self._note_left_behind(present, waves)
         known = {node.id for node in readiness.nodes}
@@ -189,7 +189,7 @@ class _Waves:
         lacking = f"{len(readiness.lacking)} of {readiness.total} machines"
         if len(readiness.downloading) < len(readiness.lacking):
             self._out.note(f"{lacking} download {name} again")
-            await self._rollout.publish(name.tag)
+            await self._rollout.pointing.publish(name.tag)
         else:
             self._out.note(f"waiting for {lacking} that still download {name}")
         self._limit.reached = lambda: Reached(
@@ -220,17 +220,19 @@ class _Waves:
         )
         members = [node for node in present.nodes if is_in_wave(node, wave.tag)]
         failed, done = hook_results(members, self._name.name, self._artifact)
-        before = await rollout.history()
+        before = await rollout.pointing.history()
         record = await self._record(wave.tag, before, again=failed > 0)
-        await rollout.save_activation(replace(before, trial=True), self._out)
+        await rollout.pointing.save_activation(replace(before, trial=True), self._out)
         self._limit.reached = partial(rollout.reached, "" if is_only else wave.rule.text)
         progress = await rollout.wait(record, awaited, tolerance, tag=wave.tag, out=self._out)
         if not progress.has_failed:
             self._out.line(_summary(self._name, wave, progress, is_only=is_only))
             if following is None:
                 return progress, present
-            was_done = not rollout.has_published(record) and done >= progress.done
-            if was_done and in_force(await rollout.pointers(), following.tag, self._artifact):
+            was_done = not rollout.pointing.has_published(record) and done >= progress.done
+            if was_done and in_force(
+                await rollout.pointing.pointers(), following.tag, self._artifact
+            ):
                 has_paused = False  # an earlier run has gone on to the next wave
             else:
                 has_paused = await self._pause(wave, record, before if was_done else History())
@@ -246,18 +248,20 @@ class _Waves:
         """The record that activates the version on a wave: that of an earlier run if it still
         counts, else a new one. With `again` it is always new, so that failed hooks run again."""
         rollout = self._rollout
-        known = await rollout.pointers()
+        known = await rollout.pointing.pointers()
         record = in_force(known, tag, self._artifact)
         if record is not None and record is known.get(CURRENT):
-            await rollout.withdraw_waves(known)  # an earlier run may have ended before this
-            return await rollout.publish(CURRENT) if again else record
+            await rollout.pointing.withdraw_waves(
+                known
+            )  # an earlier run may have ended before this
+            return await rollout.pointing.publish(CURRENT) if again else record
         if tag == CURRENT:
-            return await rollout.make_current(known, self._out, history)
-        return record if record is not None and not again else await rollout.publish(tag)
+            return await rollout.pointing.make_current(known, self._out, history)
+        return record if record is not None and not again else await rollout.pointing.publish(tag)
 
     async def _is_overtaken(self, wave: Wave) -> bool:
         """Whether somebody has rolled the wave back, or has activated another version."""
-        return in_force(await self._rollout.pointers(), wave.tag, self._artifact) is None
+        return in_force(await self._rollout.pointing.pointers(), wave.tag, self._artifact) is None
 
     async def _pause(self, wave: Wave, record: Publication, history: History) -> bool:
         """Wait after a wave has succeeded, and return whether there was a pause. Its beginning is
@@ -269,7 +273,7 @@ class _Waves:
             left_s -= max(0.0, now_s - last.activated_s)
         elif left_s > 0:
             began_s = int(max(now_s, record.published_s)) + 1
-            await self._rollout.save_wave_success(began_s, self._out)
+            await self._rollout.pointing.save_wave_success(began_s, self._out)
         if left_s <= 0:
             return False
         text = wave.rule.text
@@ -294,7 +298,7 @@ class _Waves:
             if (others := total - progress.total) > 0:
                 message += f"; it has not reached {counted(others, 'other machine')}"
         if not self._request.rollback_on_failure:
-            await self._rollout.save_result(out)
+            await self._rollout.pointing.save_result(out)
             hint += f", or undo it: strew rollback {name.name}"
         else:
             out.note(f"{name} has failed: rolling back")
@@ -303,7 +307,7 @@ class _Waves:
                     self._process, self._settings, name.name, out, self._limit, failed=progress
                 )
             except NotFoundError as refusal:
-                await self._rollout.save_result(out)
+                await self._rollout.pointing.save_result(out)
                 message += f"; not rolled back: {refusal.message}"
             else:
                 message += f"; rolled back: {back.summary}"

@@ -130,11 +130,11 @@ async def roll_back(
         assert way is not None
         await _require_files(process, name, way)
         await _check_followers(process, name, history, artifact, names, out)
-        record = await rollout.make_current(known, out, left)
+        record = await rollout.pointing.make_current(known, out, left)
     else:
-        await rollout.withdraw_waves(known)
+        await rollout.pointing.withdraw_waves(known)
     limit.hint = "the rollback goes on, so do not run the command again; 'strew status' shows it"
-    await rollout.save_activation(left, out)
+    await rollout.pointing.save_activation(left, out)
     await rollout.swarm(out)  # only now: the machines that are connected go back at once
     nodes |= {node.id: node for node in await rollout.machines()}
     last = max((pointer.version for pointer in known.values()), default=0)

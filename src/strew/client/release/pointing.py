@@ -1,0 +1,158 @@
+"""Publishes the names that activate a version, and saves the history of its NAME.
+
+Everything is said by published names (strew.protocol.releases), so a rollout can be continued by
+the same command, from any machine.
+"""
+
+import contextlib
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from strew.api.client.client import NodeClient
+from strew.client.fleet import waiting
+from strew.client.naming import keep_published, own_signatory, publish, withdraw
+from strew.client.output.listener import Listener
+from strew.client.release.history import read_history, save_history, save_result, version_text
+from strew.client.release.pointers import Pointers, pointers_in, waves_in
+from strew.content.digest import ArtifactId
+from strew.content.reference import Address, Name
+from strew.errors import NotFoundError, UnavailableError
+from strew.protocol.history import Activation, History
+from strew.protocol.publication import Publication
+from strew.protocol.releases import CURRENT, PREVIOUS
+from strew.settings.settings import Settings
+
+
+class Pointing:
+    """Points the names of a NAME to one version. `on_previous` is called when `previous` was
+    published."""
+
+    def __init__(
+        self,
+        client: NodeClient,
+        settings: Settings,
+        name: str,
+        artifact: ArtifactId,
+        on_previous: Callable[[Listener], None],
+    ) -> None:
+        self.client = client
+        self._settings = settings
+        self._signatory = own_signatory(settings)
+        self._name = name
+        self._artifact = artifact
+        self._named: dict[str, tuple[Publication, Address]] = {}
+        """What was published here by tag, and at which tracker."""
+        self._on_previous = on_previous
+
+    async def pointers(self) -> Pointers:
+        """The names that say what is active. Raises UnavailableError if the tracker stays away."""
+
+        async def ask() -> Pointers:
+            names, address = await self.client.names(), self.client.address
+            if any(address != known_at for _, known_at in self._named.values()):
+                await self.keep_names()
+                names = await self.client.names()
+            return pointers_in(names, self._name)
+
+        return await waiting.retrying(ask, waiting.FAILOVER)
+
+    async def publish(self, tag: str, artifact: ArtifactId | None = None) -> Publication:
+        """Publish NAME:TAG for this version, or for another artifact."""
+        artifact = artifact or self._artifact
+        record: Publication | None = None
+        if self._signatory is None:
+            with contextlib.suppress(UnavailableError):  # it may lack the manifest
+                record = await self.client.publish(Name(self._name, tag), artifact)
+        if record is None:
+            name, raw = Name(self._name, tag), await self.client.manifest(artifact)
+            record = (await publish(self.client, name, artifact, raw, self._signatory)).publication
+        self._named[tag] = record, self.client.address
+        return record
+
+    def has_published(self, record: Publication) -> bool:
+        """Whether a record is from this run."""
+        return any(record == own for own, _ in self._named.values())
+
+    async def keep_names(self) -> None:
+        """Have another tracker know what was published at one that died."""
+        for tag, (record, address) in self._named.items():
+            if address != self.client.address:
+                raw = await self.client.manifest(ArtifactId(record.artifact))
+                await keep_published(self.client, record, raw)
+                self._named[tag] = record, self.client.address
+
+    async def history(self) -> History:
+        """The history as it is now. Raises UnavailableError if the tracker stays away."""
+        return (await waiting.retrying(lambda: read_history(self.client, self._name)))[0]
+
+    async def save_activation(self, before: History, out: Listener) -> None:
+        """Save the history as it was `before` the version was activated, with that activation.
+
+        It is not saved first: the record has released nodes apply `keep`, and between `previous`
+        and `current` they would delete the version that is being activated."""
+
+        def change(now: History) -> History:
+            last = now.activations[-1] if now.activations else None
+            if last is None or not last.is_of(self._artifact):
+                return now  # another command has overtaken this one
+            return before.activating(self._artifact, last.activated_s, partial=last.partial)
+
+        await save_history(self.client, self._name, change, self._signatory, out)
+
+    async def save_wave_success(self, at_s: int, out: Listener) -> None:
+        """Date the partial activation to the success of its last wave. If that cannot be saved, a
+        continued rollout pauses for the whole time."""
+
+        def change(now: History) -> History:
+            last = now.activations[-1] if now.activations else None
+            if last is None or not (last.partial and last.is_of(self._artifact)):
+                return now
+            dated = replace(last, activated_s=at_s)
+            return replace(now, activations=(*now.activations[:-1], dated))
+
+        with contextlib.suppress(UnavailableError):
+            await save_history(self.client, self._name, change, self._signatory, out)
+
+    async def save_result(self, out: Listener) -> None:
+        """As strew.client.release.history.save_result."""
+        await save_result(self.client, self._name, self._signatory, out)
+
+    async def make_current(
+        self, known: Pointers, out: Listener, history: History | None = None
+    ) -> Publication:
+        """Activate the version on all machines. `known` are the pointers until now, and `history`
+        is the history, if the caller has read it."""
+        if history is None:
+            history = await self.history()
+        # first: machines with one version of each file install what is published last
+        await self._point_back(known, history.activating(self._artifact, 0).way_back(), out)
+        named = await self.publish(CURRENT)
+        await self.withdraw_waves(known)
+        return named
+
+    async def _point_back(self, known: Pointers, way: Activation | None, out: Listener) -> None:
+        """Have `previous` name the version to which a rollback leads. That keeps its files on all
+        machines, also without a tag, and it is all that released versions know of the history."""
+        before = known.get(PREVIOUS)
+        if way is not None:
+            if before is not None and way.is_of(before.artifact):
+                return
+            try:
+                await self.publish(PREVIOUS, ArtifactId(way.artifact))
+                self._on_previous(out)
+                return
+            except (NotFoundError, UnavailableError) as error:
+                version = version_text(self._name, way)
+                out.warn(f"a rollback to {version} may fail: {error.message}")
+        if before is not None:
+            with contextlib.suppress(NotFoundError):
+                await withdraw(self.client, before, self._settings, self._signatory)
+
+    async def withdraw_waves(self, known: Pointers) -> None:
+        """Withdraw the names of waves: what is current counts on all machines then. The oldest
+        goes first, or its version would become active again for a moment."""
+        for record in sorted(waves_in(known), key=lambda record: record.version):
+            self._named.pop(record.reference.rpartition(":")[2], None)
+            with contextlib.suppress(NotFoundError):
+                await withdraw(self.client, record, self._settings, self._signatory)
