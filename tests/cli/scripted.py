@@ -265,7 +265,7 @@ class Tracker(NodeClient):
             raise NotFoundError(f"unknown name {name}")
         return self.records[str(name)]
 
-    async def publish(self, name: Name, artifact: ArtifactId, upload_s: float = 0.0) -> Publication:
+    async def publish(self, name: Name, artifact: ArtifactId, *_: object) -> Publication:
         return self.give(str(name), artifact)
 
     async def draft(self, name: Name, artifact: ArtifactId) -> Any:

@@ -12,6 +12,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+from msgspec.structs import replace
+
 from strew.agent.artifacts.versions import Versions
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import (
@@ -30,8 +32,8 @@ from strew.discovery.announce.naming import next_version, withdrawal_of
 from strew.discovery.announce.protocol import Announce, Holding
 from strew.discovery.announce.records import DropNode, PutNode, PutPublication
 from strew.discovery.announce.registry import record_after
-from strew.errors import NotFoundError
-from strew.protocol.history import HISTORY
+from strew.errors import InputChangedError, NotFoundError
+from strew.protocol.history import HISTORY, state_of
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn, stand_in_for
@@ -220,7 +222,11 @@ class World(NodeClient):
     async def swarm(self, artifact: ArtifactId) -> SwarmReport:
         return await self.observer.swarm(artifact)
 
-    async def publish(self, name: Name, artifact: ArtifactId, upload_s: float = 0.0) -> Publication:
+    async def publish(
+        self, name: Name, artifact: ArtifactId, upload_s: float = 0.0, replaces: int | None = None
+    ) -> Publication:
+        if replaces not in (None, state_of(self.state.names.of_name(name.name))):
+            raise InputChangedError(f"{name.name} has changed meanwhile")
         record = Publication(
             reference=str(name),
             artifact=artifact,
@@ -244,7 +250,8 @@ class World(NodeClient):
         return record
 
     async def history(self, name: str, *, held: bool = False) -> HistoryReport:
-        return history_report(name, self.state.names, self.fleet.nodes(), ())
+        report = history_report(name, self.state.names, self.fleet.nodes(), ())
+        return replace(report, returning_s=self.fleet.followers.returning_s([f"{name}:current"]))
 
     async def save_history(self, name: str, request: HistoryRequest) -> Publication:
         unsaved = stand_in_for(f"{name}:{HISTORY}")

@@ -127,7 +127,7 @@ def test_a_row_of_failures_does_not_push_out_the_good_versions() -> None:
     history = History().activating(artifact(1), 0).activating(artifact(2), 0)
     for number in range(3, 40):
         history = history.activating(artifact(number), 0)
-        history = history.marking(artifact(number), rolled_back=False, failed=True)
+        history = history.leaving(artifact(number), failed=True)
     assert len(history.activations) == ACTIVATIONS_MAX
     assert [number_in(entry.artifact) for entry in history.earlier()] == [2, 1]
 
@@ -171,7 +171,7 @@ def test_failed_returns_do_not_condemn_a_version_that_has_succeeded() -> None:
 def test_a_failed_rollout_is_undone_whatever_the_result_before_it() -> None:
     history = ended((1, "done"), (2, "failed"), (3, "failed"))
     assert history.before_rollout() is history.activations[1] and way_of(history) == 1
-    back = ended((1, "done"), (2, "failed")).marking(artifact(2), rolled_back=True)
+    back = ended((1, "done"), (2, "failed")).leaving(artifact(2))
     assert back.activating(artifact(1), 0).before_rollout() is None, "that would go forward"
 
 

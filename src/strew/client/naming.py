@@ -77,10 +77,12 @@ async def publish(
     signatory: Signatory | None,
     out: Listener | None = None,
     begun_s: float | None = None,
+    *,
+    replaces: int | None = None,
 ) -> PublishedName:
     """Store the manifest at the tracker, then publish the name. With `signatory` the record is
     signed here, otherwise by the process. It is dated back to `begun_s`, on the event loop's clock,
-    if machines have been downloading by a notice since then.
+    if machines have been downloading by a notice since then. For `replaces` see NodeClient.
 
     Retries until the origin's announce has reached the tracker, and for as long as the tracker has
     no database. UnavailableError; DeniedError if the process trusts none of the keys.
@@ -95,9 +97,9 @@ async def publish(
         requested_s = asyncio.get_running_loop().time()
         upload_s = min(requested_s - begun_s, UPLOAD_MAX_S) if begun_s is not None else 0.0
         if signatory is None:
-            record = await client.publish(name, artifact, upload_s)
+            record = await client.publish(name, artifact, upload_s, replaces)
         else:
-            record = await _signed(client, name, artifact, present, signatory, upload_s)
+            record = await _signed(client, name, artifact, present, signatory, upload_s, replaces)
         return PublishedName(record, None if record == present else requested_s)
 
     return await until_accepted(attempt, out)
@@ -156,6 +158,7 @@ async def _signed(
     present: Publication | None,
     signatory: Signatory,
     upload_s: float,
+    replaces: int | None,
 ) -> Publication:
     """Sign the name here and hand it in. The process proposes version and sizes, which are not
     trusted: sizes come from the manifest, and the version must be close to this machine's clock."""
@@ -166,7 +169,7 @@ async def _signed(
     version = version_to_sign(draft, present, signatory, now_s)
     record = signatory.sign(draft_of(str(name), facts, version, now_s - upload_s), now_s)
     signature = await in_detached_thread(signatory.sign_manifest, raw)
-    return await client.hand_in(name, record, signature)
+    return await client.hand_in(name, record, signature, replaces)
 
 
 async def withdraw(

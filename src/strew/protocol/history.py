@@ -7,6 +7,10 @@ for it.
 That record may lag behind. What is active now follows from the other names
 (strew.protocol.releases), and `history_of` adds it. So a command may be killed at any point,
 released commands may take turns with it, and a NAME that is pushed only once needs no record.
+
+Two neighbouring activations are a rollout: the version before it, and the version after it. A
+rollback first marks the activation that it is `leaving`, and only then moves the names. So nobody
+sees its target active without knowing that a rollback has led there.
 """
 
 from __future__ import annotations
@@ -49,9 +53,10 @@ _ID_BYTES: Final = 12
 alike takes 2**96 attempts."""
 
 _ENTRY: Final = struct.Struct(f">{_ID_BYTES}s5sB")
-"""An activation: the beginning of the id, unix seconds, and the result with two flags."""
+"""An activation: the beginning of the id, unix seconds, and the result with three flags. Released
+versions ignore the last flag, and drop it when they save the history."""
 
-_RESULT_MASK, _PARTIAL, _ROLLED_BACK = 3, 4, 8
+_RESULT_MASK, _PARTIAL, _ROLLED_BACK, _LEAVING = 3, 4, 8, 16
 _STAGING, _TRIAL = 1, 2
 
 TEXT_PATTERN: Final = rf"^h([0-3])[.]((?:[A-Za-z0-9_-]{{24}}){{0,{ACTIVATIONS_MAX}}})\Z"
@@ -67,6 +72,7 @@ _ShortId = Annotated[str, msgspec.Meta(pattern=r"^blake3:[0-9a-f]{24}(?:[0-9a-f]
 class Activation(msgspec.Struct, frozen=True, kw_only=True):
     """A version became active at `activated_s`, in unix time: on all machines, or if it is
     `partial`, on some waves only. `rolled_back`: a rollback has left it for an earlier version.
+    `leaving`: a rollback has begun to leave it, and no command has seen that succeed.
 
     `tag` is empty if the tag was moved. A `removed` version was unpublished, or has lost its tag
     and is stored nowhere; then only the beginning of `artifact` may be known."""
@@ -76,6 +82,7 @@ class Activation(msgspec.Struct, frozen=True, kw_only=True):
     result: Result = "unknown"
     partial: bool = False
     rolled_back: bool = False
+    leaving: bool = False
     tag: Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9._-]{0,128}\Z")] = ""
     removed: bool = False
 
@@ -101,6 +108,22 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         """The last activation on all machines."""
         return next((entry for entry in reversed(self.activations) if not entry.partial), None)
 
+    @property
+    def last(self) -> Activation | None:
+        """The last activation, on all machines or on some."""
+        return self.activations[-1] if self.activations else None
+
+    @property
+    def left(self) -> Activation | None:
+        """The activation that the last one has replaced."""
+        return self.activations[-2] if len(self.activations) > 1 else None
+
+    def is_released(self, artifact: str) -> bool:
+        """Whether a version is active on all machines, and the rollout that led there has ended."""
+        active = self.active
+        is_active = active is not None and active.is_of(artifact)
+        return is_active and not (self.trial and active is self.last)
+
     def success_of(self, entry: Activation) -> Activation | None:
         """The last activation in which the version of `entry` has succeeded on all machines."""
         found = (e for e in reversed(self.activations) if e.is_of(entry.artifact) and not e.partial)
@@ -114,13 +137,13 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
     def earlier(self, *, further: bool = False) -> list[Activation]:
         """The other versions that were active on all machines and are fit for it, the last first.
 
-        A version that a rollback has left counts only if it was the last of them, so that a second
-        rollback undoes the first. With `further` it does not count at all."""
+        A version that a rollback has left counts only if that rollback was the last change, so that
+        a second rollback undoes the first. With `further` it does not count at all."""
         return [
             entry
-            for place, entry in enumerate(self._replaced())
+            for entry in self._replaced()
             if not (self.has_failed(entry) or entry.removed)
-            if not entry.rolled_back or (place == 0 and not further)
+            if not entry.rolled_back or (entry is self.left and not further)
         ]
 
     def way_back(self, *, further: bool = False) -> Activation | None:
@@ -129,12 +152,17 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
             return self.active
         return next(iter(self.earlier(further=further)), None)
 
+    def next_rollback(self, *, further: bool = False) -> Activation | None:
+        """Where `strew rollback NAME` leads: it continues a rollback that has not succeeded."""
+        is_unfinished = self.left is not None and self.left.leaving
+        return self.last if is_unfinished else self.way_back(further=further)
+
     def before_rollout(self) -> Activation | None:
         """Where the undoing of a failed rollout leads: to what was active before it, whatever its
-        result. If that is gone, or the last activation was itself a rollback, to the way back."""
+        result. If that is gone, or was rolled back, to the version before it."""
         before = next(iter(self._replaced()), None)
         if before is None or before.removed or before.rolled_back or self.activations[-1].partial:
-            return self.way_back()
+            return self.way_back(further=True)
         return before
 
     def last_good(self) -> Activation | None:
@@ -157,6 +185,10 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         if entries and entries[-1].is_of(artifact):
             entries[-1] = replace(entries[-1], partial=partial and entries[-1].partial)
         else:
+            entries = [replace(entry, leaving=False) for entry in entries]
+            if not partial and (way := self._way_of_rollback(artifact)) is not None:
+                # one that undoes another rollback goes forward
+                entries[-1] = replace(entries[-1], leaving=True, rolled_back=not way.rolled_back)
             entries.append(Activation(artifact=artifact, activated_s=int(at_s), partial=partial))
         longer = replace(self, activations=tuple(entries))
         if len(entries) <= ACTIVATIONS_MAX:
@@ -165,18 +197,32 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         ways = (longer.way_back(further=True), longer.last_good())
         needed = [entry for entry in (longer.active, *longer.earlier()[:2], *ways) if entry]
         needed += filter(None, [longer.success_of(entry) for entry in needed])
-        spare = (n for n, old in enumerate(entries[:-1]) if all(old is not e for e in needed))
+        spare = (n for n, old in enumerate(entries[:-2]) if all(old is not e for e in needed))
         del entries[next(spare, 0)]
         return replace(self, activations=tuple(entries))
 
-    def marking(self, artifact: str, *, rolled_back: bool, failed: bool = False) -> History:
-        """With these marks on the last activation, if it is one of this artifact."""
-        if not (self.activations and self.activations[-1].is_of(artifact)):
+    def _way_of_rollback(self, artifact: str) -> Activation | None:
+        """The earlier activation of an artifact, if a rollback has begun that may lead there."""
+        if self.last is None or not self.last.leaving:
+            return None
+        ways = self.way_back(), self.way_back(further=True), self.before_rollout()
+        return next((way for way in ways if way is not None and way.is_of(artifact)), None)
+
+    def leaving(self, artifact: str, *, failed: bool = False) -> History:
+        """With the mark that a rollback begins, if the last activation is one of this artifact."""
+        last = self.last
+        if last is None or not last.is_of(artifact):
             return self
-        last = self.activations[-1]
-        result = "failed" if failed else last.result
-        last = replace(last, rolled_back=rolled_back, result=result)
+        last = replace(last, leaving=True, result="failed" if failed else last.result)
         return replace(self, activations=(*self.activations[:-1], last))
+
+    def arrived(self, artifact: str) -> History:
+        """With the rollback to an artifact as one that has succeeded, if it is the last change."""
+        left, last = self.left, self.last
+        if left is None or last is None or not last.is_of(artifact):
+            return self
+        arrived = replace(left, leaving=False), last
+        return replace(self, activations=(*self.activations[:-2], *arrived))
 
     def with_results(self, name: str, deployments: Iterable[Deployment | None]) -> History:
         """With the results that machines report of this NAME: that of the last activation, and
@@ -203,7 +249,8 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
                 entry.activated_s.to_bytes(5),
                 _RESULTS.index(entry.result)
                 | _PARTIAL * entry.partial
-                | _ROLLED_BACK * entry.rolled_back,
+                | _ROLLED_BACK * entry.rolled_back
+                | _LEAVING * entry.leaving,
             )
             for entry in self.activations
         )
@@ -231,6 +278,7 @@ def parse_history(text: str) -> History | None:
             result=_RESULTS[(flags & _RESULT_MASK) % len(_RESULTS)],
             partial=bool(flags & _PARTIAL),
             rolled_back=bool(flags & _ROLLED_BACK),
+            leaving=bool(flags & _LEAVING),
         )
         for start, time, flags in _ENTRY.iter_unpack(base64.urlsafe_b64decode(found[2]))
     )
@@ -242,6 +290,20 @@ def is_history(reference: str) -> bool:
     """Whether this name holds the history of its NAME, or a page of it
     (strew.protocol.history_changes)."""
     return _TAG.search(reference) is not None
+
+
+def state_of(records: Iterable[Publication]) -> int:
+    """A number that changes with each record of a NAME that may decide what is active. A change
+    names it as the state that it replaces."""
+    return max(
+        (
+            record.version
+            for record in records
+            if is_active_name(record.reference)
+            or not (is_withdrawn(record) or is_pointer(record.reference))
+        ),
+        default=0,
+    )
 
 
 def history_of(records: Iterable[Publication], stored: Iterable[str] = ()) -> History:
@@ -295,7 +357,7 @@ def _with_previous(history: History, previous: Publication, current: Publication
     way = history.activating(current.artifact, 0).way_back()
     if previous.artifact == current.artifact or (way is not None and way.is_of(previous.artifact)):
         return history
-    if known and (known[-1].removed or history.has_failed(known[-1])):
+    if known and (known[-1].removed or known[-1].rolled_back or history.has_failed(known[-1])):
         return history
     return history.activating(previous.artifact, previous.published_s)
 

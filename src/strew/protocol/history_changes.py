@@ -102,9 +102,13 @@ def change_by(record: Publication, names: NameIndex) -> NameChange | None:
 
 def rollback_in(new: History, old: History | None, now_s: float) -> NameChange | None:
     """The rollback that a history records and its predecessor does not."""
-    left = new.activations[-2] if len(new.activations) > 1 else None
-    if left is None or not left.rolled_back or (old is not None and left in old.activations):
+    left = new.left
+    if left is None or not left.rolled_back:
         return None
+    for entry in old.activations if old is not None else ():
+        is_same = (entry.artifact, entry.activated_s) == (left.artifact, left.activated_s)
+        if is_same and entry.rolled_back:
+            return None
     return NameChange(action="rolled back", at_s=int(now_s), artifact=_short(left.artifact))
 
 

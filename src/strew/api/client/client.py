@@ -60,6 +60,7 @@ from strew.api.formats.values import (
     PLACE,
     PORT,
     RECORDING,
+    REPLACES,
     RETURNING,
     ArtifactReport,
     CheckReport,
@@ -541,11 +542,15 @@ class NodeClient(Connection):
         body = msgspec.json.encode(request)
         await self._exchange("PUT", path, self._publisher, data=body)
 
-    async def publish(self, name: Name, artifact: ArtifactId, upload_s: float = 0.0) -> Publication:
+    async def publish(
+        self, name: Name, artifact: ArtifactId, upload_s: float = 0.0, replaces: int | None = None
+    ) -> Publication:
         """Give an artifact a name, signed by the process asked. UnavailableError while that does
         not know the manifest or a live node that stores all of it: announce that, then ask again.
-        `upload_s`, see PublishRequest, is for a process that has taken a notice."""
-        return await self._publish(name, PublishRequest(artifact, upload_s=upload_s or None))
+        `upload_s`, see PublishRequest, is for a process that has taken a notice. Raises
+        InputChangedError if the NAME is no longer in the state that this `replaces`."""
+        request = PublishRequest(artifact, upload_s=upload_s or None)
+        return await self._publish(name, request, replaces)
 
     async def draft(self, name: Name, artifact: ArtifactId) -> Publication:
         """The record that `publish` would make now, unsigned, to be signed by the caller and sent
@@ -553,14 +558,18 @@ class NodeClient(Connection):
         return await self._publish(name, PublishRequest(artifact, draft=True))
 
     async def hand_in(
-        self, name: Name, record: Publication, manifest_signatures: tuple[Signature, ...]
+        self,
+        name: Name,
+        record: Publication,
+        manifest_signatures: tuple[Signature, ...],
+        replaces: int | None = None,
     ) -> Publication:
         """Give a name as signed here. Raises DeniedError if the process asked trusts none of the
         keys; UnavailableError as `publish`, and if another name was given since the draft."""
         request = PublishRequest(
             record.artifact, record=record, manifest_signatures=manifest_signatures
         )
-        return await self._publish(name, request)
+        return await self._publish(name, request, replaces)
 
     async def withdraw(self, name: Name, *, draft: bool = False) -> Publication:
         """Withdraw a name; returns its last record, signed by the process asked. A `draft` is only
@@ -568,8 +577,11 @@ class NodeClient(Connection):
         path = f"/api/v1/names/{name.name}/{name.tag}" + (f"?{DRAFT}=1" if draft else "")
         return self._decode(await self._exchange("DELETE", path, self._publisher), Publication)
 
-    async def _publish(self, name: Name, request: PublishRequest) -> Publication:
-        path = f"/api/v1/names/{name.name}/{name.tag}"
+    async def _publish(
+        self, name: Name, request: PublishRequest, replaces: int | None = None
+    ) -> Publication:
+        query = f"?{REPLACES}={replaces}" if replaces is not None else ""
+        path = f"/api/v1/names/{name.name}/{name.tag}{query}"
         body = await self._exchange("PUT", path, self._publisher, data=msgspec.json.encode(request))
         return self._decode(body, Publication)
 

@@ -53,6 +53,9 @@ DETACHED: Final = "detached"
 PORT: Final = "port"
 """The port at which the caller serves what it has: of an upload, or for redirects to it."""
 
+REPLACES: Final = "replaces"
+"""Query of a pointer that is published: HistoryReport.state, as its sender has read it."""
+
 DRAFT: Final = "draft"
 """DELETE a name: only return the record that would withdraw it, to be signed by the caller."""
 
@@ -233,6 +236,15 @@ class HistoryReport(msgspec.Struct, frozen=True, kw_only=True):
     """The signed record in which the history was saved last."""
     changes: tuple[NameChange, ...] = ()
     """Who has changed what, the oldest first."""
+    state: Count | None = None
+    """What a change gives as `replaces`, so that it is refused if the NAME has changed since. An
+    earlier release does not check that."""
+    returning_s: float = 0.0
+    """For this time, machines that may know later changes can still return to a tracker that has
+    just started."""
+    is_behind: bool = False
+    """Whether the process has just started, and none of the NAME's machines has returned, or one
+    runs a version that came after all that the process knows."""
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):

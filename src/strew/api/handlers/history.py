@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from aiohttp import web
 
+from strew import clocks
 from strew.api.formats.problem import HttpRefusal
 from strew.api.formats.values import (
     CHANGES,
@@ -21,19 +22,24 @@ from strew.api.formats.values import (
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Gate, Handler, limit_of_caller, reference_of
 from strew.api.server.responses import json_response
-from strew.discovery.announce.patterns import name_of
+from strew.discovery.announce.patterns import follows, name_of
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
-from strew.errors import DeniedError, StrewError, UnavailableError, UsageError
+from strew.errors import DeniedError, InputChangedError, StrewError, UnavailableError, UsageError
 from strew.logs import Logger
-from strew.protocol.history import HISTORY, history_of, parse_history
+from strew.protocol.history import HISTORY, history_of, parse_history, state_of
 from strew.protocol.history_changes import NameChange, change_by, changes_of, page_with, rollback_in
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import NOTHING, Publication, is_withdrawn
+from strew.protocol.releases import CURRENT
 
 if TYPE_CHECKING:
     from strew.api.client.client import Clients
-    from strew.api.handlers.fleet import Fleet
     from strew.api.handlers.names import Publisher
+    from strew.tracker.view.fleet import FleetView
+
+CATCHES_UP_S: Final = 50.0
+"""Time after its start in which a process gets from the machines what its data folder lacks: they
+return within 30 s. Later, a version that only a machine knows is one that this process refuses."""
 
 
 def history_report(
@@ -42,12 +48,13 @@ def history_report(
     """The history of a NAME, with the results that `nodes` report."""
     history = history_of(names.of_name(name), stored)
     history = history.with_results(name, (node.deployment for node in nodes))
-    way = history.way_back()
+    way = history.next_rollback()
     return HistoryReport(
         history=history,
         rollback=way.artifact if way is not None else "",
         record=names.get(f"{name}:{HISTORY}"),
         changes=tuple(changes_of(names.of_name(name))),
+        state=state_of(names.of_name(name)),
     )
 
 
@@ -55,13 +62,14 @@ class HistoryHandlers:
     """Without `clients` no node is asked what is active on it."""
 
     def __init__(
-        self, fleet: Fleet, publisher: Publisher, gate: Gate, clients: Clients | None
+        self, fleet: FleetView, publisher: Publisher, gate: Gate, clients: Clients | None
     ) -> None:
         self._fleet = fleet
         self._publisher = publisher
         self._gate = gate
         self._clients = clients
         self._saving = asyncio.Lock()
+        self._started_s = clocks.monotonic_s()
 
     def handlers(self) -> dict[str, Handler]:
         """By op of strew.security.access.routes."""
@@ -81,7 +89,46 @@ class HistoryHandlers:
             nodes = self._fleet.nodes()
         if HELD in request.query and any(e.removed and not e.tag for e in activations):
             stored = [report.artifact for report in await self._fleet.artifacts() if report.held]
-        return json_response(history_report(name, self._gate.names(), nodes, stored))
+        report = history_report(name, self._gate.names(), nodes, stored)
+        if CHANGES not in request.query:
+            returning_s = round(self._returning_s(name), 1) if activations else 0.0
+            report = msgspec.structs.replace(
+                report, returning_s=returning_s, is_behind=self._is_behind(name)
+            )
+        return json_response(report)
+
+    def require_state(self, name: str, state: int) -> None:
+        """Raises InputChangedError unless a NAME is in this state, as far as anybody can know."""
+        if state_of(self._gate.names().of_name(name)) != state:
+            raise InputChangedError(f"{name} has changed meanwhile", hint="read its history again")
+        if self._is_behind(name):
+            raise InputChangedError(
+                f"this process has just started, and has not caught up with the machines of {name}",
+                hint="read its history again",
+            )
+
+    def _returning_s(self, name: str) -> float:
+        return self._fleet.followers.returning_s([f"{name}:{CURRENT}"])
+
+    def _is_behind(self, name: str) -> bool:
+        """See HistoryReport.is_behind. A data folder does not tell whether it is a backup."""
+        if clocks.monotonic_s() - self._started_s >= CATCHES_UP_S:
+            return False
+        fleet, current = self._fleet, f"{name}:{CURRENT}"
+        newest = max((record.version for record in self._gate.names().of_name(name)), default=0)
+        back = [
+            node.deployment
+            for node in fleet.nodes()
+            if node.deployment is not None and follows(node.follows, current)
+        ]
+        if back:
+            releases = (release for deployment in back for release in deployment.releases)
+            return any(release.name == name and release.version > newest for release in releases)
+        if not (newest and self._returning_s(name)):
+            return False
+        away = {node.id for node in fleet.away()}
+        absent = (node for node in fleet.away(returning=True) if node.id not in away)
+        return any(follows(node.follows, current) for node in absent)
 
     async def _save(self, request: web.Request) -> web.Response:
         reference = reference_of(request)

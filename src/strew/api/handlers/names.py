@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
+from weakref import WeakValueDictionary
 
 import msgspec
 from aiohttp import web
 
-from strew.api.formats.values import DRAFT, ArtifactReport, PublishRequest
+from strew.api.formats.values import DRAFT, REPLACES, ArtifactReport, PublishRequest
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Gate, Handler, check_readable, reference_of
 from strew.api.server.responses import json_response
@@ -73,6 +76,8 @@ class NameHandlers:
         self._publisher = publisher
         self._gate = gate
         self._history = history
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        """By NAME, while one of its tags is being published."""
 
     def handlers(self) -> dict[str, Handler]:
         """By op of strew.security.access.routes."""
@@ -106,12 +111,24 @@ class NameHandlers:
         ):
             raise UsageError(f"the record names {record.reference}, the request {reference}")
         on_change = partial(self._note, request)
-        published = await self._publisher.publish(reference, publish, on_change)
+        async with self._replacing(name_of(reference), request.query.get(REPLACES)):
+            published = await self._publisher.publish(reference, publish, on_change)
         # Machines may trust only the key of a record that was signed elsewhere, and would refuse
         # what this process adds. That key is shown as the author.
         if record is None and not publish.draft:
             await self._history.note_record(request, published)
         return json_response(published)
+
+    @asynccontextmanager
+    async def _replacing(self, name: str, state: str | None) -> AsyncIterator[None]:
+        """Let one request at a time publish a tag of a NAME. Raises InputChangedError if the
+        request names a `state` that it replaces, and that is not the present one."""
+        if state is not None and not (state.isascii() and state.isdecimal() and len(state) < 20):
+            raise UsageError(f"{REPLACES} must be the field 'state' of the history of {name}")
+        async with self._turns.setdefault(name, asyncio.Lock()):
+            if state is not None:
+                self._history.require_state(name, int(state))
+            yield
 
     def _check_wave(self, reference: str, artifact: str) -> None:
         """Raises UsageError if a name such as app:current.canary, with which 'strew activate'

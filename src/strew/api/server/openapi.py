@@ -41,6 +41,7 @@ from strew.api.formats.values import (
     PEM,
     PORT,
     RECORDING,
+    REPLACES,
     RETURNING,
     ArtifactReport,
     CheckReport,
@@ -282,7 +283,9 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "notice": DescribedOperation(
         "Have machines download an artifact while it is uploaded.", Publication, NoticeRequest
     ),
-    "publish": DescribedOperation("Give an artifact a name.", Publication, PublishRequest),
+    "publish": DescribedOperation(
+        "Give an artifact a name.", Publication, PublishRequest, query=(REPLACES,)
+    ),
     "check": DescribedOperation(
         "Check whether a push under a name would be accepted.", CheckReport, CheckRequest
     ),

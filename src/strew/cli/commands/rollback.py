@@ -22,24 +22,28 @@ from strew.client.connection import deadline
 from strew.client.release.rollback import run_rollback
 from strew.content.reference import LATEST, parse_name
 from strew.errors import UsageError
+from strew.protocol.releases import is_pointer
 
 app = command_app(
     "rollback",
-    "Activate the version of a NAME that was active before, on all machines.\n\n"
-    "Versions that have failed or were removed are skipped. Machines with --layout releases still "
-    "have it, so they download nothing. A rollout in waves that has not reached all machines is "
-    "undone. Run it again to return to the newer version, or with --further to go further back. "
-    "'strew show NAME --history' says where it leads.",
+    "Leave a version, and activate the one that was active before it, on all machines.\n\n"
+    "'strew rollback app:3' leaves 3, however often it runs. Versions that have failed, were "
+    "removed or were rolled back are skipped. A rollout in waves that has not reached all machines "
+    "is undone. Without a tag, it leaves the active version, or continues a rollback that has not "
+    "succeeded; after one that has, it returns to the newer version. 'strew show NAME --history' "
+    "says where it leads.",
 )
 
 
 @app.default
 async def rollback(
-    name: Annotated[str, Parameter(name="NAME", help="Name without a tag, such as app.")],
+    name: Annotated[
+        str, Parameter(name="NAME", help="The version to leave, such as app:3, or only its name.")
+    ],
     /,
     *,
     further: Annotated[
-        bool, flag("--further", "After a rollback, go further back, not to the newer version.")
+        bool, flag("--further", "Without a tag: go further back, not to the newer version.")
     ] = False,
     fail_if_away: Annotated[bool, AWAY_FLAG] = False,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
@@ -50,13 +54,15 @@ async def rollback(
     out: Output = Output(),
 ) -> int:
     """Go back, and wait until each machine has done so."""
-    if ":" in name:
+    version = parse_name(name, LATEST)
+    if is_pointer(str(version)):
         raise UsageError(
-            f"{name[:80]!r} has a tag", hint="strew rollback NAME, or strew activate NAME:TAG"
+            f"{version} is not a version: it points to one",
+            hint=f"name the version to leave: strew rollback {version.name}:TAG",
         )
-    word = parse_name(name, LATEST).name
+    tag = version.tag if ":" in name else ""
     settings = configuration("client", file, client, publisher, signing).settings
     async with interruptible(), deadline(deadline_in(within)) as limit:
         return await run_rollback(
-            word, settings, out, limit, fails_if_away=fail_if_away, further=further
+            version.name, settings, out, limit, fails_if_away=fail_if_away, further=further, tag=tag
         )

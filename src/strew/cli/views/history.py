@@ -31,11 +31,12 @@ def history_lines(name: str, history: History, now_s: float) -> list[str]:
 
 
 def _remarks(entry: Activation, history: History) -> list[str]:
-    way, further = history.way_back(), history.way_back(further=True)
+    way, further = history.next_rollback(), history.next_rollback(further=True)
     remarks = {
         "active": entry is history.active or entry is history.activations[-1],
         "some waves only": entry.partial,
         "rolled back": entry.rolled_back,
+        "rollback unfinished": entry is history.left and entry.leaving,
         "removed": entry.removed,
         "rollback leads here": entry is way,
         "rollback --further leads here": entry is further and entry is not way,
@@ -95,7 +96,7 @@ def change_facts(name: str, change: NameChange) -> dict[str, Any]:
 
 def history_facts(name: str, history: History) -> dict[str, Any]:
     """The fields for --json."""
-    way = history.way_back()
+    way = history.next_rollback()
     return {
         "name": name,
         "activations": [

@@ -3,8 +3,7 @@
 import asyncio
 from dataclasses import dataclass
 from functools import partial
-from itertools import zip_longest
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -15,15 +14,22 @@ from strew.client.fleet import waiting
 from strew.client.fleet.away import away_from, away_text, finish
 from strew.client.output.listener import Listener
 from strew.client.output.text import counted
+from strew.client.release.history import CHANGED_PAUSE_S, version_text
 from strew.client.release.pointers import in_force
 from strew.client.release.readiness import Readiness, Wave
 from strew.client.release.rollback import roll_back
 from strew.client.release.rollout import Rollout, require_staging
-from strew.client.release.wave_progress import WaveProgress, hook_results, releases_of
+from strew.client.release.wave_progress import (
+    WaveProgress,
+    hook_results,
+    overtaken_error,
+    releases_of,
+)
 from strew.client.release.waves import Share, WaveRule, is_in_wave
+from strew.client.release.way_back import Rollback
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
-from strew.errors import NotFoundError, PartialError, UsageError
+from strew.errors import InputChangedError, NotFoundError, PartialError, UsageError
 from strew.protocol.history import History
 from strew.protocol.publication import Publication, named_s
 from strew.protocol.releases import CURRENT, is_pointer
@@ -77,6 +83,15 @@ async def _published(process: NodeClient, name: Name) -> Publication:
         ) from None
 
 
+class _Begun(NamedTuple):
+    """A wave whose version is activated by `record`. `before` is the history until then, and `done`
+    the number of its machines that had succeeded already."""
+
+    record: Publication
+    before: History
+    done: int
+
+
 class _Waves:
     """Takes one version through its waves."""
 
@@ -98,17 +113,26 @@ class _Waves:
         self._out = out
         self._limit = limit
         self._rollout = Rollout(process, settings, request.name.name, self._artifact)
+        self._before = History()
+        """The history before the first wave."""
 
     async def run(self) -> int:
         """See `run_activate`."""
         request, name, out = self._request, self._name, self._out
-        readiness = await self._until_ready()
+        readiness, pointing = await self._until_ready(), self._rollout.pointing
         waves = readiness.waves(request.waves)
         facts: dict[str, Any] = {"reference": str(name), "artifact": self._artifact}
         reports: list[dict[str, Any]] = []
         present = readiness
-        for wave, following in zip_longest(waves, waves[1:]):
-            progress, present = await self._activate(wave, following, readiness, present)
+        for earlier, wave, following in zip(
+            [None, *waves], waves, [*waves[1:], None], strict=False
+        ):
+            begun = await self._begin(wave, earlier, present)
+            facts["left"] = self._left()
+            if begun is None:
+                out.result(**facts, waves=reports, complete=False)
+                raise overtaken_error(str(name))
+            progress, present = await self._follow(wave, following, begun, readiness, present)
             reports.append({"wave": wave.rule.text, "tag": wave.tag, **progress.facts()})
             out.event("wave", **facts, **reports[-1])
             waiting.tell_of(progress.failed, out.warn, "failed")
@@ -116,13 +140,21 @@ class _Waves:
                 self._rollout.warn_of_unknown(out)
                 facts |= {"waves": reports, "complete": False}
                 raise await self._stop(wave, progress, len(readiness.nodes), facts)
-        await self._rollout.pointing.save_result(out)
         self._rollout.warn_of_unknown(out)
         self._note_left_behind(present, waves)
         known = {node.id for node in readiness.nodes}
         away = await away_from(self._process, f"{name.name}:{CURRENT}", known)
+        await pointing.save_result(out, has_succeeded=not (away and request.fail_if_away))
         facts |= {"waves": reports, "complete": waves[-1].tag == CURRENT}
         return finish(out, facts, away, str(name), fails_if_away=request.fail_if_away)
+
+    def _left(self) -> str:
+        """The version that this rollout replaces; empty if there is none."""
+        if self._before.is_released(self._artifact):
+            return ""
+        everywhere = (entry for entry in reversed(self._before.activations) if not entry.partial)
+        left = next((entry for entry in everywhere if not entry.is_of(self._artifact)), None)
+        return version_text(self._name.name, left) if left is not None else ""
 
     def _note_left_behind(self, present: Readiness, waves: list[Wave]) -> None:
         """Say how many machines the waves have not reached."""
@@ -208,21 +240,43 @@ class _Waves:
 
     # --- one wave --------------------------------------------------------------------------------
 
-    async def _activate(
-        self, wave: Wave, following: Wave | None, planned: Readiness, present: Readiness
+    async def _begin(self, wave: Wave, earlier: Wave | None, present: Readiness) -> _Begun | None:
+        """Activate the version on a wave. Returns None if the `earlier` wave was overtaken."""
+        pointing, artifact, out = self._rollout.pointing, self._artifact, self._out
+        members = [node for node in present.nodes if is_in_wave(node, wave.tag)]
+        failed, done = hook_results(members, self._name.name, artifact)
+        while True:
+            state = await pointing.state(out)
+            known, before = await pointing.pointers(), state.history
+            if earlier is None:
+                self._before = before
+            elif in_force(known, earlier.tag, artifact) is None:
+                return None
+            try:
+                record = await pointing.activate(wave.tag, state, known, out, again=failed > 0)
+                break
+            except InputChangedError:
+                await asyncio.sleep(CHANGED_PAUSE_S)
+        is_trial = not self._before.is_released(artifact)
+        if is_trial or before.active is not before.last:
+            await pointing.save_activation(replace(before, trial=is_trial), out)
+        return _Begun(record, before, done)
+
+    async def _follow(
+        self,
+        wave: Wave,
+        following: Wave | None,
+        begun: _Begun,
+        planned: Readiness,
+        present: Readiness,
     ) -> tuple[WaveProgress, Readiness]:
-        """Activate the version on a wave. Before a `following` one, pause and look at it again. The
-        waves were `planned` earlier than the `present` state; returns the state for the next."""
-        request, rollout = self._request, self._rollout
+        """Wait for the machines of a wave. Before a `following` one, pause and look at it again.
+        The waves were `planned` earlier than the `present` state; returns the next state."""
+        request, rollout, (record, before, done) = self._request, self._rollout, begun
         is_only = len(request.waves) == 1
         awaited, tolerance = planned.demands(
             wave, present.holders, request.quorum, request.max_failed
         )
-        members = [node for node in present.nodes if is_in_wave(node, wave.tag)]
-        failed, done = hook_results(members, self._name.name, self._artifact)
-        before = await rollout.pointing.history()
-        record = await self._record(wave.tag, before, again=failed > 0)
-        await rollout.pointing.save_activation(replace(before, trial=True), self._out)
         self._limit.reached = partial(rollout.reached, "" if is_only else wave.rule.text)
         progress = await rollout.wait(record, awaited, tolerance, tag=wave.tag, out=self._out)
         if not progress.has_failed:
@@ -244,21 +298,6 @@ class _Waves:
         progress.overtaken |= await self._is_overtaken(wave)
         return progress, present
 
-    async def _record(self, tag: str, history: History, *, again: bool) -> Publication:
-        """The record that activates the version on a wave: that of an earlier run if it still
-        counts, else a new one. With `again` it is always new, so that failed hooks run again."""
-        rollout = self._rollout
-        known = await rollout.pointing.pointers()
-        record = in_force(known, tag, self._artifact)
-        if record is not None and record is known.get(CURRENT):
-            await rollout.pointing.withdraw_waves(
-                known
-            )  # an earlier run may have ended before this
-            return await rollout.pointing.publish(CURRENT) if again else record
-        if tag == CURRENT:
-            return await rollout.pointing.make_current(known, self._out, history)
-        return record if record is not None and not again else await rollout.pointing.publish(tag)
-
     async def _is_overtaken(self, wave: Wave) -> bool:
         """Whether somebody has rolled the wave back, or has activated another version."""
         return in_force(await self._rollout.pointing.pointers(), wave.tag, self._artifact) is None
@@ -268,7 +307,7 @@ class _Waves:
         saved as the time of the activation, which is then later than the wave's `record`. A pause
         that has begun by `history` continues by the wall clock."""
         left_s, now_s = self._request.pause_s, clocks.unix_s()
-        last = history.activations[-1] if history.activations else None
+        last = history.last
         if last and last.is_of(self._artifact) and last.activated_s > record.published_s:
             left_s -= max(0.0, now_s - last.activated_s)
         elif left_s > 0:
@@ -299,21 +338,32 @@ class _Waves:
                 message += f"; it has not reached {counted(others, 'other machine')}"
         if not self._request.rollback_on_failure:
             await self._rollout.pointing.save_result(out)
-            hint += f", or undo it: strew rollback {name.name}"
+            hint += f", or undo it: strew rollback {name}"
+        elif self._before.is_released(self._artifact):
+            message += f"; not rolled back: {name} was active on all machines before this command"
+            hint += f", or leave it: strew rollback {name}"
         else:
-            out.note(f"{name} has failed: rolling back")
-            try:
-                back = await roll_back(
-                    self._process, self._settings, name.name, out, self._limit, failed=progress
-                )
-            except NotFoundError as refusal:
-                await self._rollout.pointing.save_result(out)
-                message += f"; not rolled back: {refusal.message}"
-            else:
-                message += f"; rolled back: {back.summary}"
-                facts = facts | {"rollback": back.facts()}
+            message += await self._undo(progress, facts)
         out.result(**facts)
         return PartialError(message, hint=hint)
+
+    async def _undo(self, failed: WaveProgress, facts: dict[str, Any]) -> str:
+        """Roll a failed rollout back, and add that to the `facts`. Returns the end of the error's
+        message."""
+        name, out = self._name, self._out
+        out.note(f"{name} has failed: rolling back")
+        request = Rollback(name.name, self._artifact, str(name), failed=failed)
+        try:
+            back = await roll_back(self._process, self._settings, request, out, self._limit)
+        except NotFoundError as refusal:
+            await self._rollout.pointing.save_result(out)
+            return f"; not rolled back: {refusal.message}"
+        if back is None:
+            return "; another command has rolled it back"
+        if back.failure() is None:
+            await back.pointing.save_result(out, has_succeeded=True)
+        facts["rollback"] = back.facts()
+        return f"; rolled back: {back.summary}"
 
 
 def _summary(name: Name, wave: Wave, progress: WaveProgress, *, is_only: bool) -> str:

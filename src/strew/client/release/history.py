@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -13,17 +15,40 @@ from strew.api.formats.values import HistoryReport, HistoryRequest
 from strew.client.naming import until_accepted
 from strew.client.output.listener import Listener
 from strew.client.release.pointers import pointers_in
+from strew.content.digest import ArtifactId
 from strew.discovery.announce.naming import version_to_sign, withdrawal_of
 from strew.errors import DeniedError, NotFoundError, UnavailableError
 from strew.protocol.history import HISTORY, Activation, History, history_of
 from strew.protocol.history_changes import NameChange
 from strew.protocol.publication import stand_in_for
 from strew.protocol.releases import CURRENT
+from strew.settings.quantity import format_duration
 
 if TYPE_CHECKING:
     from strew.security.trust.signing import Signatory
 
 Change = Callable[[History], History]
+
+CATCHING_UP_PAUSE_S: Final = 0.25
+
+CHANGED_PAUSE_S: Final = 0.05
+"""Time after a refused change until the command reads the history again."""
+
+
+class NameState(NamedTuple):
+    """The history of a NAME as a command has read it. `number` is what a change that follows from
+    it `replaces`. Without one, the process checks nothing. `problem` says why only the pointers of
+    the NAME are known, if that is so."""
+
+    history: History
+    number: int | None = None
+    problem: str = ""
+
+
+def returning_text(returning_s: float) -> str:
+    """Why a command waits after the start of a tracker."""
+    time = f" {format_duration(returning_s)}" if returning_s else ""
+    return f"the tracker has just started: waiting{time} for its machines to reconnect"
 
 
 def version_text(name: str, entry: Activation) -> str:
@@ -31,11 +56,15 @@ def version_text(name: str, entry: Activation) -> str:
     return f"{name}:{entry.tag}" if entry.tag else entry.artifact
 
 
-async def read_history(client: NodeClient, name: str) -> tuple[History, str]:
-    """The history of a NAME, and why only its pointers are known, if that is so. Raises
-    UnavailableError."""
+async def read_history(client: NodeClient, name: str, out: Listener | None = None) -> NameState:
+    """The history of a NAME. For a command that decides by it, give `out`: a tracker that has just
+    started may have been restored, so this then waits for its machines. Raises UnavailableError."""
     try:
-        return (await client.history(name, held=True)).history, ""
+        if out is None:
+            report = await client.history(name, held=True)
+        else:
+            report = await _caught_up(client, name, out, with_all=True)
+        return NameState(report.history, report.state)
     except NotFoundError:
         problem = f"{client.address} is an earlier release, which keeps no history"
     except DeniedError as error:
@@ -43,10 +72,30 @@ async def read_history(client: NodeClient, name: str) -> tuple[History, str]:
     names = await client.names()
     pointers = pointers_in(names, name)
     if CURRENT not in pointers:
-        return History(), problem  # nothing says which versions were only staged
+        return NameState(History(), None, problem)  # nothing says which versions were only staged
     nodes = await client.nodes(deployments=True)
     history = history_of(record for record in names if record.reference.startswith(f"{name}:"))
-    return history.with_results(name, (node.deployment for node in nodes)), problem
+    return NameState(history.with_results(name, (node.deployment for node in nodes)), None, problem)
+
+
+async def _caught_up(
+    client: NodeClient, name: str, out: Listener, *, with_all: bool = False
+) -> HistoryReport:
+    """The history once the process is not behind its machines; `with_all`, once all have returned
+    or had their time. The process ends both waits within a minute of its start."""
+    has_told = False
+    while True:
+        report = await client.history(name, held=with_all)
+        returning_s, active = report.returning_s if with_all else 0.0, report.history.active
+        if with_all and report.state is None and active is not None and not active.removed:
+            with contextlib.suppress(NotFoundError):  # an earlier release says it only here
+                returning_s = (await client.swarm(ArtifactId(active.artifact))).returning_s
+        if not (returning_s or report.is_behind):
+            return report
+        if not has_told:
+            out.note(returning_text(returning_s or report.returning_s))
+        has_told = True
+        await asyncio.sleep(CATCHING_UP_PAUSE_S)
 
 
 async def read_changes(client: NodeClient, name: str) -> tuple[NameChange, ...]:
@@ -66,7 +115,7 @@ async def save_history(
     UnavailableError."""
 
     async def attempt() -> None:
-        report = await client.history(name)
+        report = await _caught_up(client, name, out)
         text = change(report.history).text()
         if text != (report.record.name if report.record is not None else History().text()):
             await _save(client, name, text, report, signatory)
@@ -80,12 +129,18 @@ async def save_history(
 
 
 async def save_result(
-    client: NodeClient, name: str, signatory: Signatory | None, out: Listener
+    client: NodeClient, name: str, signatory: Signatory | None, out: Listener, arrived: str = ""
 ) -> None:
-    """Save how the last activation has ended. The command has its result by then, so an outage is
-    only a warning."""
+    """Save how the last activation has ended. `arrived` is its artifact if it has succeeded. The
+    command has its result by then, so an outage is only a warning."""
+
+    def change(now: History) -> History:
+        if arrived and not (now.last is not None and now.last.is_of(arrived)):
+            return now  # another rollout has begun
+        return replace(now.arrived(arrived) if arrived else now, trial=False)
+
     try:
-        await save_history(client, name, lambda now: replace(now, trial=False), signatory, out)
+        await save_history(client, name, change, signatory, out)
     except UnavailableError as error:
         out.warn(f"the history of {name} is not saved: {error}")
 

@@ -41,11 +41,3 @@ def in_force(known: Pointers, tag: str, artifact: str) -> Publication | None:
         if record is not None and record.artifact == artifact and record.version > last_rival:
             return record
     return None
-
-
-def kept_by_waves(known: Pointers) -> Publication | None:
-    """`current`, if another version was activated after it on some waves only. To roll that back,
-    the waves only have to be withdrawn."""
-    current = known.get(CURRENT)
-    is_partial = current is not None and in_force(known, CURRENT, current.artifact) is None
-    return current if is_partial else None

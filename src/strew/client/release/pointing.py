@@ -13,8 +13,14 @@ from strew.api.client.client import NodeClient
 from strew.client.fleet import waiting
 from strew.client.naming import keep_published, own_signatory, publish, withdraw
 from strew.client.output.listener import Listener
-from strew.client.release.history import read_history, save_history, save_result, version_text
-from strew.client.release.pointers import Pointers, pointers_in, waves_in
+from strew.client.release.history import (
+    NameState,
+    read_history,
+    save_history,
+    save_result,
+    version_text,
+)
+from strew.client.release.pointers import Pointers, in_force, pointers_in, waves_in
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.errors import NotFoundError, UnavailableError
@@ -57,16 +63,20 @@ class Pointing:
 
         return await waiting.retrying(ask, waiting.FAILOVER)
 
-    async def publish(self, tag: str, artifact: ArtifactId | None = None) -> Publication:
-        """Publish NAME:TAG for this version, or for another artifact."""
-        artifact = artifact or self._artifact
+    async def publish(
+        self, tag: str, artifact: ArtifactId | None = None, replaces: int | None = None
+    ) -> Publication:
+        """Publish NAME:TAG for this version, or for another artifact. Raises InputChangedError if
+        the NAME is no longer in the state that this `replaces`."""
+        name, artifact = Name(self._name, tag), artifact or self._artifact
         record: Publication | None = None
         if self._signatory is None:
             with contextlib.suppress(UnavailableError):  # it may lack the manifest
-                record = await self.client.publish(Name(self._name, tag), artifact)
+                record = await self.client.publish(name, artifact, 0.0, replaces)
         if record is None:
-            name, raw = Name(self._name, tag), await self.client.manifest(artifact)
-            record = (await publish(self.client, name, artifact, raw, self._signatory)).publication
+            raw, signatory = await self.client.manifest(artifact), self._signatory
+            named = await publish(self.client, name, artifact, raw, signatory, replaces=replaces)
+            record = named.publication
         self._named[tag] = record, self.client.address
         return record
 
@@ -82,9 +92,17 @@ class Pointing:
                 await keep_published(self.client, record, raw)
                 self._named[tag] = record, self.client.address
 
-    async def history(self) -> History:
+    async def state(self, out: Listener) -> NameState:
         """The history as it is now. Raises UnavailableError if the tracker stays away."""
-        return (await waiting.retrying(lambda: read_history(self.client, self._name)))[0]
+        return await waiting.retrying(lambda: read_history(self.client, self._name, out))
+
+    async def save_leaving(self, artifact: str, out: Listener, *, failed: bool) -> None:
+        """Save that a rollback begins to leave an artifact."""
+
+        def change(now: History) -> History:
+            return now.leaving(artifact, failed=failed)
+
+        await save_history(self.client, self._name, change, self._signatory, out)
 
     async def save_activation(self, before: History, out: Listener) -> None:
         """Save the history as it was `before` the version was activated, with that activation.
@@ -93,8 +111,8 @@ class Pointing:
         and `current` they would delete the version that is being activated."""
 
         def change(now: History) -> History:
-            last = now.activations[-1] if now.activations else None
-            if last is None or not last.is_of(self._artifact):
+            last = now.last
+            if last is None or not last.is_of(self._artifact) or last.leaving:
                 return now  # another command has overtaken this one
             return before.activating(self._artifact, last.activated_s, partial=last.partial)
 
@@ -105,7 +123,7 @@ class Pointing:
         continued rollout pauses for the whole time."""
 
         def change(now: History) -> History:
-            last = now.activations[-1] if now.activations else None
+            last = now.last
             if last is None or not (last.partial and last.is_of(self._artifact)):
                 return now
             dated = replace(last, activated_s=at_s)
@@ -114,24 +132,49 @@ class Pointing:
         with contextlib.suppress(UnavailableError):
             await save_history(self.client, self._name, change, self._signatory, out)
 
-    async def save_result(self, out: Listener) -> None:
+    async def save_result(self, out: Listener, *, has_succeeded: bool = False) -> None:
         """As strew.client.release.history.save_result."""
-        await save_result(self.client, self._name, self._signatory, out)
+        arrived = self._artifact if has_succeeded else ""
+        await save_result(self.client, self._name, self._signatory, out, arrived)
+
+    async def activate(
+        self, tag: str, state: NameState, known: Pointers, out: Listener, *, again: bool
+    ) -> Publication:
+        """The record that activates the version on the wave of a tag: that of an earlier run if it
+        still counts, else a new one. With `again` it is always new, so that failed hooks run again.
+
+        `known` are the pointers, read after the `state`. Raises InputChangedError if that has been
+        replaced since."""
+        record = in_force(known, tag, self._artifact)
+        if record is not None and record is known.get(CURRENT):
+            if again:
+                record = await self.publish(CURRENT, replaces=state.number)
+            await self.withdraw_waves(known)  # an earlier run may have ended before this
+            return record
+        if tag == CURRENT:
+            return await self.make_current(known, out, state)
+        if record is None or again:
+            return await self.publish(tag, replaces=state.number)
+        return record
 
     async def make_current(
-        self, known: Pointers, out: Listener, history: History | None = None
+        self, known: Pointers, out: Listener, state: NameState | None = None
     ) -> Publication:
-        """Activate the version on all machines. `known` are the pointers until now, and `history`
-        is the history, if the caller has read it."""
-        if history is None:
-            history = await self.history()
+        """Activate the version on all machines. `known` are the pointers until now. Without the
+        `state` that the caller has decided by, the version replaces whatever is active."""
+        if state is None:
+            read = await waiting.retrying(lambda: read_history(self.client, self._name))
+            state = read._replace(number=None)
+        way = state.history.activating(self._artifact, 0).way_back()
         # first: machines with one version of each file install what is published last
-        await self._point_back(known, history.activating(self._artifact, 0).way_back(), out)
-        named = await self.publish(CURRENT)
+        await self._point_back(known, way, state.number, out)
+        named = await self.publish(CURRENT, replaces=state.number)
         await self.withdraw_waves(known)
         return named
 
-    async def _point_back(self, known: Pointers, way: Activation | None, out: Listener) -> None:
+    async def _point_back(
+        self, known: Pointers, way: Activation | None, replaces: int | None, out: Listener
+    ) -> None:
         """Have `previous` name the version to which a rollback leads. That keeps its files on all
         machines, also without a tag, and it is all that released versions know of the history."""
         before = known.get(PREVIOUS)
@@ -139,7 +182,7 @@ class Pointing:
             if before is not None and way.is_of(before.artifact):
                 return
             try:
-                await self.publish(PREVIOUS, ArtifactId(way.artifact))
+                await self.publish(PREVIOUS, ArtifactId(way.artifact), replaces)
                 self._on_previous(out)
                 return
             except (NotFoundError, UnavailableError) as error:

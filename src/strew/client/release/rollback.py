@@ -1,5 +1,6 @@
-"""Activates the version of a NAME that was active before, by its history."""
+"""Activates the version of a NAME that was active before, or continues to do so."""
 
+import asyncio
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -11,15 +12,23 @@ from strew.client.fleet import waiting
 from strew.client.fleet.away import away_from, finish
 from strew.client.naming import until_accepted
 from strew.client.output.listener import Listener
-from strew.client.release.history import read_history, version_text
-from strew.client.release.pointers import kept_by_waves, pointers_in
+from strew.client.release.history import CHANGED_PAUSE_S, NameState, read_history, version_text
+from strew.client.release.pointers import pointers_in
+from strew.client.release.pointing import Pointing
 from strew.client.release.rollout import Rollout
-from strew.client.release.wave_progress import WaveProgress, overtaken_error
+from strew.client.release.wave_progress import WaveProgress, hook_results, overtaken_error
 from strew.client.release.waves import keeps_versions
+from strew.client.release.way_back import Rollback, WayBack, way_back
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.discovery.announce.patterns import follower_of, follows, name_of
-from strew.errors import ConfigurationError, NotFoundError, PartialError, UnavailableError
+from strew.errors import (
+    ConfigurationError,
+    InputChangedError,
+    NotFoundError,
+    PartialError,
+    UnavailableError,
+)
 from strew.protocol.history import Activation, History
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import rank
@@ -29,12 +38,15 @@ from strew.settings.settings import Settings
 
 
 class RolledBack(NamedTuple):
-    """The version to which a rollback led, and what became of the machines `awaited`."""
+    """The version to which a rollback led, the one that it has `left`, and what became of the
+    machines `awaited`."""
 
     reference: str
     artifact: str
     progress: WaveProgress
     awaited: set[PeerId]
+    left: str
+    pointing: Pointing
 
     @property
     def version(self) -> str:
@@ -53,15 +65,18 @@ class RolledBack(NamedTuple):
             return overtaken_error(self.reference)
         if not progress.failed:
             return None
-        if is_pointer(self.reference):
-            again = f"strew push {self.artifact} {name_of(self.reference)}:TAG"
-        else:
-            again = f"strew activate {self.reference}"
+        again = f"strew rollback {_repeatable(self.left, name_of(self.reference))}"
         return progress.error(self.version, f"'{again}' tries them again")
 
     def facts(self) -> dict[str, Any]:
         """The fields for --json."""
-        return {"reference": self.reference, "artifact": self.artifact, **self.progress.facts()}
+        facts = {"reference": self.reference, "artifact": self.artifact, "left": self.left}
+        return facts | self.progress.facts()
+
+
+def _repeatable(left: str, name: str) -> str:
+    """The argument with which `strew rollback` continues to leave a version."""
+    return left if left.startswith(f"{name}:") else name
 
 
 async def run_rollback(
@@ -72,88 +87,150 @@ async def run_rollback(
     *,
     fails_if_away: bool,
     further: bool = False,
+    tag: str = "",
 ) -> int:
-    """Roll back, and give `out` the result. Returns the exit code. Raises as `roll_back`."""
+    """Leave the version with this `tag`, or the active one, and give `out` the result. Returns the
+    exit code. Raises as `roll_back`."""
     async with connected(settings) as process:
-        back = await roll_back(process, settings, name, out, limit, further=further)
-        out.line(back.summary)
+        request = Rollback(name, further=further)
+        if tag:
+            version = Name(name, tag)
+            request = Rollback(name, await _artifact_of(process, version, out), str(version))
+        back = await roll_back(process, settings, request, out, limit)
+        if back is None:
+            return await _left_already(process, request, out)
         away = await away_from(process, f"{name}:{CURRENT}", back.awaited)
         facts, reference, failure = back.facts(), back.reference, back.failure()
+        if failure is None and not (away and fails_if_away):
+            await back.pointing.save_result(out, has_succeeded=True)
+        out.line(back.summary)
         return finish(out, facts, away, reference, failure=failure, fails_if_away=fails_if_away)
 
 
-def _no_way_back(name: str, history: History, problem: str) -> NotFoundError:
-    message, hint = f"no earlier version of {name} is known", "choose one: strew activate NAME:TAG"
-    if problem:
-        message += f": {problem}"
-    elif len({entry.artifact for entry in history.activations}) > 1:
-        message += " that has not failed, been removed or been rolled back"
-        hint = f"'strew show {name} --history' lists them; {hint}"
-    return NotFoundError(message, hint=hint)
+async def _state(process: NodeClient, name: str, out: Listener) -> NameState:
+    return await waiting.retrying(lambda: read_history(process, name, out))
+
+
+async def _artifact_of(process: NodeClient, version: Name, out: Listener) -> str:
+    """What a version names, or named until it was removed. Raises NotFoundError."""
+    history = (await _state(process, version.name, out)).history
+    try:
+        return (await waiting.retrying(lambda: process.resolve(version))).artifact
+    except NotFoundError as unknown:
+        for entry in reversed(history.activations):
+            if entry.tag == version.tag:
+                return entry.artifact
+        hint = f"'strew show {version.name} --history' lists the versions that were active"
+        raise NotFoundError(unknown.message, hint=hint) from None
+
+
+async def _left_already(process: NodeClient, request: Rollback, out: Listener) -> int:
+    """End a rollback whose work an earlier one has done, and which later changes have overtaken."""
+    active = (await _state(process, request.name, out)).history.active
+    assert active is not None
+    version = version_text(request.name, active)
+    out.line(f"{request.version} was rolled back already, and {version} stays active")
+    facts = {"reference": version, "artifact": active.artifact, "left": request.version}
+    return finish(
+        out, facts | {"machines": 0, "active": 0, "failed": [], "overtaken": True}, [], version
+    )
 
 
 async def roll_back(
-    process: NodeClient,
-    settings: Settings,
-    name: str,
-    out: Listener,
-    limit: Deadline,
-    *,
-    further: bool = False,
-    failed: WaveProgress | None = None,
-) -> RolledBack:
-    """Go back, and wait until each machine has done so or has failed; for `further` see
-    History.earlier. An activation that has `failed` is undone, and the machines that it gave up are
-    not waited for again.
+    process: NodeClient, settings: Settings, request: Rollback, out: Listener, limit: Deadline
+) -> RolledBack | None:
+    """Go back, and wait until each machine has done so or has failed. The machines that a failed
+    activation gave up are not waited for again. Returns None if there is nothing left to do.
 
-    Raises NotFoundError if the history has no way back or that version's files are gone, and
+    Raises NotFoundError as `way_back` and if the files of the earlier version are gone, and
     ConfigurationError if no machine would follow. Nothing was changed then."""
-    if failed is not None:
-        limit.hint = f"the failed rollout is not undone yet: strew rollback {name}"
-    history, problem = await read_history(process, name)
-    if further and problem:
-        # the pointers do not say which version a rollback has left
-        raise _no_way_back(name, history, problem)
-    names = await process.names()
-    known = pointers_in(names, name)
-    record = kept_by_waves(known)
-    way = history.way_back(further=further) if failed is None else history.before_rollout()
-    target = record or way
-    if target is None:
-        raise _no_way_back(name, history, problem)
-    artifact = ArtifactId(target.artifact)
-    rollout = Rollout(process, settings, name, artifact)
-    limit.reached = rollout.reached
-    nodes = {node.id: node for node in await rollout.machines()}
-    left = _left(history, way, has_failed=failed is not None)
-    if record is None:
-        assert way is not None
-        await _require_files(process, name, way)
-        await _check_followers(process, name, history, artifact, names, out)
-        record = await rollout.pointing.make_current(known, out, left)
-    else:
-        await rollout.pointing.withdraw_waves(known)
-    limit.hint = "the rollback goes on, so do not run the command again; 'strew status' shows it"
-    await rollout.pointing.save_activation(left, out)
-    await rollout.swarm(out)  # only now: the machines that are connected go back at once
+    name, way = request.name, None
+    if request.failed is not None:
+        limit.hint = f"the failed rollout is not undone yet: strew rollback {request.version}"
+    while True:
+        state = await _state(process, name, out)
+        if (way := way_back(request, state, way)) is None:
+            return None
+        names = await waiting.retrying(process.names)
+        rollout = Rollout(process, settings, name, ArtifactId(way.target.artifact))
+        limit.reached = rollout.reached
+        nodes = {node.id: node for node in await rollout.machines()}
+        has_failed = hook_results(nodes.values(), name, way.target.artifact)[0] > 0
+        try:
+            record = await _point(
+                rollout.pointing, request, state, way, names, out, again=has_failed
+            )
+            break
+        except InputChangedError:
+            await asyncio.sleep(CHANGED_PAUSE_S)
+    left = request.version or version_text(name, way.left)
+    _tell_of_way(name, left, way, out)
+    again = f"'strew rollback {_repeatable(left, name)}' waits for it"
+    limit.hint = (
+        f"the rollback goes on{', so do not activate again' * bool(request.failed)}; {again}"
+    )
+    if not way.has_begun:
+        before = state.history.leaving(way.left.artifact, failed=request.failed is not None)
+        await rollout.pointing.save_activation(replace(before, trial=False), out)
     nodes |= {node.id: node for node in await rollout.machines()}
-    last = max((pointer.version for pointer in known.values()), default=0)
-    given_up = failed.given_up if failed is not None else ()
+    last = max((pointer.version for pointer in pointers_in(names, name).values()), default=0)
+    given_up = request.failed.given_up if request.failed is not None else ()
     progress = await rollout.wait(
         record, nodes.values(), withdrawn=last, given_up=given_up, out=out
     )
     waiting.tell_of(progress.failed, out.warn, "failed")
     rollout.warn_of_unknown(out)
-    named = sorted((other for other in names if other.artifact == artifact), key=rank)
-    return RolledBack((version_in(name, named) or record).reference, artifact, progress, set(nodes))
+    named = sorted((other for other in names if other.artifact == record.artifact), key=rank)
+    reference = (version_in(name, named) or record).reference
+    return RolledBack(reference, record.artifact, progress, set(nodes), left, rollout.pointing)
 
 
-def _left(history: History, way: Activation | None, *, has_failed: bool) -> History:
-    """The history with the marks that a rollback to `way` gives its last activation. One that
-    undoes another rollback goes forward, and marks nothing."""
-    last = history.activations[-1].artifact if history.activations else ""
-    is_back = has_failed or way is None or not way.rolled_back
-    return replace(history.marking(last, rolled_back=is_back, failed=has_failed), trial=False)
+def _tell_of_way(name: str, left: str, way: WayBack, out: Listener) -> None:
+    """Say so if the command does something else than to go one step back."""
+    target = version_text(name, way.target)
+    if way.returns:
+        undo = _repeatable(target, name)
+        out.warn(
+            f"returning to {target}, which was rolled back: a second 'strew rollback {name}' "
+            f"undoes the first ('strew rollback {undo}' leaves it again)"
+        )
+    elif way.has_begun and way.left.leaving:
+        out.note(f"continuing the rollback from {left} to {target}")
+    elif way.has_begun:
+        out.note(f"{left} was rolled back already, to {target}")
+
+
+async def _point(
+    pointing: Pointing,
+    request: Rollback,
+    state: NameState,
+    way: WayBack,
+    names: list[Publication],
+    out: Listener,
+    *,
+    again: bool,
+) -> Publication:
+    """Have the names lead to the target; for `again` see Pointing.activate. Returns the record that
+    activates it. Raises InputChangedError if the `state` was replaced meanwhile."""
+    process, name, history = pointing.client, request.name, state.history
+    known, has_failed = pointers_in(names, name), request.failed is not None
+    if way.has_begun:
+        return await pointing.activate(CURRENT, state, known, out, again=again)
+    current = known.get(CURRENT) if way.left.partial else None
+    try:
+        await _require_files(process, name, way.target)
+    except NotFoundError as lack:
+        if current is None:
+            raise
+        out.warn(f"{lack.message}, so machines with the layout flat keep their version")
+        await pointing.withdraw_waves(known)
+        return current
+    if current is None:
+        await _check_followers(process, name, history, ArtifactId(way.target.artifact), names, out)
+    if state.number is not None:
+        await pointing.save_leaving(way.left.artifact, out, failed=has_failed)
+    leaving = history.leaving(way.left.artifact, failed=has_failed)
+    return await pointing.make_current(known, out, state._replace(history=leaving))
 
 
 async def _require_files(process: NodeClient, name: str, way: Activation) -> None:

@@ -1,0 +1,88 @@
+"""Decides from the history of a NAME which version a rollback leaves, and where it leads.
+
+This module does no I/O and reads no clock.
+"""
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from strew.client.release.history import NameState, version_text
+from strew.client.release.wave_progress import WaveProgress
+from strew.errors import NotFoundError
+from strew.protocol.history import Activation, History
+
+
+@dataclass(frozen=True, slots=True)
+class Rollback:
+    """A request to leave the `artifact` that the user has called `version`. Without one, the
+    history says what to leave; for `further` see History.earlier. An activation that has `failed`
+    is undone."""
+
+    name: str
+    artifact: str = ""
+    version: str = ""
+    further: bool = False
+    failed: WaveProgress | None = None
+
+
+class WayBack(NamedTuple):
+    """A rollback from `left` to `target`. If it `has_begun`, the target is the active version."""
+
+    left: Activation
+    target: Activation
+    has_begun: bool = False
+
+    @property
+    def returns(self) -> bool:
+        """Whether it undoes another rollback."""
+        return self.target.rolled_back and not self.has_begun
+
+
+def way_back(request: Rollback, state: NameState, chosen: WayBack | None = None) -> WayBack | None:
+    """What a request means in this state. None if its version was rolled back, and other changes
+    have followed. A command that has `chosen` a way before, and was refused, never takes another.
+
+    Raises NotFoundError if the version is not active, or there is nothing to return to."""
+    name, history = request.name, state.history
+    last, left = history.last, history.left
+    if last is None or (request.further and state.problem):
+        # the pointers do not say which version a rollback has left
+        raise _no_way_back(name, history, state.problem)
+    if chosen is not None and last.is_of(chosen.target.artifact) and not last.partial:
+        return WayBack(chosen.left, last, has_begun=True)
+    if request.artifact and not last.is_of(request.artifact):
+        own = next((e for e in reversed(history.activations) if e.is_of(request.artifact)), None)
+        if own is None or not own.rolled_back:
+            raise _not_active(name, request.version, last)
+        return WayBack(own, last, has_begun=True) if own is left else None
+    if chosen is not None and not last.is_of(chosen.left.artifact):
+        raise _not_active(name, version_text(name, chosen.left), last)
+    if not request.artifact and left is not None and left.leaving:
+        return WayBack(left, last, has_begun=True)
+    if request.failed is not None:
+        target = history.before_rollout()
+    else:
+        target = history.way_back(further=request.further or bool(request.artifact))
+    if target is None:
+        raise _no_way_back(name, history, state.problem)
+    return WayBack(last, target)
+
+
+def _not_active(name: str, version: str, last: Activation) -> NotFoundError:
+    active, where = version_text(name, last), " on some waves" * last.partial
+    return NotFoundError(
+        f"nothing was changed: the version that was activated last{where} is {active}, "
+        f"not {version}",
+        hint=f"the tag names the version to leave, as in 'strew rollback "
+        f"{active if last.tag else name}'; to go to {version}, run 'strew activate {version}'",
+    )
+
+
+def _no_way_back(name: str, history: History, problem: str) -> NotFoundError:
+    message, hint = f"no earlier version of {name} is known", "choose one: strew activate NAME:TAG"
+    if problem:
+        message += f": {problem}"
+    elif len({entry.artifact for entry in history.activations}) > 1:
+        message += " that has not failed, been removed or been rolled back"
+        hint = f"'strew show {name} --history' lists them; {hint}"
+    return NotFoundError(message, hint=hint)
