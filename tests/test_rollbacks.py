@@ -124,4 +124,5 @@ def test_a_deadline_during_a_rollback_does_not_advise_to_repeat_the_command(flee
     fleet.knows("one")
     assert push(fleet, "1", "slow, good 1") == push(fleet, "2", "bad 2", "--stage") == 0
     done = run(fleet, "activate", "app:2", "--rollback-on-failure", "--deadline", "5s")
-    assert "do not run the command again" in done.err and active(machine) == "slow, good 1"
+    assert "do not activate again; 'strew rollback app:2' waits for it" in done.err
+    assert active(machine) == "slow, good 1"

@@ -118,6 +118,13 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         """The activation that the last one has replaced."""
         return self.activations[-2] if len(self.activations) > 1 else None
 
+    @property
+    def is_rolling_back(self) -> bool:
+        """Whether the last change is a rollback that has not succeeded. One from a failed version
+        to another failed one is over: there is nothing to wait for."""
+        is_begun = self.left is not None and self.left.leaving
+        return is_begun and not all(map(self.has_failed, self.activations[-2:]))
+
     def is_released(self, artifact: str) -> bool:
         """Whether a version is active on all machines, and the rollout that led there has ended."""
         active = self.active
@@ -154,8 +161,7 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
 
     def next_rollback(self, *, further: bool = False) -> Activation | None:
         """Where `strew rollback NAME` leads: it continues a rollback that has not succeeded."""
-        is_unfinished = self.left is not None and self.left.leaving
-        return self.last if is_unfinished else self.way_back(further=further)
+        return self.last if self.is_rolling_back else self.way_back(further=further)
 
     def before_rollout(self) -> Activation | None:
         """Where the undoing of a failed rollout leads: to what was active before it, whatever its

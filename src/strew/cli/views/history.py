@@ -36,7 +36,7 @@ def _remarks(entry: Activation, history: History) -> list[str]:
         "active": entry is history.active or entry is history.activations[-1],
         "some waves only": entry.partial,
         "rolled back": entry.rolled_back,
-        "rollback unfinished": entry is history.left and entry.leaving,
+        "rollback unfinished": entry is history.left and history.is_rolling_back,
         "removed": entry.removed,
         "rollback leads here": entry is way,
         "rollback --further leads here": entry is further and entry is not way,

@@ -57,7 +57,7 @@ def way_back(request: Rollback, state: NameState, chosen: WayBack | None = None)
         return WayBack(own, last, has_begun=True) if own is left else None
     if chosen is not None and not last.is_of(chosen.left.artifact):
         raise _not_active(name, version_text(name, chosen.left), last)
-    if not request.artifact and left is not None and left.leaving:
+    if not request.artifact and left is not None and history.is_rolling_back:
         return WayBack(left, last, has_begun=True)
     if request.failed is not None:
         target = history.before_rollout()
