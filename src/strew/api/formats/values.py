@@ -66,6 +66,12 @@ RECORDING: Final = "recording"
 DEPLOYMENTS: Final = "deployments"
 """GET the nodes: with what is installed on each, if that has to be asked for."""
 
+AS_ROWS, OF_NAME, OF_MACHINE = "rows", "name", "machine"
+"""GET the releases: instead of them, their rows; only those of a NAME, or of a node's id."""
+
+ALL_NAMES: Final = "all"
+"""GET the releases: also NAMEs of which no version was activated, if a machine installs them."""
+
 FLEET_STATE: Final = "Strew-Fleet"
 """A header of the answers to plain HTTP from a process that has TLS too, with TAKES_TLS. With
 NEEDS_CERTIFICATE it marks a refusal because the fleet is locked; nothing was carried out."""
@@ -332,10 +338,12 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     manifest_format: int = 1
     """The newest format of manifests that it reads, as far as is known."""
     deployment: Deployment | None = None
-    """What it installs how, as far as is known. Of a machine that is away, only the layout."""
+    """What it installs how, as far as is known. Of a machine that is away, its last report."""
     machine: MachineFacts | None = None
     trouble: str = ""
     """Why a download there has failed or is paused."""
+    troubles: dict[str, str] = {}
+    """The same for each such artifact. Released versions do not report it."""
     away_s: float = 0.0
     """For how long it has been away; 0 for a living node."""
     site: str = ""

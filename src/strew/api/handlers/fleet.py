@@ -16,12 +16,16 @@ from aiohttp import hdrs, web
 from strew.api.client.arriving import Arriving
 from strew.api.client.client import Clients
 from strew.api.formats.releases import releases_of
+from strew.api.formats.rows import ReleaseRows, records_by_name, rows_of, urgency
 from strew.api.formats.values import (
     ACCESS,
+    AS_ROWS,
     AWAY,
     BASE,
     DEPLOYMENTS,
     HELD,
+    OF_MACHINE,
+    OF_NAME,
     PACK,
     RECORDING,
     RETURNING,
@@ -237,8 +241,24 @@ class FleetHandlers:
             return self._fleet.nodes()
         return await self._fleet.deployments(self._clients)
 
-    async def _releases(self, _request: web.Request) -> web.Response:
+    async def _releases(self, request: web.Request) -> web.Response:
         nodes = await self._with_deployments()
+        if AS_ROWS in request.query:
+            names = await self._turns.take(records_by_name(self._fleet.names()))
+            name, peer = request.query.get(OF_NAME), request.query.get(OF_MACHINE)
+            rows = await self._turns.take(
+                rows_of(
+                    (records for records in names.values() if name in (None, records.name)),
+                    (
+                        n
+                        for n in (*nodes, *self._fleet.away(returning=True))
+                        if peer in (None, n.id)
+                    ),
+                )
+            )
+            return json_response(
+                ReleaseRows(rows=sorted(rows, key=urgency)[:5000], total=len(rows))
+            )
         return json_response(await self._turns.take(releases_of(self._fleet.names(), nodes)))
 
     async def _targets(self, request: web.Request) -> web.Response:

@@ -74,7 +74,11 @@ def node_report(record: NodeRecord, now: float) -> NodeReport:
             for held in holdings
             if held.chunk_count != 1 or layers_id(held.artifact) not in record.holdings
         ]
-    troubles = (held for held in holdings if held.state in _TROUBLE and held.reason != DELETED)
+    troubles: dict[str, str] = {
+        held.artifact: reworded(held.reason) or held.state
+        for held in holdings
+        if held.state in _TROUBLE and held.reason != DELETED
+    }
     return NodeReport(
         id=record.peer.id,
         host=record.peer.host,
@@ -90,7 +94,8 @@ def node_report(record: NodeRecord, now: float) -> NodeReport:
         manifest_format=record.manifest_format,
         deployment=record.deployment,
         machine=record.machine,
-        trouble=next((reworded(held.reason) or held.state for held in troubles), ""),
+        trouble=next(iter(troubles.values()), ""),
+        troubles=troubles,
     )
 
 

@@ -1,0 +1,327 @@
+"""What runs where: one row for each machine and NAME.
+
+Names say what is wanted on a machine, by the rules with which its node installs
+(strew.agent.install), and the node reports what is active. Commands that wait, `strew status`, the
+dashboard and the metrics are views of these rows. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from fnmatch import fnmatchcase
+from typing import Final, Literal
+
+import msgspec
+
+from strew.api.formats.values import NodeReport
+from strew.content.reference import Address
+from strew.discovery.announce.patterns import follows, name_of
+from strew.protocol.name_index import rank
+from strew.protocol.publication import PeerText, Publication, ReferenceText, is_withdrawn
+from strew.protocol.releases import (
+    CURRENT,
+    HOOK_FAILED,
+    RELEASES_MAX,
+    Deployment,
+    Release,
+    ReleaseState,
+    applies,
+    is_active_name,
+    is_pointer,
+    is_previous,
+    number_of,
+    reworded,
+)
+from strew.telemetry.steps import ROWS, Steps
+
+RowState = Literal["done", "running", "failed", "pending"]
+
+NOT_REPORTED: Final = "it does not report which version is active"
+"""The reason of a machine that runs release 0.1.0, or has never answered."""
+
+_UNKNOWN: Final = Deployment(layout="")
+
+
+class ReleaseRow(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """A NAME on a machine. `wave` is the machine's label, and `reference` the name that decides
+    what is `wanted` there. Artifacts and tags are empty if there are none, or they are unknown.
+
+    `hook` is that of the `active` version. `state` is the same if the wanted version is active, and
+    `pending` until then, or until a hook that has failed begins again. A machine that is away has
+    the row of its last report, `heard_s` seconds ago."""
+
+    name: str
+    id: PeerText
+    address: str
+    host_name: str
+    wave: str
+    layout: str
+    reference: ReferenceText
+    wanted: str
+    wanted_tag: str
+    active: str
+    active_tag: str
+    hook: ReleaseState | Literal[""]
+    state: RowState
+    reason: str
+    heard_s: float
+    is_away: bool
+    wanted_number: int = 0
+    active_number: int = 0
+    """The `version` of the record that decides, and of the one that the machine has acted on."""
+
+    @property
+    def is_trouble(self) -> bool:
+        """Whether the machine has failed, is away, or is held up for a known reason."""
+        return self.is_away or (self.state != "done" and bool(self.reason))
+
+
+class ReleaseRows(msgspec.Struct, frozen=True, kw_only=True):
+    """GET /api/v1/releases?rows=1: the first `rows` of `total`, by `urgency`."""
+
+    rows: list[ReleaseRow]
+    total: int
+
+
+def urgency(row: ReleaseRow) -> tuple[int, str, str, str]:
+    """Sort key: failures first, then machines that are stuck or away, and last those that are
+    done."""
+    if row.state == "failed":
+        place = 0
+    elif row.state == "done":
+        place = 3 if row.is_away else 4
+    else:
+        place = 1 if row.is_trouble else 2
+    return place, row.name, row.host_name, row.address
+
+
+class NameRecords:
+    """The records of one NAME, which give its row on each machine.
+
+    `of_file` gives the names of all NAMEs with a file name, the oldest first. Without it, a machine
+    with the layout `flat` stays `pending` if another NAME has taken the place of its file."""
+
+    def __init__(
+        self,
+        name: str,
+        records: Iterable[Publication],
+        of_file: Callable[[str], list[Publication]] = lambda _: [],
+    ) -> None:
+        """`records` may include other NAMEs, and withdrawn names."""
+        self.name = name
+        self._of_file = of_file
+        own = (r for r in records if name_of(r.reference) == name and not is_withdrawn(r))
+        self.records = sorted((r for r in own if r.name), key=rank, reverse=True)
+        """The newest first. Container images have no file name, and are not installed."""
+        self.pointers = [r for r in self.records if is_active_name(r.reference)]
+        self._tags = {r.artifact: _tag_of(r) for r in self.records if not is_pointer(r.reference)}
+        self._flat: dict[tuple[str, ...], Publication | None] = {}
+        self._followed: dict[tuple[str, ...], list[Publication]] = {}
+        """What is wanted with the layout `flat`, and the pointers that count, by patterns."""
+
+    def tag_of(self, record: Publication) -> str:
+        """The tag of the version that a record names; for a pointer the oldest one, or none."""
+        if is_pointer(record.reference):
+            return self._tags.get(record.artifact, "")
+        return _tag_of(record)
+
+    def wanted_on(self, node: NodeReport) -> Publication | None:
+        """The record that decides what is active on a machine; None if none does."""
+        return self._wanted(_Machine(node))
+
+    def row_of(self, node: NodeReport) -> ReleaseRow | None:
+        """The row of a machine; None if no version of this NAME is to be active there."""
+        return self._row(_Machine(node))
+
+    def _wanted(self, machine: _Machine) -> Publication | None:
+        patterns = machine.node.follows
+        if machine.deployment.layout != "releases":
+            if patterns not in self._flat:
+                self._flat[patterns] = self._newest_followed(patterns)
+            return self._flat[patterns]
+        if patterns not in self._followed:
+            self._followed[patterns] = self._followed_pointers(patterns)
+        for record in self._followed[patterns]:
+            if applies(record.reference, machine.wave, machine.number):
+                return record
+        return None
+
+    def _newest_followed(self, patterns: tuple[str, ...]) -> Publication | None:
+        """With the layout `flat`, the last published name counts, whichever wave it is for."""
+        record = _last_followed(self.records, patterns)
+        if record is None:
+            return None
+        rival = _last_followed(reversed(self._of_file(record.name)), patterns) or record
+        return record if rival.artifact == record.artifact else None
+
+    def _followed_pointers(self, patterns: tuple[str, ...]) -> list[Publication]:
+        """A machine that follows NAME:current takes part in the waves of versions that it gets."""
+        found = [record for record in self.pointers if follows(patterns, record.reference)]
+        if len(found) == len(self.pointers) or not follows(patterns, f"{self.name}:{CURRENT}"):
+            return found
+        fetched = {r.artifact for r in self.records if follows(patterns, r.reference)}
+        return [record for record in self.pointers if record.artifact in fetched]
+
+    def _row(self, machine: _Machine) -> ReleaseRow | None:
+        record = self._wanted(machine)
+        if record is None:
+            return None
+        node, release = machine.node, machine.release_for(self.name, record)
+        if release is None and machine.leaves_out(record):
+            return None
+        state, reason = machine.state_of(record, release)
+        wanted_tag = self.tag_of(record)
+        return ReleaseRow(
+            name=self.name,
+            id=node.id,
+            address=machine.address,
+            host_name=node.machine.name if node.machine is not None else "",
+            wave=machine.wave,
+            layout=machine.deployment.layout,
+            reference=record.reference,
+            wanted=record.artifact,
+            wanted_tag=wanted_tag,
+            active=release.artifact if release is not None else "",
+            active_tag=self._active_tag(release, record, wanted_tag),
+            hook=release.state if release is not None else "",
+            state=state,
+            reason=reason,
+            heard_s=node.heard_s,
+            is_away=node.away_s > 0.0,
+            wanted_number=record.version,
+            active_number=release.version if release is not None else 0,
+        )
+
+    def _active_tag(self, release: Release | None, wanted: Publication, wanted_tag: str) -> str:
+        """Equal contents under two tags are one version, so they have one tag in a row."""
+        if release is None:
+            return ""
+        if release.artifact == wanted.artifact and wanted_tag:
+            return wanted_tag
+        if is_pointer(f"{self.name}:{release.tag}"):
+            return self._tags.get(release.artifact, "")
+        return release.tag
+
+
+class _Machine:
+    """The report of a machine, prepared for the rows of many NAMEs."""
+
+    def __init__(self, node: NodeReport) -> None:
+        self.node = node
+        self.deployment = deployment = node.deployment or _UNKNOWN
+        self.address = str(Address(node.host, node.port))
+        self.wave, self.number = deployment.wave, number_of(node.id)
+        self._by_name: dict[str, list[Release]] = {}
+        for release in deployment.releases:
+            self._by_name.setdefault(release.name, []).append(release)
+        is_full = len(deployment.releases) >= RELEASES_MAX
+        self._reports_from = min(r.version for r in deployment.releases) if is_full else 0
+
+    def release_for(self, name: str, wanted: Publication) -> Release | None:
+        """What the machine reports as active. With the layout `flat`, it has a version for each
+        file name, and reports equal files under their last NAME only."""
+        own = self._by_name.get(name, ())
+        for release in reversed(own):
+            if release.artifact == wanted.artifact:
+                return release
+        if self.deployment.layout != "releases":
+            for other in self.deployment.releases:
+                if other.artifact == wanted.artifact and other.version > wanted.version:
+                    return self._replaced(name, other)
+        return max(own, key=lambda release: release.version, default=None)
+
+    def _replaced(self, name: str, other: Release) -> Release:
+        """The release of a NAME whose files are in place under another one."""
+        for release in self.deployment.replaced:
+            if (release.name, release.artifact) == (name, other.artifact):
+                return msgspec.structs.replace(release, version=other.version)
+        return Release(name=name, tag=CURRENT, artifact=other.artifact, version=other.version)
+
+    def leaves_out(self, record: Publication) -> bool:
+        """Whether a version is too old for the machine to report it, or to keep it."""
+        return record.version < self._reports_from or (
+            not is_pointer(record.reference)
+            and self.deployment.has_deleted(record.reference, record.version)
+        )
+
+    def state_of(self, wanted: Publication, release: Release | None) -> tuple[RowState, str]:
+        """The state of a row, and its reason."""
+        if release is None or release.artifact != wanted.artifact:
+            return "pending", self._obstacle(wanted)
+        if release.state != "failed":
+            return release.state, ""
+        if release.version < wanted.version and not self.node.away_s:
+            return "pending", ""  # it has not heard of the new record yet
+        return "failed", release.line or "its hook failed"
+
+    def _obstacle(self, wanted: Publication) -> str:
+        """Why a version is not there. Released trackers only report a machine's first trouble."""
+        node = self.node
+        reason = node.troubles.get(wanted.artifact, "") if node.troubles else node.trouble
+        if reason.startswith(reworded(HOOK_FAILED)):
+            return ""  # the hook of another version or NAME
+        return reason or ("" if node.deployment is not None else NOT_REPORTED)
+
+
+def records_by_name(names: Iterable[Publication]) -> Steps[dict[str, NameRecords]]:
+    """The records of each NAME of which something can be installed."""
+    by_name: dict[str, list[Publication]] = {}
+    by_file: dict[str, list[Publication]] = {}
+    for number, record in enumerate(sorted(names, key=rank)):
+        if number % ROWS == 0:
+            yield
+        if record.name and not is_withdrawn(record):
+            by_name.setdefault(name_of(record.reference), []).append(record)
+            by_file.setdefault(record.name, []).append(record)
+    found: dict[str, NameRecords] = {}
+    for number, (name, records) in enumerate(by_name.items()):
+        if number % ROWS == 0:
+            yield
+        found[name] = NameRecords(name, records, by_file.__getitem__)
+    return found
+
+
+def rows_of(names: Iterable[NameRecords], nodes: Iterable[NodeReport]) -> Steps[list[ReleaseRow]]:
+    """All rows of these NAMEs on these machines."""
+    by_name = {records.name: records for records in names}
+    matching: dict[str, list[str]] = {}
+    rows: list[ReleaseRow] = []
+    for node in nodes:
+        yield
+        machine = _Machine(node)
+        for number, name in enumerate(_followed(node.follows, by_name, matching), 1):
+            if number % ROWS == 0:
+                yield
+            if (row := by_name[name]._row(machine)) is not None:
+                rows.append(row)
+    return rows
+
+
+def _followed(
+    patterns: Iterable[str], names: dict[str, NameRecords], matching: dict[str, list[str]]
+) -> Iterator[str]:
+    """The NAMEs of which patterns may match a tag. `matching` keeps those of wild patterns."""
+    found: dict[str, None] = {}
+    for pattern in map(name_of, patterns):
+        if pattern in names:
+            found[pattern] = None
+        elif not set(pattern).isdisjoint("*?["):
+            if pattern not in matching:
+                matching[pattern] = [name for name in names if fnmatchcase(name, pattern)]
+            found |= dict.fromkeys(matching[pattern])
+    return iter(found)
+
+
+def _last_followed(records: Iterable[Publication], patterns: tuple[str, ...]) -> Publication | None:
+    """The first of these records that is followed; `previous` only if there is no other."""
+    previous = None
+    for record in records:
+        if follows(patterns, record.reference):
+            if not is_previous(record.reference):
+                return record
+            previous = previous or record
+    return previous
+
+
+def _tag_of(record: Publication) -> str:
+    return record.reference.rpartition(":")[2]
