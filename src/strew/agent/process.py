@@ -59,6 +59,7 @@ from strew.agent.links.links import Links
 from strew.agent.links.storing import StoreThread
 from strew.agent.links.watch import LinkWatch
 from strew.agent.observe.metrics import AgentMetrics, Readings, watch_event_loop
+from strew.agent.observe.release_metrics import FleetReleases
 from strew.agent.observe.telemetry_reporter import TelemetryReporter
 from strew.agent.observe.this_machine import ThisMachine
 from strew.agent.observe.tracing import tracing_of
@@ -257,10 +258,17 @@ class Process:
             self.buckets,
             self.port,
             self.gossiping.port if self.gossiping is not None else None,
+            self.follower.not_begun if self.follower is not None else tuple,
         )
         self.metrics.registry.register(self.readings)
+        self._refreshes = [self.readings.refresh]
         if self.tracker is not None:
             self.metrics.watch_tracker(self.tracker)
+            fleet = self.tracker.fleet
+            machines = partial(fleet.followers_of_names, self.clients)
+            releases = FleetReleases(self.driver, fleet.names, machines)
+            self.metrics.registry.register(releases)
+            self._refreshes.append(releases.refresh)
 
     def _connect_artifacts(self, into: Path | None) -> None:
         """What holds, keeps and deletes artifacts."""
@@ -609,7 +617,7 @@ class Process:
         )
         handlers |= {
             **by_gossip.gossip_handlers(),
-            **HealthHandlers(registries, self._why_not_ready, self.readings.refresh).handlers(),
+            **HealthHandlers(registries, self._why_not_ready, self._refreshes).handlers(),
             **NodeHandlers(node, gate).handlers(),
             **TransferHandlers(transfers, gate).handlers(),
             **self._content_handlers(fleet),

@@ -14,7 +14,7 @@ is current when it is back, and of two activations at the same time all machines
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Annotated, Literal
 
 import msgspec
@@ -39,10 +39,10 @@ Several may have the same number."""
 
 LABELS_MAX = 16
 RELEASES_MAX = 256
-"""Maximum number of releases that a node reports; it reports the last activated ones."""
+"""Maximum number of releases that a node reports; it reports the newest ones, and failures."""
 
 REPLACED_MAX = 16
-"""Maximum number of late results that a node reports (Deployment.replaced)."""
+"""Maximum number of late results that a node reports (Deployment.replaced), and of failures."""
 
 LABEL_PATTERN = r"^[a-z][a-z0-9_-]*=[a-z][a-z0-9_-]*\Z"
 
@@ -66,7 +66,8 @@ LabelText = Annotated[str, msgspec.Meta(pattern=LABEL_PATTERN, max_length=64)]
 
 class Release(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The active version of a NAME on a node. `version` is that of the record that activated it,
-    `line` the last line of its hook's output."""
+    `line` the last line of its hook's output. A version that `is_refused` could not be put into its
+    place, so it has failed without becoming active."""
 
     name: Annotated[str, msgspec.Meta(max_length=128)]
     tag: Annotated[str, msgspec.Meta(max_length=128)]
@@ -74,6 +75,7 @@ class Release(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     version: Count
     state: ReleaseState = "done"
     line: ReasonText = ""
+    is_refused: bool = False
 
 
 class Deleted(msgspec.Struct, frozen=True, kw_only=True):
@@ -89,19 +91,28 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     it always installs at once.
 
     `replaced` are the last versions whose hook ended only after another version had taken their
-    place. The history of their NAME takes the result from there."""
+    place. The history of their NAME takes the result from there.
+
+    `failures` are the last versions whose hook has failed and has not succeeded since, active or
+    not. They are kept apart from `replaced`, where a few of them would outvote the machines on
+    which the version has succeeded."""
 
     layout: Annotated[str, msgspec.Meta(max_length=32)] = "flat"
     labels: Annotated[tuple[LabelText, ...], msgspec.Meta(max_length=LABELS_MAX)] = ()
     releases: Annotated[tuple[Release, ...], msgspec.Meta(max_length=RELEASES_MAX)] = ()
     deleted: Annotated[tuple[Deleted, ...], msgspec.Meta(max_length=RELEASES_MAX)] = ()
     replaced: Annotated[tuple[Release, ...], msgspec.Meta(max_length=REPLACED_MAX)] = ()
+    failures: Annotated[tuple[Release, ...], msgspec.Meta(max_length=REPLACED_MAX)] = ()
 
     @property
     def wave(self) -> str:
         """The machine's wave; empty if it has no such label."""
         values = (label.partition("=") for label in self.labels)
         return next((value for key, _, value in values if key == WAVE_LABEL), "")
+
+    def failure_of(self, name: str, artifact: str) -> Release | None:
+        """How the hook of a version of NAME has failed; None if that is not among `failures`."""
+        return next((r for r in self.failures if (r.name, r.artifact) == (name, artifact)), None)
 
     def has_deleted(self, reference: str, version: int) -> bool:
         """Whether the node's settings do not keep what a record of this version names."""
@@ -183,12 +194,3 @@ def version_in(name: str, names: Iterable[Publication]) -> Publication | None:
         ),
         None,
     )
-
-
-def version_names(records: Mapping[str, Publication]) -> dict[tuple[str, str], Publication]:
-    """For each NAME and artifact, the oldest record with which it is a version."""
-    found: dict[tuple[str, str], Publication] = {}
-    for record in sorted(records.values(), key=lambda record: record.version, reverse=True):
-        if not is_withdrawn(record) and not is_pointer(record.reference):
-            found[record.reference.rpartition(":")[0], record.artifact] = record
-    return found

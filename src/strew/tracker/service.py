@@ -301,6 +301,8 @@ class Tracker:
             elif isinstance(write, DropNode):
                 if isinstance(event, AnnounceReceived):  # else it may live on, out of reach
                     self.fleet.mark_departed(write.peer, DEPARTED_S)
+                    if write.peer == event.announce.node and event.announce.deployment:
+                        self.followers.set_deployment(write.peer, event.announce.deployment)
                 self.observer.on_leave(write.peer, heard_s[write.peer])
                 if self._sync is not None:
                     self._sync.nodes.on_leave(write.peer)

@@ -275,6 +275,10 @@ class Follower:
         """Whether an artifact belongs in the folder."""
         return artifact in self._wanted
 
+    def not_begun(self) -> list[ArtifactId]:
+        """The artifacts whose download cannot begin because of the disk."""
+        return [artifact for artifact, (state, _) in self._reported.items() if state == "paused"]
+
     # --- checks ----------------------------------------------------------------------------------
 
     async def run(self) -> None:

@@ -27,7 +27,7 @@ import random
 import re
 import signal
 import tempfile
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, NamedTuple
@@ -58,11 +58,15 @@ from strew.protocol.releases import (
 )
 from strew.settings.hook import SHELL, Hook, hook_for
 from strew.settings.settings import Settings
-from strew.store.system.saved import NeededFile
+from strew.store.system.saved import NeededFile, SavedFile
 from strew.tasks import in_thread
 
 HOOKS_FILE = "hooks.json"
 STARTS_FILE = "hook-starts.json"
+FAILURES_FILE = "hook-failures.json"
+
+RECENT_KEPT = RELEASES_MAX // 4
+"""The releases that changed last are reported however old they are: a command may wait for them."""
 
 STARTS_MAX = 2
 """How often a hook is started without ending. Lower: one power cut makes it fail; higher: a
@@ -162,9 +166,15 @@ class Hooks:
         self._notes = notes
         self.on_success: Callable[[str, ArtifactId], None] = lambda name, artifact: None
         """Called with NAME and version when a hook succeeded, or none is set."""
-        self.deployment = Deployment(layout=settings.layout, labels=settings.label)
+        self._failures_file = SavedFile(path and path.with_name(FAILURES_FILE), list[Release])
+        self._saved_failures = tuple(self._failures_file.load() or ())[-REPLACED_MAX:]
+        self.deployment = Deployment(
+            layout=settings.layout, labels=settings.label, failures=self._saved_failures
+        )
         self._releases: dict[str, Release] = {}
-        """By place, the last one last."""
+        """By place."""
+        self._reported: dict[str, Release] = {}
+        """As many of these as a report takes, the last changed one last."""
         self._installed: dict[str, Installed] = {}
         """What each place has."""
         self._due: dict[str, Installed] = {}
@@ -178,6 +188,7 @@ class Hooks:
         self._reports_soon = False
         self._ended: dict[str, Ended] = self._file.load() or {}
         metrics.hooks_failed.set_function(self._count_failed)
+        metrics.installed = self._in_place
 
     def apply(self, settings: Settings) -> None:
         """Take over new hooks and labels. As after a restart, a hook runs for each installed
@@ -285,7 +296,8 @@ class Hooks:
 
     def refused(self, place: str, name: Name, record: Publication, reason: str) -> None:
         """Report that a version cannot be put into its place."""
-        self._report(place, Installed(name, record, Path(), record), "failed", reason, urgent=True)
+        release = _release(Installed(name, record, Path(), record), "failed", reason)
+        self._report_release(place, msgspec.structs.replace(release, is_refused=True), urgent=True)
 
     async def _run(self, place: str) -> None:
         """Run the hook for what is at a place, and again if that was replaced, or pushed again
@@ -301,6 +313,8 @@ class Hooks:
                 if place not in self._withdrawn:
                     self._ended[place] = ended
                 self._started.pop(place, None)
+                state: ReleaseState = "failed" if ended.problem else "done"
+                self._note_result(_release(due, state, reworded(_failure_text(ended))))
                 await in_thread(self._save_end)
                 self._metrics.hook_ended("failed" if ended.problem else "done")
                 now = self._due.get(place)
@@ -336,6 +350,18 @@ class Hooks:
         """Save that a hook has ended. Its starts count until that is on disk."""
         if self._file.save(self._ended):
             self._starts_file.save(self._started)
+        failures = self.deployment.failures
+        if failures != self._saved_failures and self._failures_file.save(list(failures)):
+            self._saved_failures = failures
+
+    def _note_result(self, release: Release) -> None:
+        """Remember a failed hook beyond the time of its version, until it succeeds."""
+        known = self.deployment.failure_of(release.name, release.artifact)
+        failures = [other for other in self.deployment.failures if other is not known]
+        if release.state == "failed":
+            failures.append(release)
+        last = tuple(failures[-REPLACED_MAX:])
+        self.deployment = msgspec.structs.replace(self.deployment, failures=last)
 
     def report_deleted(self, deleted: tuple[Deleted, ...]) -> None:
         """Report the versions that this machine's settings do not keep."""
@@ -348,6 +374,7 @@ class Hooks:
         """Forget what was installed at other places, and is not any more."""
         for place in self._releases.keys() - places:
             del self._releases[place]
+            self._reported.pop(place, None)
             self._installed.pop(place, None)
             self._ended.pop(place, None)
             self._started.pop(place, None)
@@ -363,6 +390,10 @@ class Hooks:
             for place, installed in self._installed.items()
             if is_followed(installed.record)
         }
+
+    def _in_place(self) -> Iterator[Release]:
+        """The version in each place, whatever became of its hook."""
+        return (_release(installed, "done") for installed in self._installed.values())
 
     def _count_failed(self) -> int:
         """For how many places the last hook failed."""
@@ -410,12 +441,20 @@ class Hooks:
         urgent: bool = False,
     ) -> None:
         """Report what is installed at a place, with the next report if it is not `urgent`."""
-        release = _release(installed, state, line)
+        self._report_release(place, _release(installed, state, line), urgent=urgent)
+
+    def _report_release(self, place: str, release: Release, *, urgent: bool) -> None:
         if self._releases.get(place) == release:
             return
-        self._releases.pop(place, None)
-        self._releases[place] = release
-        last = tuple(self._releases.values())[-RELEASES_MAX:]
+        reported = self._reported
+        reported.pop(place, None)
+        reported[place] = self._releases[place] = release
+        if len(reported) > RELEASES_MAX:
+            earlier = list(reported)[:-RECENT_KEPT]
+            del reported[min(earlier, key=lambda other: _importance(reported[other]))]
+        if release.state == "done":
+            self._note_result(release)
+        last = tuple(reported.values())
         self.deployment = msgspec.structs.replace(self.deployment, releases=last)
         self._driver.tell(DeploymentChanged(self.deployment))
         if urgent:
@@ -514,6 +553,11 @@ def _release(installed: Installed, state: ReleaseState, line: str = "") -> Relea
         state=state,
         line=line[:REASON_CHARS_MAX],
     )
+
+
+def _importance(release: Release) -> tuple[bool, int]:
+    """Sort key: the oldest release that is done is the first to be left out of a full report."""
+    return release.state != "done", release.version
 
 
 def _for_record(ended: Ended, record: Publication) -> Ended:

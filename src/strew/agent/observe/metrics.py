@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Never, get_args
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
@@ -25,6 +25,7 @@ from strew import __version__
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.observe.image_pulls import ImagePulls
+from strew.agent.observe.release_metrics import ActiveVersions
 from strew.agent.observe.sampling import Sampler
 from strew.content.digest import ArtifactId
 from strew.discovery.gossip.protocol import Message
@@ -36,6 +37,7 @@ from strew.net.limits import Buckets
 from strew.net.port import Port
 from strew.net.sealing import DatagramFault
 from strew.protocol.messages import Ban, Banned
+from strew.protocol.releases import Release
 from strew.security.trust.policy import RefusalKind
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
@@ -60,8 +62,8 @@ _log = Logger(__name__)
 
 
 class AgentMetrics:
-    """The Prometheus metrics of an agent, in a registry of its own. Labels never contain ids or
-    addresses."""
+    """The Prometheus metrics of an agent, in a registry of its own. Labels never contain the
+    ids or addresses of machines."""
 
     def __init__(self) -> None:
         registry = self.registry = CollectorRegistry()
@@ -135,6 +137,9 @@ class AgentMetrics:
             buckets=(0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5),
         )
         self.lagged = lag.observe
+        self.installed: Callable[[], Iterable[Release]] = tuple
+        """Gives the version in each place of a node that follows names."""
+        registry.register(ActiveVersions(lambda: self.installed()))
         ProcessCollector(registry=registry)
 
     def _transfers(self, registry: CollectorRegistry) -> None:
@@ -210,7 +215,10 @@ class Readings(Collector):
         buckets: Buckets,
         port: Port,
         datagrams: DatagramPort | None,
+        not_begun: Callable[[], Iterable[ArtifactId]] = tuple,
     ) -> None:
+        """`not_begun` gives the artifacts whose download cannot begin because of the disk."""
+        self._not_begun = not_begun
         self._settings = settings
         self._driver = driver
         self._store = store
@@ -238,10 +246,11 @@ class Readings(Collector):
         under_way = [
             transfer for transfer in self._transfers.values() if not transfer.finished.done()
         ]
+        waiting = len(set(self._not_begun()) - {transfer.artifact for transfer in under_way})
         about = "Active downloads, including paused ones"
-        yield GaugeMetricFamily("strew_transfers_active", about, len(under_way))
+        yield GaugeMetricFamily("strew_transfers_active", about, len(under_way) + waiting)
         about = "Downloads paused by a disk error or a full disk"
-        paused = sum(transfer.stage == "paused" for transfer in under_way)
+        paused = sum(transfer.stage == "paused" for transfer in under_way) + waiting
         yield GaugeMetricFamily("strew_transfers_paused", about, paused)
         about = "Downloads that verify or install data that is already on this machine"
         local = sum(transfer.stage in ("reusing", "finishing") for transfer in under_way)

@@ -39,9 +39,12 @@ from strew.api.formats.mirror_values import (
     ReadingRequest,
 )
 from strew.api.formats.releases import ReleaseReport
+from strew.api.formats.rows import ReleaseRow, ReleaseRows
 from strew.api.formats.values import (
     ACCESS,
+    ALL_NAMES,
     ALONE,
+    AS_ROWS,
     AWAY,
     BASE,
     BASE_TOKEN,
@@ -55,6 +58,7 @@ from strew.api.formats.values import (
     HEARTBEAT_S,
     HELD,
     LENGTHS,
+    OF_NAME,
     PACK,
     PEM,
     PLACE,
@@ -266,9 +270,17 @@ class NodeClient(Connection):
         reports = await self._get_json(f"/api/v1/nodes?{AWAY}=1{query}", list[NodeReport])
         return [report for report in reports if report.away_s]
 
-    async def releases(self) -> list[ReleaseReport]:
-        """The active versions, wave by wave. NotFoundError from a version without this route."""
-        return await self._get_json("/api/v1/releases", list[ReleaseReport])
+    async def releases(self, *, with_pushed: bool = False) -> list[ReleaseReport]:
+        """The active versions, wave by wave; `with_pushed`, also of NAMEs that were only pushed.
+        NotFoundError from a version without this route."""
+        query = f"?{ALL_NAMES}=1" if with_pushed else ""
+        return await self._get_json(f"/api/v1/releases{query}", list[ReleaseReport])
+
+    async def release_rows(self, name: str) -> list[ReleaseRow]:
+        """The first rows of a NAME, failures first. NotFoundError or ProtocolError from a version
+        without rows."""
+        path = f"/api/v1/releases?{AS_ROWS}=1&{OF_NAME}={name}"
+        return (await self._get_json(path, ReleaseRows)).rows
 
     async def history(self, name: str, *, held: bool = False) -> HistoryReport:
         """The history of a NAME. Only with `held` are versions without a tag looked for among the

@@ -7,9 +7,12 @@ dashboard and the metrics are views of these rows. This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from bisect import bisect_left
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from fnmatch import fnmatchcase
-from typing import Final, Literal
+from itertools import chain, islice, takewhile
+from statistics import median_low
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
@@ -38,6 +41,9 @@ RowState = Literal["done", "running", "failed", "pending"]
 
 NOT_REPORTED: Final = "it does not report which version is active"
 """The reason of a machine that runs release 0.1.0, or has never answered."""
+
+ROWS_MAX: Final = 5000
+"""Rows in one answer: about 3 MB."""
 
 _UNKNOWN: Final = Deployment(layout="")
 
@@ -69,6 +75,8 @@ class ReleaseRow(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     wanted_number: int = 0
     active_number: int = 0
     """The `version` of the record that decides, and of the one that the machine has acted on."""
+    earlier_failures: tuple[Release, ...] = ()
+    """Other versions than the wanted one whose hook has failed on this machine."""
 
     @property
     def is_trouble(self) -> bool:
@@ -83,16 +91,37 @@ class ReleaseRows(msgspec.Struct, frozen=True, kw_only=True):
     total: int
 
 
+class AlikeRows(NamedTuple):
+    """The rows of a NAME on `machines` that report the same; `row` is that of the first. Most
+    machines of a fleet do, so counts need far fewer steps than there are rows."""
+
+    row: ReleaseRow
+    machines: list[NodeReport]
+
+    def rows(self) -> Iterator[ReleaseRow]:
+        """The row of each machine."""
+        for node in self.machines:
+            yield msgspec.structs.replace(
+                self.row,
+                id=node.id,
+                address=str(Address(node.host, node.port)),
+                host_name=_host_name(node),
+                heard_s=node.heard_s,
+            )
+
+
 def urgency(row: ReleaseRow) -> tuple[int, str, str, str]:
     """Sort key: failures first, then machines that are stuck or away, and last those that are
     done."""
+    return _rank_of(row), row.name, row.host_name, row.address
+
+
+def _rank_of(row: ReleaseRow) -> int:
     if row.state == "failed":
-        place = 0
-    elif row.state == "done":
-        place = 3 if row.is_away else 4
-    else:
-        place = 1 if row.is_trouble else 2
-    return place, row.name, row.host_name, row.address
+        return 0
+    if row.state == "done":
+        return 2 if row.is_away else 4 if row.earlier_failures else 5
+    return 1 if row.is_trouble else 3
 
 
 class NameRecords:
@@ -171,25 +200,31 @@ class NameRecords:
             return None
         state, reason = machine.state_of(record, release)
         wanted_tag = self.tag_of(record)
+        active = release if release is not None and not release.is_refused else None
         return ReleaseRow(
             name=self.name,
             id=node.id,
             address=machine.address,
-            host_name=node.machine.name if node.machine is not None else "",
+            host_name=_host_name(node),
             wave=machine.wave,
             layout=machine.deployment.layout,
             reference=record.reference,
             wanted=record.artifact,
             wanted_tag=wanted_tag,
-            active=release.artifact if release is not None else "",
-            active_tag=self._active_tag(release, record, wanted_tag),
-            hook=release.state if release is not None else "",
+            active=active.artifact if active is not None else "",
+            active_tag=self._active_tag(active, record, wanted_tag),
+            hook=active.state if active is not None else "",
             state=state,
             reason=reason,
             heard_s=node.heard_s,
             is_away=node.away_s > 0.0,
             wanted_number=record.version,
             active_number=release.version if release is not None else 0,
+            earlier_failures=tuple(
+                failure
+                for failure in machine.deployment.failures
+                if failure.name == self.name and failure.artifact != record.artifact
+            ),
         )
 
     def _active_tag(self, release: Release | None, wanted: Publication, wanted_tag: str) -> str:
@@ -211,35 +246,31 @@ class _Machine:
         self.deployment = deployment = node.deployment or _UNKNOWN
         self.address = str(Address(node.host, node.port))
         self.wave, self.number = deployment.wave, number_of(node.id)
-        self._by_name: dict[str, list[Release]] = {}
+        self.by_name: dict[str, list[Release]] = {}
         for release in deployment.releases:
-            self._by_name.setdefault(release.name, []).append(release)
+            self.by_name.setdefault(release.name, []).append(release)
+        self._by_artifact = {release.artifact: release for release in deployment.releases}
         is_full = len(deployment.releases) >= RELEASES_MAX
-        self._reports_from = min(r.version for r in deployment.releases) if is_full else 0
+        self.reports_from = median_low(r.version for r in deployment.releases) if is_full else 0
+        """A node with more NAMEs than it can report leaves out none that is newer than this."""
 
     def release_for(self, name: str, wanted: Publication) -> Release | None:
         """What the machine reports as active. With the layout `flat`, it has a version for each
         file name, and reports equal files under their last NAME only."""
-        own = self._by_name.get(name, ())
+        own = self.by_name.get(name, ())
         for release in reversed(own):
             if release.artifact == wanted.artifact:
                 return release
-        if self.deployment.layout != "releases":
-            for other in self.deployment.releases:
-                if other.artifact == wanted.artifact and other.version > wanted.version:
-                    return self._replaced(name, other)
+        other = self._by_artifact.get(wanted.artifact)
+        if other and other.version > wanted.version and self.deployment.layout != "releases":
+            done = Release(name=name, tag=CURRENT, artifact=other.artifact, version=0)
+            failure = self.deployment.failure_of(name, other.artifact)
+            return msgspec.structs.replace(failure or done, version=other.version)
         return max(own, key=lambda release: release.version, default=None)
-
-    def _replaced(self, name: str, other: Release) -> Release:
-        """The release of a NAME whose files are in place under another one."""
-        for release in self.deployment.replaced:
-            if (release.name, release.artifact) == (name, other.artifact):
-                return msgspec.structs.replace(release, version=other.version)
-        return Release(name=name, tag=CURRENT, artifact=other.artifact, version=other.version)
 
     def leaves_out(self, record: Publication) -> bool:
         """Whether a version is too old for the machine to report it, or to keep it."""
-        return record.version < self._reports_from or (
+        return record.version < self.reports_from or (
             not is_pointer(record.reference)
             and self.deployment.has_deleted(record.reference, record.version)
         )
@@ -281,35 +312,105 @@ def records_by_name(names: Iterable[Publication]) -> Steps[dict[str, NameRecords
     return found
 
 
-def rows_of(names: Iterable[NameRecords], nodes: Iterable[NodeReport]) -> Steps[list[ReleaseRow]]:
-    """All rows of these NAMEs on these machines."""
-    by_name = {records.name: records for records in names}
-    matching: dict[str, list[str]] = {}
-    rows: list[ReleaseRow] = []
+def alike_rows_of(
+    names: Iterable[NameRecords], nodes: Iterable[NodeReport]
+) -> Steps[dict[str, list[AlikeRows]]]:
+    """All rows of these NAMEs on these machines, by NAME."""
+    followed = _FollowedNames(names)
+    yield
+    groups: dict[Hashable, list[NodeReport]] = {}
     for node in nodes:
+        groups.setdefault(followed.likeness(node), []).append(node)
         yield
-        machine = _Machine(node)
-        for number, name in enumerate(_followed(node.follows, by_name, matching), 1):
+    found: dict[str, list[AlikeRows]] = {}
+    for machines in groups.values():
+        machine = _Machine(machines[0])
+        for number, records in enumerate(followed.on(machine)):
             if number % ROWS == 0:
                 yield
-            if (row := by_name[name]._row(machine)) is not None:
-                rows.append(row)
+            if (row := records._row(machine)) is not None:
+                found.setdefault(row.name, []).append(AlikeRows(row, machines))
+    return found
+
+
+def most_urgent(groups: Iterable[AlikeRows], limit: int) -> Steps[ReleaseRows]:
+    """The first `limit` of these rows by `urgency`."""
+    by_rank: dict[int, list[AlikeRows]] = {}
+    total = 0
+    for number, group in enumerate(groups, 1):
+        if number % ROWS == 0:
+            yield
+        by_rank.setdefault(_rank_of(group.row), []).append(group)
+        total += len(group.machines)
+    rows = (row for place in sorted(by_rank) for group in by_rank[place] for row in group.rows())
+    first: list[ReleaseRow] = []
+    for row in islice(rows, limit):
+        first.append(row)
+        if len(first) % ROWS == 0:
+            yield
+    return ReleaseRows(rows=sorted(first, key=urgency), total=total)
+
+
+def rows_of(names: Iterable[NameRecords], nodes: Iterable[NodeReport]) -> Steps[list[ReleaseRow]]:
+    """All rows of these NAMEs on these machines, one by one."""
+    rows: list[ReleaseRow] = []
+    for group in chain.from_iterable((yield from alike_rows_of(names, nodes)).values()):
+        rows += group.rows()
+        yield
     return rows
 
 
-def _followed(
-    patterns: Iterable[str], names: dict[str, NameRecords], matching: dict[str, list[str]]
-) -> Iterator[str]:
-    """The NAMEs of which patterns may match a tag. `matching` keeps those of wild patterns."""
-    found: dict[str, None] = {}
-    for pattern in map(name_of, patterns):
-        if pattern in names:
-            found[pattern] = None
-        elif not set(pattern).isdisjoint("*?["):
-            if pattern not in matching:
-                matching[pattern] = [name for name in names if fnmatchcase(name, pattern)]
-            found |= dict.fromkeys(matching[pattern])
-    return iter(found)
+class _FollowedNames:
+    """Finds the NAMEs that may have a row on a machine, without trying all of them."""
+
+    def __init__(self, names: Iterable[NameRecords]) -> None:
+        ordered = sorted((records for records in names if records.records), key=_newest)
+        self._by_name = {records.name: records for records in reversed(ordered)}
+        self._matching: dict[str, list[NameRecords]] = {}
+        """By the NAME of a wild pattern, the newest first."""
+        groups = (r.reference.rpartition(".")[2] for known in ordered for r in known.pointers)
+        self._shares = sorted({int(group) for group in groups if group.isdecimal()})
+        """The highest machine number of each wave that is a share."""
+
+    def likeness(self, node: NodeReport) -> Hashable:
+        """Equal for machines with equal rows. What a hook printed counts only if it failed."""
+        deployment = node.deployment or _UNKNOWN
+        releases = [
+            r if r.state == "failed" else (r.name, r.tag, r.artifact, r.version, r.state)
+            for r in (*deployment.releases, *deployment.failures)
+        ]
+        return (
+            (node.follows, node.away_s > 0.0, node.trouble, *node.troubles.items()),
+            (deployment.layout, deployment.wave, deployment.deleted, len(deployment.releases)),
+            bisect_left(self._shares, number_of(node.id)),
+            *releases,
+        )
+
+    def on(self, machine: _Machine) -> Iterable[NameRecords]:
+        """The NAMEs that a machine reports, and those that it follows and would report."""
+        patterns = list(map(name_of, machine.node.follows))
+        found = {n: self._by_name[n] for n in (*machine.by_name, *patterns) if n in self._by_name}
+        for pattern in patterns:
+            if not set(pattern).isdisjoint("*?["):
+                recent = takewhile(
+                    lambda records: _newest(records) >= machine.reports_from, self._match(pattern)
+                )
+                found.update((records.name, records) for records in recent)
+        return found.values()
+
+    def _match(self, pattern: str) -> list[NameRecords]:
+        if pattern not in self._matching:
+            names = self._by_name.items()
+            self._matching[pattern] = [known for name, known in names if fnmatchcase(name, pattern)]
+        return self._matching[pattern]
+
+
+def _newest(records: NameRecords) -> int:
+    return records.records[0].version
+
+
+def _host_name(node: NodeReport) -> str:
+    return node.machine.name if node.machine is not None else ""
 
 
 def _last_followed(records: Iterable[Publication], patterns: tuple[str, ...]) -> Publication | None:

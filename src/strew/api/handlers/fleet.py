@@ -15,10 +15,18 @@ from aiohttp import hdrs, web
 
 from strew.api.client.arriving import Arriving
 from strew.api.client.client import Clients
-from strew.api.formats.releases import releases_of
-from strew.api.formats.rows import ReleaseRows, records_by_name, rows_of, urgency
+from strew.api.formats.releases import ReleaseReport, releases_of
+from strew.api.formats.rows import (
+    ROWS_MAX,
+    NameRecords,
+    ReleaseRows,
+    alike_rows_of,
+    most_urgent,
+    records_by_name,
+)
 from strew.api.formats.values import (
     ACCESS,
+    ALL_NAMES,
     AS_ROWS,
     AWAY,
     BASE,
@@ -71,6 +79,10 @@ class Fleet(Protocol):
     async def deployments(self, clients: Clients) -> list[NodeReport]:
         """All living nodes, with what is installed on each. Those that do not announce it are
         asked."""
+
+    async def followers_of_names(self, clients: Clients | None) -> list[NodeReport]:
+        """The machines that have rows: those that follow names, here or away, each with its last
+        report. With `clients`, those that do not announce it are asked."""
 
     async def ask_reasons(self, artifact: ArtifactId, clients: Clients) -> bool:
         """Ask some members that have failed with a container image why, for the next report.
@@ -241,25 +253,25 @@ class FleetHandlers:
             return self._fleet.nodes()
         return await self._fleet.deployments(self._clients)
 
-    async def _releases(self, request: web.Request) -> web.Response:
-        nodes = await self._with_deployments()
+    async def _releases(self, request: web.Request) -> web.StreamResponse:
         if AS_ROWS in request.query:
-            names = await self._turns.take(records_by_name(self._fleet.names()))
-            name, peer = request.query.get(OF_NAME), request.query.get(OF_MACHINE)
-            rows = await self._turns.take(
-                rows_of(
-                    (records for records in names.values() if name in (None, records.name)),
-                    (
-                        n
-                        for n in (*nodes, *self._fleet.away(returning=True))
-                        if peer in (None, n.id)
-                    ),
-                )
-            )
-            return json_response(
-                ReleaseRows(rows=sorted(rows, key=urgency)[:5000], total=len(rows))
-            )
-        return json_response(await self._turns.take(releases_of(self._fleet.names(), nodes)))
+            return await self._rows(request)
+        nodes = await self._fleet.followers_of_names(self._clients)
+        names, with_pushed = self._fleet.index.records(), ALL_NAMES in request.query
+        reports = await self._turns.take(releases_of(names, nodes, with_pushed=with_pushed))
+        return await send_json(request, await self._turns.take(encoding(map(_readable, reports))))
+
+    async def _rows(self, request: web.Request) -> web.StreamResponse:
+        name, peer = request.query.get(OF_NAME), request.query.get(OF_MACHINE)
+        nodes = await self._fleet.followers_of_names(self._clients)
+        index = self._fleet.index
+        if name is None:
+            names = [*(await self._turns.take(records_by_name(index.present()))).values()]
+        else:
+            names = [NameRecords(name, index.of_name(name), index.of_file)]
+        asked = (node for node in nodes if peer in (None, node.id))
+        rows = await self._turns.take(_readable_rows(names, asked))
+        return await send_json(request, await self._turns.take(encoding_with(rows, "rows")))
 
     async def _targets(self, request: web.Request) -> web.Response:
         return json_response(await self._turns.take(self._fleet.targets(caller_of(request))))
@@ -279,6 +291,24 @@ class FleetHandlers:
         make = encode_recording if RECORDING in request.query else _encode_report
         body = await in_thread(make, recording)
         return web.Response(body=body, content_type="application/json")
+
+
+def _readable_rows(names: Iterable[NameRecords], nodes: Iterable[NodeReport]) -> Steps[ReleaseRows]:
+    rows = yield from alike_rows_of((n for n in names if may_read_all_tags(n.name)), nodes)
+    return (yield from most_urgent((g for name in sorted(rows) for g in rows[name]), ROWS_MAX))
+
+
+def _readable(report: ReleaseReport) -> ReleaseReport:
+    """The gate cuts out the waves that the caller may not read."""
+    if may_read_all_tags(report.name):
+        return report
+    return ReleaseReport(name=report.name, references=report.references, waves=report.waves)
+
+
+def may_read_all_tags(name: str) -> bool:
+    """Whether the caller may read the rows of a NAME, which tell of all its tags."""
+    limit = limit_of_caller()
+    return limit is None or limit.has(f"{name}:*")
 
 
 def _base_in(request: web.Request) -> ArtifactId | None:

@@ -26,8 +26,11 @@ from strew.api.formats.mirror_values import (
 )
 from strew.api.formats.problem import CONTENT_TYPE, Problem
 from strew.api.formats.releases import ReleaseReport
+from strew.api.formats.rows import ReleaseRows
 from strew.api.formats.values import (
     ACCESS,
+    ALL_NAMES,
+    AS_ROWS,
     AWAY,
     BASE,
     CHANGES,
@@ -37,6 +40,8 @@ from strew.api.formats.values import (
     DIRECT,
     DRAFT,
     HELD,
+    OF_MACHINE,
+    OF_NAME,
     PACK,
     PEM,
     PORT,
@@ -178,7 +183,11 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "members": DescribedOperation(
         "The members by gossip, and the state of gossip and hash table.", MembersReport
     ),
-    "releases": DescribedOperation("The active versions, wave by wave.", list[ReleaseReport]),
+    "releases": DescribedOperation(
+        "The active versions, wave by wave, or one row for each machine and name.",
+        (list[ReleaseReport], ReleaseRows),
+        query=(ALL_NAMES, AS_ROWS, OF_NAME, OF_MACHINE),
+    ),
     "history": DescribedOperation(
         "Who changed a name, its last activations, and where a rollback leads.",
         HistoryReport,

@@ -1,7 +1,7 @@
 """The HTTP server of a process: its routes, with health, metrics and the OpenAPI document."""
 
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import cache
 from typing import Any
@@ -17,6 +17,7 @@ from strew.api.server.gate import Gate, Handler
 from strew.content.manifest import MANIFEST_BYTES_MAX
 from strew.net.web import HEAD_BYTES_MAX, IDLE_S
 from strew.security.access.routes import route_of
+from strew.tasks import together
 
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 """The format that every version of Prometheus reads."""
@@ -29,10 +30,10 @@ class HealthHandlers:
         self,
         registries: Sequence[CollectorRegistry],
         why_not_ready: Callable[[], str],
-        refresh: Callable[[], Awaitable[None]] | None = None,
+        refreshes: Sequence[Callable[[], Coroutine[Any, Any, None]]] = (),
     ) -> None:
-        """`refresh` is called before metrics are collected, for what takes long to read."""
-        self._refresh = refresh
+        """`refreshes` are called before metrics are collected, for what takes long to read."""
+        self._refreshes = refreshes
         self._registries = registries
         self._why_not_ready = why_not_ready
 
@@ -49,8 +50,7 @@ class HealthHandlers:
         return web.Response(text="ready\n")
 
     async def _metrics(self, _request: web.Request) -> web.Response:
-        if self._refresh is not None:
-            await self._refresh()
+        await together(refresh() for refresh in self._refreshes)
         body = b"".join(map(generate_latest, self._registries))
         return web.Response(body=body, headers={"Content-Type": METRICS_TYPE})
 

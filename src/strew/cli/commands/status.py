@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, Any
 
 from strew.api.client.client import NodeClient
-from strew.api.formats.releases import ReleaseReport
 from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
@@ -22,6 +21,7 @@ from strew.cli.terminal.screen import Screen
 from strew.cli.terminal.tables import table
 from strew.cli.views.image_mirror import IDLE_MIRRORS
 from strew.cli.views.live import LiveView
+from strew.cli.views.releases import earlier_failure_lines, release_lines
 from strew.cli.views.transfer import (
     done_of,
     reason_of,
@@ -34,7 +34,7 @@ from strew.client.connection import connected
 from strew.client.fleet.addresses import address_of, name_of
 from strew.client.fleet.sites import Site, limit_lines, sites_of
 from strew.client.fleet.status import FleetStatus, find, fleet_status, reference_in, transfer_status
-from strew.client.output.text import counted, first_few, one_line, short_id, travelled
+from strew.client.output.text import counted, first_few, one_line, travelled
 from strew.content.reference import Reference
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name, is_mirror_pattern
@@ -49,7 +49,7 @@ from strew.version import rank
 app = command_app(
     "status",
     "Show the progress of each node for an artifact; slow nodes are last, with the cause. "
-    "Without an artifact, list the nodes of the fleet and its transfers.",
+    "Without an artifact, list the releases, failures first, the nodes and the transfers.",
 )
 
 WATCH_EVERY_S = 1.0
@@ -118,6 +118,7 @@ async def _load(
         return _overview(fleet), fleet.facts()
     state = await transfer_status(client, wanted, trackerless=trackerless)
     lines = _swarm(state.found.shown, state.report, state.nodes, state.machines, state.away)
+    lines += earlier_failure_lines(state.earlier_failures)
     if state.sites:
         lines += ["", *site_table(state.sites), *limit_lines(state.limited)]
     return [*lines, *map(_conflict, state.conflicts)], state.facts()
@@ -126,13 +127,12 @@ async def _load(
 def _overview(fleet: FleetStatus) -> list[str]:
     away = sorted(fleet.away, key=lambda node: node.away_s)
     nodes = sorted(fleet.nodes, key=lambda node: node.site)
-    lines = _fleet([*away, *nodes]) + _versions(fleet.nodes) + _idle_mirrors(fleet.nodes)
+    lines = release_lines(fleet.releases)
+    lines += _fleet([*away, *nodes]) + _versions(fleet.nodes) + _idle_mirrors(fleet.nodes)
     lines += _not_sharing(fleet.nodes)
     lines += _in_clear(fleet)
     if sites := sites_of(nodes):
         lines += ["", *_sites(sites), *limit_lines(sites)]
-    if fleet.releases:
-        lines += ["", *_active(fleet.releases)]
     if fleet.transfers:
         outside = [
             f"{one_line(transfer.reference)} {transfer.name}"
@@ -169,22 +169,6 @@ def _with_sites(
         (*row[:place], site or "-", *row[place:])
         for row, site in zip((titles, *rows), ("SITE", *sites), strict=True)
     ]
-
-
-def _active(releases: list[ReleaseReport]) -> list[str]:
-    rows = [
-        (
-            release.name,
-            wave.wave,
-            wave.version or short_id(wave.artifact),
-            f"{wave.done} of {wave.machines}",
-            str(wave.failed or "-"),
-        )
-        for release in releases
-        for wave in release.waves
-    ]
-    titles = ("RELEASE", "WAVE", "ACTIVE", "ON", "FAILED")
-    return table([titles, *rows], cuts=("RELEASE", "ACTIVE", "WAVE"))
 
 
 def _conflict(lost: Publication) -> str:

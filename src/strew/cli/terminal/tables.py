@@ -30,6 +30,7 @@ def table(
     cuts: Sequence[Column] = (),
     drops: Sequence[Column] = (),
     notes: Sequence[str] = (),
+    notes_title: str = "WHY",
     columns: int | None = None,
 ) -> list[str]:
     """Lines of a table whose first row has the titles. Columns in `right` are aligned right.
@@ -42,7 +43,7 @@ def table(
     cells = [list(map(clean, row)) for row in rows]
     notes = list(map(one_line, notes)) if any(notes) else []
     if notes and columns is None:
-        cells = [[*row, note] for row, note in zip(cells, ("WHY", *notes), strict=True)]
+        cells = [[*row, note] for row, note in zip(cells, (notes_title, *notes), strict=True)]
 
     def places(wanted: Iterable[Column]) -> list[int]:
         return [cells[0].index(column) if isinstance(column, str) else column for column in wanted]

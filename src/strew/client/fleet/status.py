@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.releases import ReleaseReport
+from strew.api.formats.rows import ReleaseRow
 from strew.api.formats.values import NodeReport, StateReport, SwarmNode, SwarmReport
 from strew.client.connection import Found, connected, resolve
 from strew.client.fleet.addresses import with_addresses
@@ -24,6 +25,7 @@ from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, 
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_address, is_image_name, is_name_of
 from strew.protocol.publication import Publication
+from strew.protocol.releases import HOOK_FAILED, HOOK_RUNS, Release, reworded
 from strew.settings.settings import Settings
 from strew.telemetry.places import Place
 from strew.telemetry.view import MachineRow, TransferSummary
@@ -43,6 +45,8 @@ class TransferStatus(msgspec.Struct, frozen=True):
     sites: list[Place]
     limited: list[Site]
     """The sites of the fleet that have a rate limit."""
+    earlier_failures: list[tuple[ReleaseRow, Release]] = []
+    """The machines on which the hook of this version has failed, and that want another one now."""
 
     def facts(self) -> dict[str, Any]:
         """The fields for --json."""
@@ -52,6 +56,10 @@ class TransferStatus(msgspec.Struct, frozen=True):
             "conflicts": [msgspec.to_builtins(conflict) for conflict in self.conflicts],
             "nodes": [_facts(node) | _cause(self.machines.get(node.id)) for node in self.nodes],
             "away_nodes": away_facts(self.away),
+            "earlier_failures": [
+                {"node": row.id, "address": row.address, "name": row.host_name, "why": failure.line}
+                for row, failure in self.earlier_failures
+            ],
             "sites": msgspec.to_builtins(self.sites),
             "limited_sites": msgspec.to_builtins(self.limited),
         }
@@ -71,7 +79,8 @@ class FleetStatus(msgspec.Struct, frozen=True):
     def facts(self) -> dict[str, Any]:
         """The fields for --json."""
         return {
-            "releases": [msgspec.to_builtins(release) for release in self.releases],
+            "releases": [msgspec.to_builtins(r) for r in self.releases if r.is_activated],
+            "troubles": [msgspec.to_builtins(row) for r in self.releases for row in r.troubles],
             "nodes": [msgspec.to_builtins(node) for node in self.nodes],
             "away_nodes": away_facts(self.away),
             "transfers": [msgspec.structs.asdict(transfer) for transfer in self.transfers],
@@ -122,10 +131,13 @@ async def transfer_status(
     watched = await fetch_board(client, found.artifact, trackerless=trackerless)
     rows = {row.id: row for row in watched.machines}
     is_shared = _is_shared(found.reference, report)
+    whole = {node.id: (node.state, node.reason) for node in report.nodes}
     if is_shared:
-        whole = {node.id: node.state for node in report.nodes}
         report = await _only_of(found.reference, report, client, trackerless=trackerless)
-        rows = {n.id: rows[n.id] for n in report.nodes if n.id in rows and n.state == whole[n.id]}
+    of_name = [] if trackerless else await _rows(client, found.reference)
+    report = _with_hooks(report, of_name)
+    unchanged = (node.id for node in report.nodes if (node.state, node.reason) == whole[node.id])
+    rows = {peer: rows[peer] for peer in unchanged if peer in rows}
     listed = {node.id for node in report.nodes}
     # an artifact that is given by its id may have names, too
     named = found.reference or next(iter(report.references), "")
@@ -137,7 +149,52 @@ async def transfer_status(
     lost = [c for c in await _conflicts(client) if c.reference == found.reference]
     sites = watched.by_site()
     limited = await limited_sites(client, trackerless=trackerless) if sites else []
-    return TransferStatus(found, report, nodes, rows, away, lost, sites, limited)
+    failures = [
+        (row, failure)
+        for row in of_name
+        for failure in row.earlier_failures
+        if failure.artifact == found.artifact
+    ]
+    return TransferStatus(found, report, nodes, rows, away, lost, sites, limited, failures)
+
+
+async def _rows(client: NodeClient, reference: str) -> list[ReleaseRow]:
+    """The rows of a version's NAME; none from older versions, which know the hooks of an artifact
+    only."""
+    if not reference or is_image_name(reference):
+        return []
+    try:
+        return await client.release_rows(name_of(reference))
+    except (NotFoundError, ProtocolError, UsageError):
+        return []
+
+
+def _with_hooks(report: SwarmReport, rows: Iterable[ReleaseRow]) -> SwarmReport:
+    """The report with the hook's result from the rows, on machines where its version is active."""
+    old = report.summary
+    active = {r.id: r for r in rows if r.wanted == old.artifact and r.state != "pending"}
+    nodes = tuple(_with_hook(n, active[n.id]) if n.id in active else n for n in report.nodes)
+    if nodes == report.nodes:
+        return report
+    from strew.tracker.view.summaries import summary_of  # takes long to import
+
+    summary = summary_of(old.artifact, old.size_bytes, old.chunk_count, nodes)
+    summary = replace(summary, missing=old.missing, away=old.away)
+    return replace(report, nodes=nodes, summary=summary)
+
+
+def _with_hook(node: SwarmNode, row: ReleaseRow) -> SwarmNode:
+    """What a machine reports of its files, such as a repair, comes before its hook."""
+    is_in_hook = node.reason == HOOK_RUNS or node.reason.startswith(HOOK_FAILED)
+    if row.is_away or not (is_in_hook or node.state == "seeding"):
+        return node
+    if row.state == "done":
+        done = replace(node, state="seeding", reason="", cause="", why="", remedy="")
+        return done if is_in_hook else node
+    if row.state == "failed":
+        reason = row.reason.replace(reworded(HOOK_FAILED), HOOK_FAILED, 1)
+        return replace(node, state="failed", reason=reason, done_s=None)
+    return replace(node, state="fetching", reason=HOOK_RUNS, done_s=None)
 
 
 def _is_shared(reference: str, report: SwarmReport) -> bool:
@@ -255,7 +312,7 @@ async def _transfers(client: NodeClient) -> list[TransferSummary]:
 async def _releases(client: NodeClient) -> list[ReleaseReport]:
     """Active versions; none from older versions of strew."""
     try:
-        return await client.releases()
+        return await client.releases(with_pushed=True)
     except (NotFoundError, ProtocolError, UsageError):
         return []
 

@@ -251,7 +251,7 @@ class FleetView:
             nodes[node.id] = node
             if node.deployment is not None:
                 self._deployments[node.id] = msgspec.structs.replace(node.deployment, releases=())
-                self.followers.set_layout(node.id, node.deployment.layout)
+                self.followers.set_deployment(node.id, node.deployment)
             if node.machine is not None:
                 self.followers.set_host_name(node.id, node.machine.name)
         self.sites.set_members(answers)
@@ -260,6 +260,13 @@ class FleetView:
         for _ in self.sites.update(self._clock()):
             await pace.step()
         return list(map(self._with_site, nodes.values()))
+
+    async def followers_of_names(self, clients: Clients | None) -> list[NodeReport]:
+        living = await self.deployments(clients) if clients is not None else self.nodes()
+        found = {node.id: self.followers.completed(node) for node in living if node.follows}
+        # a machine may have left while others were asked
+        found |= {node.id: node for node in self.away(returning=True)}
+        return list(found.values())
 
     def away(self, *, returning: bool = False) -> list[NodeReport]:
         self.update_followers()  # one that left just now is not in `nodes`

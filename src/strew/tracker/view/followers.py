@@ -48,6 +48,11 @@ AWAY_FOR_S: Final = 7 * 86_400.0
 AWAY_MAX: Final = 20_000
 """Machines that are remembered while they are away; those that left first are dropped."""
 
+RELEASES_KEPT_MAX: Final = 50_000
+"""Reported releases that are saved, over all machines: 7 MB. Beyond that, what is active is
+forgotten first for machines that are here and will report it again, then for those that left
+first."""
+
 FORGET_AFTER_S: Final = 3600.0
 """No machine is forgotten in the first hour of a process: the clock may have been wrong at boot."""
 
@@ -55,7 +60,8 @@ FORGET_AFTER_S: Final = 3600.0
 class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
     """What is remembered of a machine. `heard_s`: the unix time at which it last showed that it
     lives; 0 while it is here. `came_s`: when it came here last, if that is known. `layout`: the
-    one that it reported last; empty if it has reported none."""
+    one that it reported last; empty if it has reported none. Released versions read only that,
+    and not the whole `deployment`."""
 
     host: str
     port: int
@@ -65,6 +71,7 @@ class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
     heard_s: float = 0.0
     came_s: float = 0.0
     layout: str = ""
+    deployment: Deployment | None = None
 
 
 Saved = dict[PeerId, KnownFollower | tuple[str, ...]]
@@ -136,11 +143,8 @@ class Followers:
             self._replaced.remove(peer.id)
             self._changed()
         name = machine.name if machine is not None else ""
-        layout = record.deployment.layout if record.deployment is not None else ""
-        follower = KnownFollower(
-            peer.host, peer.port, record.follows, peer.zone, name, layout=layout
-        )
-        self._set_here(peer.id, follower)
+        follower = KnownFollower(peer.host, peer.port, record.follows, peer.zone, name)
+        self._set_here(peer.id, _with_deployment(follower, record.deployment))
         self._is_first &= not record.follows
 
     def on_leave(self, peer: PeerId, heard_s: float) -> None:
@@ -185,11 +189,20 @@ class Followers:
         if follower is not None and name:
             self._set_here(peer, msgspec.structs.replace(follower, name=name))
 
-    def set_layout(self, peer: PeerId, layout: str) -> None:
-        """A member was asked for its layout, which gossip does not carry."""
+    def set_deployment(self, peer: PeerId, deployment: Deployment) -> None:
+        """A member was asked what is installed on it, which gossip does not carry, or a node has
+        reported that as it left."""
         follower = self._here.get(peer)
         if follower is not None:
-            self._set_here(peer, msgspec.structs.replace(follower, layout=layout))
+            self._set_here(peer, _with_deployment(follower, deployment))
+
+    def completed(self, node: NodeReport) -> NodeReport:
+        """The report of a member that has not answered, with what it answered last."""
+        follower = self._here.get(node.id)
+        if follower is None or node.deployment is not None:
+            return node
+        machine = node.machine or MachineFacts(name=follower.name)
+        return msgspec.structs.replace(node, deployment=_deployment_of(follower), machine=machine)
 
     def forget(self, machine: str) -> None:
         """A machine was evicted: it is given by its id, host name, HOST or HOST:PORT."""
@@ -219,13 +232,11 @@ class Followers:
 
     def _set_member(self, member: Member) -> None:
         known = next((known[member.id] for known in self._known() if member.id in known), None)
-        name, layout = (known.name, known.layout) if known is not None else ("", "")
+        name, deployment = (known.name, _deployment_of(known)) if known else ("", None)
         was_here = self._returning.pop(member.id, None) is not None
         self._is_first &= not (member.follows and (was_here or self.joins_others))
-        follower = KnownFollower(
-            member.host, member.port, member.follows, member.zone, name, layout=layout
-        )
-        self._set_here(member.id, follower)
+        follower = KnownFollower(member.host, member.port, member.follows, member.zone, name)
+        self._set_here(member.id, _with_deployment(follower, deployment))
 
     def _set_here(self, peer: PeerId, follower: KnownFollower) -> None:
         if not follower.follows:
@@ -236,7 +247,9 @@ class Followers:
         before = self._here.get(peer)
         came_s = before.came_s if before is not None else self._clock()
         follower = msgspec.structs.replace(follower, came_s=came_s)
-        if before == follower:
+        if before is not None and _with_deployment(before, follower.deployment) == follower:
+            self._changes += before.deployment != follower.deployment  # the counts stay valid
+            self._here[peer] = follower  # so that an equal deployment is not in memory twice
             return
         self._drop_away(peer)
         address = follower.host, follower.port
@@ -370,6 +383,17 @@ class Followers:
         saved: Saved = {**self._away, **returning, **self._here}
         for peer in self._replaced:
             saved.pop(peer, None)
+        room = RELEASES_KEPT_MAX
+        for peer in (*reversed(self._away), *returning, *self._here):
+            follower = saved.get(peer)
+            if isinstance(follower, KnownFollower) and (deployment := follower.deployment):
+                count = _release_count(deployment)
+                room -= count
+                if room < 0 and count:
+                    bare = Deployment(layout=deployment.layout, labels=deployment.labels)
+                    saved[peer] = follower = _with_deployment(follower, bare)
+                    if peer in self._away:
+                        self._away[peer] = follower
         await in_thread(self._file.save, saved)
 
     def _read(self) -> None:
@@ -383,6 +407,21 @@ class Followers:
                 self._returning[peer] = msgspec.structs.replace(known, heard_s=now)
                 self._last_at[known.host, known.port] = peer
         self._saved_changes = self._changes
+
+
+def _with_deployment(follower: KnownFollower, deployment: Deployment | None) -> KnownFollower:
+    layout = deployment.layout if deployment is not None else ""
+    return msgspec.structs.replace(follower, layout=layout, deployment=deployment)
+
+
+def _deployment_of(follower: KnownFollower) -> Deployment | None:
+    """Released versions have saved only the layout."""
+    return follower.deployment or (Deployment(layout=follower.layout) if follower.layout else None)
+
+
+def _release_count(deployment: Deployment) -> int:
+    lists = deployment.releases, deployment.deleted, deployment.replaced, deployment.failures
+    return sum(map(len, lists))
 
 
 def _report(peer: PeerId, follower: KnownFollower, now: float) -> NodeReport:
@@ -399,7 +438,7 @@ def _report(peer: PeerId, follower: KnownFollower, now: float) -> NodeReport:
         up_s=0.0,
         heard_s=silent_s,
         lease_s=0.0,
-        deployment=Deployment(layout=follower.layout) if follower.layout else None,
+        deployment=_deployment_of(follower),
         machine=MachineFacts(name=follower.name),
         away_s=silent_s,
     )
