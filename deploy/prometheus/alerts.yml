@@ -32,6 +32,16 @@ groups:
           summary: "{{ $labels.instance }} has a new version whose hook failed"
           remedy: /usr/share/doc/strew/docs/monitoring.md#strewcommandfailed
 
+      # A rollout in its --pause looks like one that has stopped: keep "for" above the longest pause.
+      - alert: StrewRolloutStopped
+        expr: strew_rollout_stopped > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the rollout of {{ $labels.name }} has failed or stays on some waves; see 'strew status'"
+          remedy: /usr/share/doc/strew/docs/monitoring.md#strewrolloutstopped
+
       # 5 minutes after the last byte: 2 until the window is empty, and 3 more. A machine that
       # verifies or installs what it has needs no byte; version 0.1.0 does not report that.
       - alert: StrewTransferStalled

@@ -8,7 +8,7 @@ import re
 import shutil
 import subprocess
 import threading
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -42,12 +42,20 @@ class Family:
     """What a metric is: its kind, and of each label the values it may have."""
 
     kind: str
-    labels: dict[str, set[str]] = field(default_factory=dict)
+    labels: dict[str, Container[str]] = field(default_factory=dict)
     tracker_only: bool = False
 
 
 OPS = {row.op for row in ROUTES} | {"unknown"}
 STATUSES = {str(status) for status in range(200, 600)}
+
+
+class Artifacts:
+    def __contains__(self, text: str) -> bool:
+        return re.fullmatch("blake3:[0-9a-f]{64}", text) is not None
+
+
+VERSION = {"version": {"1"}, "artifact": Artifacts()}
 
 TABLE = {
     "strew_build_info": Family("gauge", {"version": {__version__}}),
@@ -88,6 +96,16 @@ TABLE = {
     "strew_event_loop_lag_seconds": Family("histogram"),
     "strew_tracker_requests": Family("counter", {"op": OPS, "code": STATUSES}),
     "strew_tracker_request_seconds": Family("histogram", {"op": OPS}),
+    "strew_active_version_info": Family("gauge", {"name": {"app"}, **VERSION}),
+    "strew_release_info": Family(
+        "gauge", {"name": {"app"}, "wave": {"flat"}, **VERSION}, tracker_only=True
+    ),
+    "strew_release_machines": Family(
+        "gauge",
+        {"name": {"app"}, "state": {"done", "running", "failed", "pending", "away"}},
+        tracker_only=True,
+    ),
+    "strew_rollout_stopped": Family("gauge", {"name": {"app"}}, tracker_only=True),
     "strew_tracker_nodes": Family("gauge", tracker_only=True),
     "strew_tracker_nodes_missing": Family("gauge", tracker_only=True),
     "strew_tracker_nodes_away": Family("gauge", tracker_only=True),
@@ -103,7 +121,7 @@ FOREIGN = re.compile(r"process_\w+")
 BORN = re.compile(r"strew_\w+_created")
 """When a counter began: told beside each by the client library."""
 
-LATER = {"op", "code", "version", "folder"}
+LATER = {"op", "code", "version", "folder", "name", "artifact"}
 """Labels of which not every value has a sample from the start, or everywhere."""
 
 

@@ -29,7 +29,7 @@ def node(
     peer: PeerId, version: str, state: ReleaseState = "done", *, wave: str = "", layout: str = ""
 ) -> NodeReport:
     release = Release(
-        name="app", tag=version, artifact=artifact_id(version), version=1, state=state, line="why"
+        name="app", tag=version, artifact=artifact_id(version), version=9, state=state, line="why"
     )
     return NodeReport(
         id=peer,
@@ -54,10 +54,14 @@ def node(
 VERSIONS = (named("1.2", "1.2", 1), named("1.3", "1.3", 3))
 
 
-def test_machines_with_the_flat_layout_count_where_they_are_the_only_ones() -> None:
+def test_machines_with_the_flat_layout_count_for_the_version_that_they_install() -> None:
     names = [*VERSIONS, named("current", "1.2", 4)]
     [release] = at_once(releases_of(names, [node(PEERS[0], "1.2", layout="flat")]))
     assert [(wave.machines, wave.done) for wave in release.waves] == [(1, 1)]
+    staged = [*names, named("1.4", "1.4", 5)]
+    [release] = at_once(releases_of(staged, [node(PEERS[0], "1.4", layout="flat")]))
+    waves = [(wave.wave, wave.version, wave.machines, wave.done) for wave in release.waves]
+    assert waves == [("flat", "1.4", 1, 1), ("100%", "1.2", 0, 0)]
 
 
 def test_a_wave_counts_its_own_machines_and_names_those_that_failed() -> None:
@@ -85,7 +89,7 @@ def test_a_wave_counts_its_own_machines_and_names_those_that_failed() -> None:
         (wave.version, wave.machines, wave.done, wave.running, wave.failed)
         for wave in release.waves
     ]
-    assert rows == [("1.3", 1, 1, 0, 0), ("1.3", 5, 2, 1, 1), ("1.2", 10, 10, 0, 0)]
+    assert rows == [("1.3", 1, 1, 0, 0), ("1.3", 6, 3, 1, 1), ("1.2", 10, 10, 0, 0)]
     first, second, last = (wave.wave for wave in release.waves)
     assert (first, last) == ("canary", "100%") and second.endswith("%")
     [failure] = release.waves[1].failures
@@ -94,3 +98,7 @@ def test_a_wave_counts_its_own_machines_and_names_those_that_failed() -> None:
 
 def test_without_an_activation_there_is_no_release() -> None:
     assert at_once(releases_of(VERSIONS, [node(PEERS[0], "1.3")])) == []
+    flat = [node(PEERS[0], "1.3", layout="flat")]
+    assert at_once(releases_of(VERSIONS, flat)) == []
+    [pushed] = at_once(releases_of(VERSIONS, flat, with_pushed=True))
+    assert (pushed.references, pushed.changed) == (("app:1.3",), "published")

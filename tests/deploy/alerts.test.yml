@@ -229,3 +229,22 @@ tests:
             exp_annotations:
               summary: busy has an event loop that is 200ms late
               remedy: /usr/share/doc/strew/docs/monitoring.md#streweventlooplate
+
+  - name: a rollout that was cancelled, and one that pauses for 20 minutes after each wave
+    interval: 1m
+    input_series:
+      - series: 'strew_rollout_stopped{job="strew", instance="tracker", name="cancelled"}'
+        values: 1x60
+      - series: 'strew_rollout_stopped{job="strew", instance="tracker", name="pausing"}'
+        values: 1x20 0 1x20 0x20
+    alert_rule_test:
+      - eval_time: 29m
+        alertname: StrewRolloutStopped
+        exp_alerts: []
+      - eval_time: 40m
+        alertname: StrewRolloutStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, job: strew, instance: tracker, name: cancelled}
+            exp_annotations:
+              summary: the rollout of cancelled has failed or stays on some waves; see 'strew status'
+              remedy: /usr/share/doc/strew/docs/monitoring.md#strewrolloutstopped

@@ -28,7 +28,7 @@ SCRAPE_S = 15
 HEALTHY_MIN = 30
 """Before the cause begins; longer than any window."""
 
-OVER_MIN = 20
+OVER_MIN = 35
 
 CLEARS_MIN = 16
 """After the cause has ended; just longer than any window."""
@@ -37,6 +37,7 @@ ONSETS: dict[str, dict[str, tuple[float, float, float, float]]] = {
     "StrewProcessDown": {"up": (1, 0, 0, 0)},
     "StrewMachinesAway": {"strew_tracker_nodes_away": (0, 0, 1, 0)},
     "StrewCommandFailed": {"strew_commands_failed": (0, 0, 1, 0)},
+    "StrewRolloutStopped": {'strew_rollout_stopped{name="app"}': (0, 0, 1, 0)},
     "StrewTransferStalled": {
         "strew_transfers_active": (1, 0, 1, 0),
         "strew_transfers_paused": (0, 0, 0, 0),

@@ -11,8 +11,9 @@ from strew.discovery.announce.records import NodeRecord
 from strew.discovery.gossip.protocol import Member, MemberState
 from strew.protocol.forgotten import reference_for, stand_in
 from strew.protocol.name_index import NameIndex
-from strew.tracker.view.followers import COMES_BACK_S, Followers
-from tests.discovery.announce.makers import record
+from strew.protocol.releases import Deployment, Release
+from strew.tracker.view.followers import COMES_BACK_S, FILE, Followers
+from tests.discovery.announce.makers import artifact_id, record
 from tests.tracker.members import member
 
 APP = {"follows": ("app:*",)}
@@ -323,3 +324,54 @@ async def test_who_is_not_waited_for_after_a_restart_is_away(tmp_path: Path) -> 
     after.set_members([member(1)])
     after.set_gone([member(2, state=MemberState.DEAD)])
     assert [machine.id for machine in after.away()] == [member(2).id]
+
+
+def deployed(number: int, names: int = 1) -> NodeRecord:
+    releases = tuple(
+        Release(name=f"app{n}", tag="1", artifact=artifact_id("1"), version=1) for n in range(names)
+    )
+    return replace(
+        record(number, **APP), deployment=Deployment(layout="releases", releases=releases)
+    )
+
+
+def away_with(number: int, names: int, followers: Followers, clock: Clock) -> None:
+    followers.on_announce(deployed(number, names))
+    followers.on_leave(deployed(number).peer.id, clock.now)
+
+
+async def test_the_file_is_shared_with_released_versions(tmp_path: Path) -> None:
+    """They read and write the layout only."""
+
+    class Released(msgspec.Struct):
+        host: str
+        port: int
+        follows: tuple[str, ...]
+        heard_s: float = 0.0
+        layout: str = ""
+
+    clock, path = Clock(), tmp_path / FILE
+    away_with(1, 1, followers := Followers(tmp_path, clock, steady=clock), clock)
+    await followers.keep(last=True)
+    [machine] = Followers(tmp_path, clock, steady=clock).away()
+    assert machine.deployment == Deployment(
+        layout="releases", releases=deployed(1).deployment.releases
+    )
+    saved = msgspec.json.decode(path.read_bytes(), type=dict[str, Released])
+    path.write_bytes(msgspec.json.encode(saved))
+    [machine] = Followers(tmp_path, clock, steady=clock).away()
+    assert machine.deployment == Deployment(layout="releases")
+
+
+async def test_those_that_left_first_lose_their_releases_if_there_are_too_many(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("strew.tracker.view.followers.RELEASES_KEPT_MAX", 25)
+    clock = Clock()
+    followers = Followers(tmp_path, clock, steady=clock)
+    for number in (1, 2, 3):
+        away_with(number, 10, followers, clock)
+    await followers.keep(last=True)
+    for view in (followers, Followers(tmp_path, clock, steady=clock)):
+        kept = [(m.deployment.layout, len(m.deployment.releases)) for m in view.away()]
+        assert kept == [("releases", 0), ("releases", 10), ("releases", 10)]
