@@ -60,7 +60,7 @@ def test_the_layout_outlives_a_restart_of_the_tracker(
             [file] = serve.data.rglob("followers")
             saved = json.loads(file.read_text())
             for follower in saved.values():
-                del follower["layout"]
+                del follower["layout"], follower["deployment"]
             file.write_text(json.dumps(saved))
         serve.start()
         done = push(fleet, serve, 1, "--stage")

@@ -12,6 +12,7 @@ from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.install import following
 from strew.agent.process import Process
 from strew.content.digest import ArtifactId
+from strew.errors import DiskError
 from strew.node import Remembered
 from strew.protocol.messages import Closed, swarm_key_of
 from strew.security.trust.policy import Anchor
@@ -182,6 +183,26 @@ async def test_a_missing_disk_is_waited_for(
         assert not into.exists(), "it would fill the disk below"
         assert transfer_gauges(node) == {"active": 1, "paused": 1}
         monkeypatch.setattr(Unmounted, "problem", "")
+        await until(lambda: content(into / "app") == NEW)
+        await until(lambda: transfer_gauges(node) == {"active": 0, "paused": 0})
+
+
+async def test_a_version_that_has_no_room_to_begin_counts_as_paused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse(*_: object) -> None:
+        raise DiskError("cannot save the minimum version: the disk is full")
+
+    into = tmp_path / "into"
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=into) as node,
+    ):
+        with monkeypatch.context() as full:
+            full.setattr(node.trusting, "begin", refuse)
+            artifact = publish(origin, write(tmp_path / "1/app", NEW), "app:1").artifact
+            await until(lambda: state_told(node, artifact, origin) == "paused")
+            assert transfer_gauges(node) == {"active": 1, "paused": 1}
         await until(lambda: content(into / "app") == NEW)
         await until(lambda: transfer_gauges(node) == {"active": 0, "paused": 0})
 

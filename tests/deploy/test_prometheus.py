@@ -57,6 +57,7 @@ INSTANCES = {
     "StrewProcessDown": "n1",
     "StrewMachinesAway": "serve",
     "StrewCommandFailed": "failing",
+    "StrewRolloutStopped": "serve",
     "StrewTransferStalled": "stuck",
     "StrewTransferPaused": "small",
     "StrewDiskLow": "small",
