@@ -132,7 +132,7 @@ def waves_of(records: NameRecords, groups: Iterable[AlikeRows]) -> tuple[Release
     installs an activated version under its own tag counts for the pointer to that version."""
     pointers = sorted(records.pointers, key=lambda record: _rank(record.reference))
     counted: dict[str, list[AlikeRows]] = {record.reference: [] for record in pointers}
-    by_artifact = {record.artifact: record.reference for record in pointers}
+    by_artifact: dict[str, str] = {record.artifact: record.reference for record in pointers}
     for group in groups:
         reference = group.row.reference
         if reference not in counted:
