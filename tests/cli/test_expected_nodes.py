@@ -17,6 +17,7 @@ from strew.client.fleet.waiting import (
     START_S,
 )
 from strew.client.push.expected_nodes import ExpectedNodes
+from strew.protocol.releases import HOOK_RUNS
 from strew.tracker.view.summaries import summary_of
 from tests.telemetry.boards import ARTIFACT, peer
 
@@ -62,12 +63,19 @@ def test_followers_are_waited_for_and_nodes_that_join_later_are_not() -> None:
     assert (nodes.done, nodes.total, nodes.is_over(NOW_S + 1.0)) == (2, 2, True)
 
 
-def test_a_node_keeps_its_time_while_its_hook_runs() -> None:
+def test_a_node_is_not_done_while_its_hook_runs() -> None:
     nodes = ExpectedNodes(NOW_S, NOW_S)
     nodes.update(report(node(1, "seeding", done_s=0.5), node(2)), NOW_S + 1.0)
-    nodes.update(report(node(1, reason="its hook runs"), node(2, "seeding")), NOW_S + 2.0)
-    first = next(iter(nodes.machines.values()))
-    assert (first.is_done, first.node.done_s, first.node.reason) == (True, 0.5, "")
+    nodes.update(report(node(1, reason=HOOK_RUNS), node(2, "seeding")), NOW_S + 2.0)
+    assert (nodes.done, nodes.is_over(NOW_S + 2.0)) == (1, False)
+
+
+@pytest.mark.parametrize(("cause", "is_over"), [("", False), ("cut-off", True), ("stalled", True)])
+def test_a_running_hook_is_no_stall_while_its_node_is_heard(cause: str, is_over: bool) -> None:
+    nodes = ExpectedNodes(NOW_S, NOW_S)
+    nodes.update(report(node(1, reason=HOOK_RUNS)), NOW_S)
+    nodes.update(report(node(1, reason=HOOK_RUNS, cause=cause)), NOW_S + 2 * STALLED_S)
+    assert nodes.is_over(NOW_S + 2 * STALLED_S) is is_over
 
 
 def test_nodes_that_reconnect_to_a_restarted_tracker_count() -> None:

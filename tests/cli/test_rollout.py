@@ -115,8 +115,8 @@ class Tracker(NodeClient):
 async def test_the_wait_ends_if_no_tracker_can_take_over(error: StrewError) -> None:
     settings = load({}, environ={}, role="client").settings
     rollout = Rollout(Tracker(1, error), settings, "app", ARTIFACT)
-    named = await rollout.publish("current")
-    rollout.client = Tracker(2, error)
+    named = await rollout.pointing.publish("current")
+    rollout.pointing.client = Tracker(2, error)
     with pytest.raises(type(error)):
         async with asyncio.timeout(2 * waiting.TRACKER_S):
             await rollout.wait(named, [machine(1)])

@@ -128,6 +128,7 @@ class NodeRequests:
         # machines that keep versions side by side may all be away
         current = f"{name_of(reference)}:{CURRENT}"
         may_activate = self._gossip.joined_index().get(current) is not None
+        follows_current = follower_of([current])
         manifest_format: int = NEWEST_FORMAT
         namesakes = self._namesakes(reference)
         follows_namesake = follower_of(namesakes)
@@ -142,6 +143,9 @@ class NodeRequests:
                 replacing += not has_releases and follows_namesake(node.follows)
                 if node.machine is not None and node.machine.trusts:
                     distrusting += not any(key in node.machine.trusts for key in keys)
+            elif follows_current(node.follows):
+                may_activate = True
+                manifest_format = min(manifest_format, node.manifest_format)
         return CheckReport(
             free_bytes=free_bytes,
             manifest_format=manifest_format,

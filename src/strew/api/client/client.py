@@ -292,6 +292,12 @@ class NodeClient(Connection):
         """Members by gossip, also if the node is a tracker."""
         return await self._get_json("/api/v1/gossip/nodes", list[NodeReport])
 
+    async def remembers_away(self) -> bool:
+        """Whether an empty result of `away` means that no machine is away. A version that does not
+        know such machines answers with the living ones, and it is one of those itself."""
+        reports = await self._get_json(f"/api/v1/nodes?{AWAY}=1", list[NodeReport])
+        return all(report.away_s for report in reports)
+
     async def node(self) -> NodeSnapshot:
         """The present state of the node."""
         body = await self._exchange(

@@ -10,28 +10,34 @@ from strew.protocol.releases import HOOK_FAILED, HOOK_RUNS
 
 
 async def report_for(
-    reference: str, report: SwarmReport, client: NodeClient, *, trackerless: bool = False
+    reference: str,
+    report: SwarmReport,
+    client: NodeClient,
+    *,
+    trackerless: bool = False,
+    pointer: str = "",
 ) -> SwarmReport:
-    """The report in which `follows`, and the state of a hook, refer to this name. Its summary is
-    still that of the artifact."""
-    if report.references in ((), (reference,)):
+    """The report in which `follows`, and the state of a hook, refer to this name and the `pointer`
+    to it. Its summary is still that of the artifact."""
+    own = {reference, pointer or reference}
+    if own.issuperset(report.references):
         return report
     name = name_of(reference)
     is_shared = any(name_of(other) != name for other in report.references)
-    has_hooks = is_shared and any(map(_is_in_hook, report.nodes))
+    has_hooks = is_shared and any(map(is_in_hook, report.nodes))
     asked = client.gossip_nodes() if trackerless else client.nodes(deployments=has_hooks)
-    is_follower = follower_of([reference])
+    is_follower = follower_of(own)
     followers = {machine.id: machine for machine in await asked if is_follower(machine.follows)}
     nodes = []
     for node in report.nodes:
         machine = followers.get(node.id)
-        if machine and _is_in_hook(node) and _is_for_others(machine, name, report.summary.artifact):
+        if machine and is_in_hook(node) and _is_for_others(machine, name, report.summary.artifact):
             node = replace(node, state="seeding", reason="", cause="", why="", remedy="")
         nodes.append(replace(node, follows=machine is not None))
     return replace(report, nodes=tuple(nodes))
 
 
-def _is_in_hook(node: SwarmNode) -> bool:
+def is_in_hook(node: SwarmNode) -> bool:
     """Whether a machine has the files, and a hook runs or has failed."""
     return node.reason == HOOK_RUNS or node.reason.startswith(HOOK_FAILED)
 

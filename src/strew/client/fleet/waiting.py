@@ -51,10 +51,11 @@ disconnect; nodes try to reconnect every 30 s."""
 
 START_S: Final = 60.0
 """A machine that does not begin to download or to activate, has no connections, or lacks chunks
-that no node has. Hooks of --run have their own timeout."""
+that no node has."""
 
 STALLED_S: Final = 300.0
-"""Any other machine that receives nothing. Lower: one that waits for a slow origin has failed."""
+"""Any other machine that receives nothing. Lower: one that waits for a slow origin has failed. A
+machine whose hook runs is not stalled as long as it is heard: the hook has its own timeout."""
 
 # --- asking --------------------------------------------------------------------------------------
 

@@ -2,27 +2,34 @@
 
 Expected are the nodes that followed the name when it was published, also the one that it was pushed
 to, and those that were away then and return, or reconnect to a tracker that has just started; with
---expect, all nodes that follow it. Nodes that keep one version of each file are no longer expected
-once a later one was published. A node is done when it has reported so since the publication. It has
-failed when it reports a failure, or makes no progress for the times in strew.client.fleet.waiting.
-Slow nodes are waited for. If the user has given a deadline, so are nodes whose link may be away.
-Times are seconds of a monotonic clock.
+--expect, all nodes that follow it. A node that is forgotten is no longer expected, nor is one that
+keeps one version of each file once a later one was published.
+
+A node has the files when it has reported so since the publication. Its download has failed when it
+reports a failure, or makes no progress for the times in strew.client.fleet.waiting. Slow nodes are
+waited for. If the user has given a deadline, so are nodes whose link may be away.
+
+Once a node has the files, its row of the name decides (strew.client.release.wave_progress). The
+download decides alone where there is no such row: for staged versions, images, and nodes that do
+not report what is active. Times are seconds of a monotonic clock.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Final
 
-import msgspec
-
-from strew.api.formats.values import SwarmNode, SwarmReport
+from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
 from strew.client.fleet import waiting
+from strew.client.fleet.of_name import is_in_hook
 from strew.client.fleet.waiting import Machine, Roster, StallTimer
+from strew.client.release.wave_progress import WaveMachine, WaveProgress
+from strew.client.release.waves import keeps_versions
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name
 from strew.protocol.releases import HOOK_FAILED, HOOK_RUNS
-from strew.telemetry.stragglers import DOCTOR, FAILED, PORT_CLOSED, parted
+from strew.telemetry.stragglers import DOCTOR, FAILED, INSTALLING, PORT_CLOSED, parted
 
 SILENT = frozenset(("stalled", "cut-off", "ended"))
 """Causes of machines that do not report any more."""
@@ -35,16 +42,23 @@ GONE_S: Final = 10.0
 @dataclass(slots=True)
 class ExpectedNode(Machine[SwarmNode]):
     """`failed_before`: it had failed with this artifact already, and has reported nothing else.
-    `has_files`: it has failed only by its hook or its link."""
+    `has_files`: it has failed only by its hook or its link. `has_all`: it has reported all chunks.
+    `seems_done`, `seems_failed`: what the reports of its download say. `is_mute`: only gossip knows
+    it, and it cannot be asked whether its hook runs."""
 
     failed_before: bool = False
     has_files: bool = False
+    has_all: bool = False
+    seems_done: bool = False
+    seems_failed: bool = False
+    is_mute: bool = False
 
 
 class ExpectedNodes(Roster[ExpectedNode]):
     """Updated with each report of the swarm; see the module.
 
     `published_s` is None if the artifact already had the name: then reports from before count.
+    `activation` judges the rows; it is None for a version that is only to be downloaded.
     """
 
     def __init__(
@@ -54,8 +68,10 @@ class ExpectedNodes(Roster[ExpectedNode]):
         expected: int | None = None,
         *,
         has_deadline: bool = False,
+        activation: WaveProgress | None = None,
     ) -> None:
         super().__init__()
+        self.activation = activation
         self._has_deadline = has_deadline
         self._began_s = now
         self._published_s = published_s
@@ -89,19 +105,21 @@ class ExpectedNodes(Roster[ExpectedNode]):
             if known is not None and known.node.origin and not report.references:
                 continue  # without the name it reports what it has stored, installed or not
             if node.id in self._old_ids or (node.origin and not node.follows):
-                self.machines.pop(node.id, None)
+                self._drop(node.id)
             elif known is not None:
-                self._update_node(known, node, now)
+                self._update_node(known, node, report, now)
             elif node.follows and (
                 accepts_new or node.id in self.away or self._replaces(node, lacking_at)
             ):
                 has_failed = node.state == "failed" and may_be_repeated
                 new = ExpectedNode(node, now, StallTimer(now), failed_before=has_failed)
                 self.machines[node.id] = new
-                self._update_node(new, node, now)
+                self._update_node(new, node, report, now)
         if report.returning_s > 0.0:
             for expected in self.machines.values():
                 expected.listed_s = now
+            if self.activation is not None:
+                self.activation.restart_timeouts(now)
         else:
             self._accepts_new = False
         self.judge(now)
@@ -113,9 +131,9 @@ class ExpectedNodes(Roster[ExpectedNode]):
         addresses = {(node.host, node.port) for node in report.nodes if node.id in self.machines}
         for node in (one.node for one in self.missing if one.node.id not in listed):
             if (node.host, node.port) in addresses and not report.returning_s:
-                del self.machines[node.id]
-            elif report.newer:
-                del self.machines[node.id]
+                self._drop(node.id)
+            elif report.newer and not self.machines[node.id].seems_done:
+                self._drop(node.id)
                 self.replaced += 1
 
     def _replaces(self, node: SwarmNode, lacking_at: dict[tuple[str, int], PeerId]) -> bool:
@@ -125,35 +143,117 @@ class ExpectedNodes(Roster[ExpectedNode]):
         if peer is None or peer not in self.machines or self.machines[peer].is_done:
             return False
         self._old_ids.add(peer)
-        del self.machines[peer]
+        self._drop(peer)
         return True
 
-    def _update_node(self, expected: ExpectedNode, node: SwarmNode, now: float) -> None:
-        expected.listed_s = now
-        if expected.is_done and node.state == "fetching":
-            return  # its hook runs; the earlier report has the time of its download
-        expected.node = node
+    def _drop(self, peer: PeerId) -> None:
+        self.machines.pop(peer, None)
+        if self.activation is not None:
+            self.activation.machines.pop(peer, None)
+
+    def forget(self, forgotten: Iterable[PeerId]) -> None:
+        """Leave the machines that were forgotten out of all counts."""
+        for peer in forgotten:
+            self._drop(peer)
+
+    def _update_node(
+        self, expected: ExpectedNode, node: SwarmNode, report: SwarmReport, now: float
+    ) -> None:
+        expected.listed_s, expected.node = now, node
+        # gossip does not say why a node has failed, or is still busy
+        may_be_hook = node.state == "fetching" or (node.state == "failed" and not node.reason)
+        has_chunks = node.have_chunks == report.summary.chunk_count
+        expected.has_all = is_in_hook(node) or (may_be_hook and has_chunks)
         expected.on_download(node, now)
+        if _may_run_hook(expected):
+            expected.download.moved_s = now
         expected.failed_before &= node.state == "failed"
-        expected.has_files = node.state == "failed" and node.reason.startswith(HOOK_FAILED)
         had_all = node.state == "waiting" and node.done_s is not None  # now it has a newer version
         is_complete = node.state == "seeding" or had_all
-        expected.is_done |= is_complete and self._is_fresh(node, now)
-        expected.is_done &= node.state != "failed"  # its hook runs after the download
+        expected.seems_done |= is_complete and self._is_fresh(node, now)
+        expected.seems_done &= node.state != "failed" and node.reason != HOOK_RUNS
+        expected.has_all |= expected.seems_done
 
-    def fail(self, peer: PeerId, why: str) -> None:
-        """Count a node as failed that has the files, but could not activate them."""
-        expected = self.machines[peer]
-        expected.is_done, expected.has_files = False, True
-        expected.node = msgspec.structs.replace(
-            expected.node, state="failed", cause="failed", reason=why, why=why, remedy=""
-        )
+    # --- rows ------------------------------------------------------------------------------------
+
+    def seems_over(self, now: float) -> bool:
+        """Whether the reports of the download leave nothing to wait for. The rows may."""
+        nodes = self.machines.values()
+        is_awaited = not all(node.seems_done or node.seems_failed for node in nodes)
+        return self._is_over(sum(node.seems_done for node in nodes), is_awaited, now)
+
+    @property
+    def has_busy_holders(self) -> bool:
+        """Whether a node has all chunks and is not done, as when its hook runs."""
+        return any(node.has_all for node in self.awaited)
+
+    @property
+    def awaits_only_rows(self) -> bool:
+        """Whether no download is left to wait for, but an activation."""
+        return bool(self.awaited) and all(map(self._activating, self.awaited))
+
+    def update_rows(
+        self, reports: Collection[NodeReport], activating: Collection[NodeReport], now: float
+    ) -> None:
+        """Apply the reports of all machines. The `activating` ones install by a pointer, and they
+        are waited for until they have done so, even if they have left."""
+        activation = self.activation
+        assert activation is not None
+        for node in activating:
+            expected = self.machines.get(node.id)
+            if expected and expected.seems_done and node.id not in activation.machines:
+                activation.add(node, now)
+        by_pointer = {node.id for node in activating}
+        for node in reports:
+            if (expected := self.machines.get(node.id)) is None:
+                continue
+            expected.is_mute = node.deployment is None and not node.lease_s
+            has_row = activation.row_of(node) is not None
+            is_due = expected.has_all and (has_row or self._is_behind(node, now))
+            if is_due and node.id not in activation.machines:
+                activation.add(node, now)
+            elif node.deployment and not (is_due or has_row or node.id in by_pointer):
+                activation.machines.pop(node.id, None)  # a later version has taken the place
+        activation.update(reports, (expected.node for expected in self.machines.values()), now)
+        self.judge(now)
+
+    def _is_behind(self, node: NodeReport, now: float) -> bool:
+        """Whether a machine with the layout `flat` has the files by an earlier name, and is about
+        to run the hook of this one. Released nodes never do, so the time for that is short."""
+        assert self.activation is not None
+        if keeps_versions(node) or now - self._began_s >= waiting.RETRY_S:
+            return False
+        return self.activation.has_under_other_name(node)
+
+    def _activating(self, expected: ExpectedNode) -> WaveMachine | None:
+        """What its row says of a node; None if its download decides."""
+        activation = self.activation
+        machine = activation.machines.get(expected.node.id) if activation is not None else None
+        if activation is None or machine is None:
+            return None
+        if machine.has_failed and machine.row is not None:
+            return machine
+        has_stopped = expected.seems_failed and expected.node.cause in SILENT
+        if (activation.overtaken or has_stopped) and not (machine.is_done or machine.has_failed):
+            return None
+        return machine if expected.has_all else None
+
+    # --- results ---------------------------------------------------------------------------------
 
     def judge(self, now: float) -> None:
         """Decide which nodes have failed by now, and what is said of each."""
         for expected in self.machines.values():
-            expected.has_failed = not expected.is_done and self._has_failed(expected, now)
-            expected.why, expected.remedy = _cause(expected, now)
+            node = expected.node
+            expected.seems_failed = not expected.seems_done and self._has_failed(expected, now)
+            if (machine := self._activating(expected)) is None:
+                expected.is_done, expected.has_failed = expected.seems_done, expected.seems_failed
+                expected.has_files = node.state == "failed" and node.reason.startswith(HOOK_FAILED)
+                expected.why, expected.remedy = _cause(expected, now)
+            else:
+                expected.is_done, expected.has_failed = machine.is_done, machine.has_failed
+                expected.has_files = machine.has_failed
+                expected.seems_done |= machine.is_done  # a later version may take its row
+                expected.why, expected.remedy = machine.why or _state_text(machine, node), ""
 
     def _is_fresh(self, node: SwarmNode, now: float) -> bool:
         """Whether the node's state was reported since the publication. Before, it may have had this
@@ -162,14 +262,17 @@ class ExpectedNodes(Roster[ExpectedNode]):
 
     def is_over(self, now: float) -> bool:
         """Whether each node is done or has failed."""
+        return self._is_over(self.done, bool(self.awaited), now)
+
+    def _is_over(self, done: int, is_awaited: bool, now: float) -> bool:
         if self._expected is not None:
-            if self.is_enough:
+            if done >= self._expected:
                 return True
             if len(self.machines) < self._expected and now - self._began_s < waiting.JOIN_S:
                 return False
         elif self._accepts_new:
             return False
-        return not self.awaited
+        return not is_awaited
 
     def _has_failed(self, expected: ExpectedNode, now: float) -> bool:
         node, idle_s = expected.node, expected.download.idle_s(now)
@@ -189,6 +292,21 @@ class ExpectedNodes(Roster[ExpectedNode]):
         if node.state in ("waiting", "seeding") or unreached:
             return idle_s >= waiting.START_S
         return idle_s >= waiting.STALLED_S
+
+
+def _may_run_hook(expected: ExpectedNode) -> bool:
+    """Whether a node is heard, and says that its hook runs or cannot say so."""
+    node = expected.node
+    if node.state != "fetching" or node.cause in SILENT:
+        return False
+    return node.reason == HOOK_RUNS or (expected.is_mute and expected.has_all)
+
+
+def _state_text(machine: WaveMachine, download: SwarmNode) -> str:
+    """What is said of a machine that has the files, and has not failed."""
+    if machine.is_done:
+        return download.reason if download.state == "seeding" else ""
+    return HOOK_RUNS if machine.row is not None else "it has not activated the version"
 
 
 def _may_be_cut_off(expected: ExpectedNode, now: float) -> bool:
@@ -211,7 +329,8 @@ def _cause(expected: ExpectedNode, now: float) -> tuple[str, str]:
     if now - expected.listed_s > GONE_S:
         why = f"not seen in this transfer for {now - expected.listed_s:.0f} s"
         return why, f"it may have downloaded a newer version; if not, {DOCTOR}"
-    why, remedy = (node.why, node.remedy) if node.why else parted(node.reason)
+    is_vague = node.why == INSTALLING and (node.reason or node.state == "failed")
+    why, remedy = (node.why, node.remedy) if node.why and not is_vague else parted(node.reason)
     if why:
         return why, remedy
     if node.state == "waiting":

@@ -15,7 +15,7 @@ from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport, SwarmSu
 from strew.client.connection import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
-from strew.client.fleet.away import away_from, finish
+from strew.client.fleet.away import Retirements, away_from, finish
 from strew.client.fleet.of_name import report_for
 from strew.client.fleet.sites import limit_lines
 from strew.client.fleet.status import limited_sites
@@ -25,13 +25,16 @@ from strew.client.output.text import counted, travelled
 from strew.client.push.expected_nodes import SILENT, ExpectedNode, ExpectedNodes
 from strew.client.push.tracker_steps import Pushing
 from strew.client.release.history import save_result
-from strew.client.release.rollout import returning_note
+from strew.client.release.rollout import pauses_for, returning_note
+from strew.client.release.wave_progress import WAIT_FOR_ALL, WaveProgress, overtaken_error
+from strew.client.release.waves import keeps_versions
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
-from strew.discovery.announce.patterns import follows
+from strew.discovery.announce.patterns import follower_of, follows
 from strew.errors import NotFoundError, PartialError, ProtocolError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.protocol.prefetches import is_image_name
+from strew.protocol.releases import CURRENT, is_active_name
 from strew.settings.quantity import format_duration
 from strew.tasks import Tasks
 
@@ -42,6 +45,11 @@ an event when all nodes seem to be done."""
 
 POLL_AT_END_S: Final = 0.25
 """Interval once all nodes seem to be done, and at a node, which sends no events."""
+
+ROWS_S: Final = 5.0
+ROWS_S_PER_NODE: Final = 0.015
+"""Interval between two lists of all machines, for their rows, while some are busy with their files.
+The list is also asked for as soon as the download seems to be over, and not otherwise."""
 
 LIMITS_AFTER_S: Final = 5.0
 """A wait that lasts longer names the rate limits of the sites, for which it lists all machines."""
@@ -66,15 +74,39 @@ class FleetWait:
         self._name = pushing.name
         self._out = pushing.out
         self._expected = expected or 0
-        self._is_activating = False
+        self._pointer = pushing.activation.record.reference if pushing.activation else ""
+        """The name that has activated the version, if any has."""
         self._now = asyncio.get_running_loop().time
         self._updated_s = self._now()
         self._limits_due_s = self._updated_s + LIMITS_AFTER_S
         self._nodes = ExpectedNodes(
-            self._updated_s, published.requested_s, expected, has_deadline=pushing.is_patient
+            self._updated_s,
+            published.requested_s,
+            expected,
+            has_deadline=pushing.is_patient,
+            activation=self._activation(),
         )
+        self._retirements = Retirements()
+        self._rows_s = self._updated_s
+        """When the rows were asked for last."""
+        self._rounds_at_end = 0
+        """For how many reports in a row the download has seemed to be over."""
+        self._awaits_rows_s = math.inf
+        """Since when only activations are waited for."""
+        self._has_noted = False
         self._replaced = ""
         """What happened to the name in the meantime, if it no longer means the artifact."""
+
+    def _activation(self) -> WaveProgress | None:
+        """What judges the rows of the machines; None if no machine is to run the version."""
+        pushing, pushed = self._pushing, self._publication
+        if pushing.stages or is_image_name(pushed.reference):
+            return None
+        away_s = math.inf if pushing.is_patient else WAIT_FOR_ALL.away_s
+        tolerance = WAIT_FOR_ALL._replace(away_s=away_s, may_leave=True)
+        record = pushing.activation.record if pushing.activation is not None else pushed
+        tag = record.reference.rpartition(":")[2] if is_active_name(record.reference) else CURRENT
+        return WaveProgress(record, (), self._updated_s, tolerance, tag=tag, pushed=pushed)
 
     async def run(self, facts: dict[str, Any], *, fails_if_away: bool, to_count: int = 0) -> int:
         """Wait, and finish the command with its result. Exit code 8 if a node does not have it or
@@ -93,21 +125,9 @@ class FleetWait:
                 f"only {nodes.total} of {to_count} mirrors were waited for, and the others may "
                 "still fetch: a tracker of an earlier build does not count those in narrower zones"
             )
-        if activation is not None and not self._replaced:
-            # before the counts: a machine whose hook fails does not have it
-            self._is_activating = True
-            holders = {peer for peer, machine in nodes.machines.items() if machine.is_done}
-            activated = await self._pushing.patiently(
-                lambda _: activation.wait(holders, out, is_patient=self._pushing.is_patient)
-            )
-            facts = facts | {"activation": activated.facts()}
-            failed = [one for one in activated.failed if one.node.id in holders]
-            waiting.tell_of(failed, out.warn, "failed")
-            for machine in failed:
-                nodes.fail(machine.node.id, machine.why)
-            nodes.judge(self._updated_s)
-            if failed or activated.overtaken:
-                failure = self._failure() if failure else activated.error(name)
+        if activation is not None and nodes.activation is not None and not self._replaced:
+            activation.rollout.warn_of_unknown(out)
+            facts = facts | {"activation": nodes.activation.facts()}
         if failure is not None and not (self._replaced or self._pushing.stages):
             await self._save_failure()
         noted = [machine for machine in nodes.machines.values() if machine.is_done and machine.why]
@@ -144,7 +164,9 @@ class FleetWait:
     async def _away(self) -> list[NodeReport]:
         """The followers that are away, and not among the expected nodes."""
         name, known = str(self._name), self._nodes.machines
-        return await self._pushing.at_tracker(lambda tracker: away_from(tracker, name, known))
+        return await self._pushing.at_tracker(
+            lambda tracker: away_from(tracker, name, known, pointer=self._pointer)
+        )
 
     async def _save_failure(self) -> None:
         """Save the result in the history now: machines may be away when the next version comes."""
@@ -154,10 +176,10 @@ class FleetWait:
 
     def reached(self) -> Reached:
         """How far the wait has come."""
-        if self._is_activating and self._pushing.activation is not None:
-            return self._pushing.activation.rollout.reached()
         nodes = self._nodes
         nodes.judge(self._updated_s)
+        if self._pointer and nodes.activation is not None and nodes.awaits_only_rows:
+            return nodes.activation.reached()
         silent_s = self._now() - self._updated_s
         remedy = self._remedy()
         if silent_s > waiting.RESTART_S:
@@ -197,7 +219,9 @@ class FleetWait:
 
         def pauses(report: SwarmReport) -> Backoff:
             pause_s = max(POLL_S, POLL_S_PER_NODE * len(report.nodes))
-            if events.done() or _seems_over(report.summary):
+            if self._rounds_at_end:
+                pause_s = pauses_for(report.nodes).pause_s(self._rounds_at_end)
+            elif events.done() or _seems_over(report.summary):
                 pause_s = POLL_AT_END_S
             return Backoff(pause_s, pause_s)
 
@@ -209,7 +233,11 @@ class FleetWait:
             ):
                 progress.update(str(name), _progress_of(nodes, report))
                 is_over = nodes.is_over(self._updated_s)
-                if not is_over and self._updated_s >= self._limits_due_s:
+                self._note_activations()
+                if (
+                    not (is_over or nodes.awaits_only_rows)
+                    and self._updated_s >= self._limits_due_s
+                ):
                     await self._note_limits(client, report)
                 if is_over and report.newer and await self._was_skipped(client, report):
                     self._replaced = f"was replaced: nodes install {report.newer[-1]} instead"
@@ -220,6 +248,16 @@ class FleetWait:
                 if is_over or self._replaced:
                     break
             return report
+
+    def _note_activations(self) -> None:
+        """Name the machines that take long to activate the version, once."""
+        activation, now = self._nodes.activation, self._updated_s
+        if activation is None or self._has_noted or not self._nodes.awaits_only_rows:
+            return
+        self._awaits_rows_s = min(self._awaits_rows_s, now)
+        if now - self._awaits_rows_s >= waiting.QUIET_S:
+            self._out.note(activation.waiting_note)
+            self._has_noted = True
 
     async def _note_limits(self, client: NodeClient, report: SwarmReport) -> None:
         """Name the rate limits of the sites that take part, once."""
@@ -242,12 +280,47 @@ class FleetWait:
         return any(node.id not in known and follows(node.follows, name) for node in machines)
 
     async def _update(self, client: NodeClient) -> SwarmReport:
-        """Ask for a report, and apply it as of the time of the request."""
-        asked_s = self._now()
-        report = await report_for(str(self._name), await client.swarm(self._artifact), client)
-        self._updated_s = asked_s
-        self._nodes.update(report, self._updated_s)
+        """Apply a report of the swarm, and the rows if they are due. The wait is never over without
+        them, unless the version has none."""
+        nodes = self._nodes
+        report = await self._update_downloads(client)
+        now = self._updated_s
+        self._rounds_at_end = self._rounds_at_end + 1 if nodes.seems_over(now) else 0
+        interval_s = max(ROWS_S, ROWS_S_PER_NODE * len(report.nodes))
+        is_due = nodes.has_busy_holders and now - self._rows_s >= interval_s
+        if nodes.activation is not None and (is_due or self._rounds_at_end or nodes.is_over(now)):
+            await self._update_rows(client)
+            if nodes.is_over(now) and any(
+                machine.is_done and machine.node.state == "fetching"
+                for machine in nodes.machines.values()
+            ):
+                report = await self._update_downloads(client)  # for the time at which a hook ended
         return report
+
+    async def _update_downloads(self, client: NodeClient) -> SwarmReport:
+        """Ask for a report of the swarm, and apply it as of the time of the request."""
+        nodes, asked_s = self._nodes, self._now()
+        report = await client.swarm(self._artifact)
+        report = await report_for(str(self._name), report, client, pointer=self._pointer)
+        listed = [node for node in report.nodes if node.follows or node.id in nodes.machines]
+        await self._retirements.update(client, listed)
+        nodes.forget(self._retirements.forgotten)
+        self._updated_s = asked_s
+        nodes.update(report, asked_s)
+        return report
+
+    async def _update_rows(self, client: NodeClient) -> None:
+        reports, activating = await client.nodes(deployments=True), {}
+        if (activation := self._pushing.activation) is not None:
+            await waiting.retrying(activation.rollout.pointing.keep_names, waiting.FAILOVER)
+            gets_name = follower_of([str(self._name)])
+            activating = {
+                node.id: node
+                for node in (*activation.nodes, *activation.rollout.followers_among(reports))
+                if keeps_versions(node) or not gets_name(node.follows)
+            }
+        self._rows_s = self._now()
+        self._nodes.update_rows(reports, activating.values(), self._updated_s)
 
     def _timed_nodes(self, report: SwarmReport) -> list[SwarmNode]:
         """The nodes that finished after the publication. Times and counts of an earlier transfer of
@@ -266,7 +339,8 @@ class FleetWait:
                 hint="push again to make this version the current one",
             )
         if nodes.is_enough:
-            return None
+            is_overtaken = self._pointer and nodes.activation and nodes.activation.overtaken
+            return overtaken_error(str(name)) if is_overtaken else None
         unknown = nodes.total - len(nodes.machines)
         hints = (f"'strew status {name}' shows all of them", self._remedy())
         with_files = sum(machine.has_files for machine in nodes.missing)
@@ -386,8 +460,8 @@ def _missing_facts(missing: ExpectedNode) -> dict[str, str]:
         "node": node.id,
         "address": address_of(node),
         "name": node.name,
-        "state": node.state,
-        "cause": node.cause,
+        "state": "failed" if missing.has_files else node.state,
+        "cause": "failed" if missing.has_files else node.cause,
         "why": missing.why,
         "remedy": missing.remedy,
     }

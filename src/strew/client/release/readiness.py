@@ -107,6 +107,11 @@ class Readiness:
         """The machines that a wave waits for, and how many of them may fail. `holders` have the
         version when the wave begins, which may be long after it was planned."""
         late = self._late.difference(holders)
-        spare = max(0, self.total - len(late) - quorum.least(self.total))
+        staging = {node.id for node in self.nodes if keeps_versions(node)}
+
+        def spare(forgotten: Collection[PeerId]) -> int:
+            left = staging.difference(forgotten)
+            return max(0, len(left - late) - quorum.least(len(left)))
+
         awaited = [node for node in wave.members if node.id not in late]
         return awaited, Tolerance(max_failed, spare, wave.witnesses)

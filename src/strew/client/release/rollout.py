@@ -6,8 +6,8 @@
 
 import asyncio
 import contextlib
-import math
 from collections.abc import Collection, Iterable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -17,7 +17,7 @@ from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
 from strew.client.connection import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import label_of
-from strew.client.fleet.away import away_from
+from strew.client.fleet.away import Retirements, away_from
 from strew.client.output.listener import Listener
 from strew.client.output.text import first_few
 from strew.client.release.pointing import Pointing
@@ -25,7 +25,7 @@ from strew.client.release.wave_progress import WAIT_FOR_ALL, Tolerance, WaveProg
 from strew.client.release.waves import keeps_versions
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
-from strew.discovery.announce.patterns import follows
+from strew.discovery.announce.patterns import follower_of, follows
 from strew.errors import ConfigurationError, DeniedError, NotFoundError
 from strew.limits.backoff import Backoff
 from strew.protocol.messages import PeerId
@@ -57,15 +57,28 @@ class Rollout:
         """That of the last wait."""
         self._unknown: list[NodeReport] = []
         """The followers whose layout was unknown at the last call of `machines`."""
+        self._retirements = Retirements()
 
     @property
     def client(self) -> NodeClient:
         return self.pointing.client
 
+    @property
+    def forgotten(self) -> Collection[PeerId]:
+        """The machines that the waits have found to be forgotten. They are in no count."""
+        return self._retirements.forgotten
+
     async def machines(self) -> list[NodeReport]:
         """All machines that activate versions of this NAME, and report it."""
         nodes = await waiting.retrying(lambda: self.client.nodes(deployments=True))
-        nodes = [node for node in nodes if follows(node.follows, f"{self._name}:{CURRENT}")]
+        followers = self.followers_among(nodes)
+        self._retirements.on_listed(self.client, followers)
+        return followers
+
+    def followers_among(self, nodes: Iterable[NodeReport]) -> list[NodeReport]:
+        """As `machines`, for a caller that has the list of all."""
+        is_follower = follower_of([f"{self._name}:{CURRENT}"])
+        nodes = [node for node in nodes if is_follower(node.follows)]
         self._unknown = [node for node in nodes if node.deployment is None]
         return [node for node in nodes if node.deployment is not None]
 
@@ -92,7 +105,7 @@ class Rollout:
     async def swarm(self, out: Listener) -> SwarmReport:
         """Which machines have the version. A tracker that has just started knows only some of
         them, so this waits for the others to reconnect."""
-        reports = waiting.poll(self._swarm, lambda last: _pauses(last.nodes), waiting.FAILOVER)
+        reports = waiting.poll(self._swarm, lambda last: pauses_for(last.nodes), waiting.FAILOVER)
         report = await anext(reports)
         if report.returning_s:
             out.note(returning_note(report))
@@ -118,31 +131,27 @@ class Rollout:
         progress = WaveProgress(
             record, nodes, began_s, tolerance, tag=tag, withdrawn=withdrawn, given_up=given_up
         )
+        progress.is_proven = self._progress is not None and self._progress.is_proven
         self._progress = progress
-        async for reports in waiting.poll(self._reports, _pauses, waiting.FAILOVER):
+        async for reports in waiting.poll(self._reports, pauses_for, waiting.FAILOVER):
             is_slow = now() - began_s >= waiting.QUIET_S and any(node.fetching for node in reports)
-            progress.update(reports, await self._downloads() if is_slow else (), now())
+            needs_downloads = is_slow and any(machine.row is None for machine in progress.awaited)
+            progress.update(reports, await self._downloads() if needs_downloads else (), now())
+            look = partial(self._retirements.update, self.client, reports, at_once=progress.is_over)
+            await waiting.retrying(look, waiting.FAILOVER)
+            progress.forget(self.forgotten)
             if progress.given_up and progress.is_over and await self._is_returning():
                 progress.restart_timeouts(now())
             elif progress.is_over:
                 break
             elif out is not None and now() - began_s >= waiting.QUIET_S:
-                awaited = waiting.listed(machine.node for machine in progress.awaited)
-                out.note(f"waiting for the activation on {awaited}")
+                out.note(progress.waiting_note)
                 out = None
         return progress
 
     def reached(self, wave: str = "") -> Reached:
         """How far the last wait has come, which was for this `wave` if there are several."""
-        progress = self._progress
-        if progress is None:
-            return Reached()
-        start, where = ("the rollout is unfinished: ", f" of wave {wave}") if wave else ("", "")
-        missing = waiting.listed(machine.node for machine in progress.missing)
-        return Reached(
-            f"{start}{progress.done} of {progress.total} machines{where} have activated it",
-            f"not done: {missing}" if missing else "",
-        )
+        return self._progress.reached(wave) if self._progress is not None else Reached()
 
     async def _is_returning(self) -> bool:
         report = await waiting.retrying(self._swarm, waiting.FAILOVER)
@@ -162,7 +171,8 @@ class Rollout:
         return reports
 
 
-def _pauses(reports: Collection[object]) -> Backoff:
+def pauses_for(reports: Collection[object]) -> Backoff:
+    """The pauses between two lists of these machines."""
     return Backoff(POLL_FIRST_S, max(POLL_S, POLL_S_PER_NODE * len(reports)))
 
 
@@ -181,28 +191,18 @@ class PushActivation(msgspec.Struct, frozen=True):
     record: Publication
     nodes: Collection[NodeReport]
 
-    async def wait(
-        self, holders: Collection[PeerId], out: Listener, *, is_patient: bool
-    ) -> WaveProgress:
-        """Wait until each machine that has downloaded the version has activated it, or failed. A
-        patient push also waits for machines that are away."""
-        nodes = {node.id: node for node in (*self.nodes, *await self.rollout.machines())}
-        awaited = [node for node in nodes.values() if node.id in holders and keeps_versions(node)]
-        self.rollout.warn_of_unknown(out)
-        tolerance = WAIT_FOR_ALL._replace(away_s=math.inf) if is_patient else WAIT_FOR_ALL
-        return await self.rollout.wait(self.record, awaited, tolerance, out=out)
-
 
 async def activate_pushed(
     client: NodeClient, settings: Settings, name: Name, artifact: ArtifactId, out: Listener
 ) -> PushActivation | None:
-    """Activate a version that was just published, for machines that keep versions side by side.
-    None if there are none, and no earlier version was activated either: other machines install it
-    without that."""
+    """Activate a version that was just published, for machines that keep versions side by side or
+    follow only the pointer. None if there are none, and no earlier version was activated either:
+    other machines install it without that."""
     if is_pointer(str(name)):
         return None
     rollout = Rollout(client, settings, name.name, artifact)
-    nodes = [node for node in await rollout.machines() if keeps_versions(node)]
+    gets_name = follower_of([str(name)])
+    nodes = [n for n in await rollout.machines() if keeps_versions(n) or not gets_name(n.follows)]
     if not nodes:
         try:  # they may all be away, or about to reconnect
             await client.resolve(Name(name.name, CURRENT))

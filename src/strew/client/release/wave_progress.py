@@ -1,19 +1,25 @@
-"""Decides from the reports of machines when an activation is over, and whether it has failed.
+"""Decides from the rows of machines when an activation is over, and whether it has failed.
 
+A machine's row of the NAME (strew.api.formats.rows) says whether it runs the version, and how the
+hook has ended. The report of the download only says whether a machine without it is on its way.
 This module does no I/O. Times are arguments, in seconds of a monotonic clock.
 """
 
 import math
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
+from strew.api.formats.rows import NameRecords, ReleaseRow
 from strew.api.formats.values import NodeReport, SwarmNode
+from strew.client.connection import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
 from strew.client.fleet.waiting import Machine, Roster, StallTimer
 from strew.client.release.waves import ALL, Share, is_in_wave, keeps_versions
-from strew.discovery.announce.patterns import follows, name_of
+from strew.discovery.announce.patterns import follower_of, name_of
 from strew.errors import PartialError
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
@@ -22,13 +28,15 @@ from strew.protocol.releases import CURRENT, Release, is_pointer
 
 class Tolerance(NamedTuple):
     """Says how many machines may fail. `spare` machines that never activate the version, such as
-    dead ones, do not count as failed. Whatever is `allowed`, one of the `witnesses` must succeed,
-    if there are any. A machine may be away for `away_s`."""
+    dead ones, do not count as failed; their number depends on those that were forgotten. Whatever
+    is `allowed`, one of the `witnesses` must succeed, if there are any. A machine may be away for
+    `away_s`, and with `may_leave` for ever once it is done."""
 
     allowed: Share
-    spare: float = 0.0
+    spare: Callable[[Collection[PeerId]], int] = lambda _: 0
     witnesses: Collection[PeerId] = ()
     away_s: float = waiting.RESTART_S
+    may_leave: bool = False
 
 
 WAIT_FOR_ALL: Final = Tolerance(ALL)
@@ -37,19 +45,15 @@ WAIT_FOR_ALL: Final = Tolerance(ALL)
 
 @dataclass(slots=True, kw_only=True)
 class WaveMachine(Machine[NodeReport]):
-    """A machine that is to activate the version. `fetching_s` is when it was last seen downloading,
-    and `release` what it reports of this activation."""
+    """A machine that is to activate the version. `busy_s` is when it was last seen downloading or
+    running the hook. `row` is its last one, if that is about this activation."""
 
-    fetching_s: float
-    release: Release | None = None
+    busy_s: float
+    row: ReleaseRow | None = None
 
     @property
     def hook_state(self) -> str:
-        return self.release.state if self.release is not None else ""
-
-
-def _awaited_since(node: NodeReport, time_s: float) -> WaveMachine:
-    return WaveMachine(node, time_s, StallTimer(time_s), fetching_s=time_s)
+        return self.row.state if self.row is not None else ""
 
 
 class WaveProgress(Roster[WaveMachine]):
@@ -57,7 +61,8 @@ class WaveProgress(Roster[WaveMachine]):
 
     `nodes` are waited for. Other machines of the wave `tag`, which were slow or away, count from
     when their hook has ended. `withdrawn` is the highest version of the pointers that were
-    withdrawn for this activation. Machines that were `given_up` just before get no time."""
+    withdrawn for this activation. Machines that were `given_up` just before get no time. Machines
+    with the layout `flat` that follow the name `pushed` need no pointer."""
 
     def __init__(
         self,
@@ -69,17 +74,36 @@ class WaveProgress(Roster[WaveMachine]):
         tag: str = CURRENT,
         withdrawn: int = 0,
         given_up: Collection[PeerId] = (),
+        pushed: Publication | None = None,
     ) -> None:
-        super().__init__(
-            _awaited_since(node, -math.inf if node.id in given_up else now) for node in nodes
-        )
-        self._record = record
-        self._name = name_of(record.reference)
+        super().__init__()
+        for node in nodes:
+            self.add(node, -math.inf if node.id in given_up else now)
+        self._name = name = name_of(record.reference)
+        if is_pointer(record.reference):  # `tag` says which machines are meant
+            record = replace(record, reference=f"{name}:{CURRENT}")
+        self._artifact = record.artifact
+        self._records = NameRecords(name, [record])
+        self._pushed = NameRecords(name, [pushed] if pushed is not None else [])
+        self._is_follower = follower_of([record.reference])
+        self._last_version = max(record.version, withdrawn)
         self._tolerance = tolerance
         self._tag = tag
-        self._withdrawn = withdrawn
+        self._forgotten: Collection[PeerId] = ()
         self.overtaken = False
         """Whether another version was activated meanwhile."""
+        self.is_proven = False
+        """Whether the version has succeeded on a machine, also in an earlier wait."""
+
+    def add(self, node: NodeReport, now: float) -> None:
+        """Wait for one more machine."""
+        self.machines[node.id] = WaveMachine(node, now, StallTimer(now), busy_s=now)
+
+    def forget(self, forgotten: Collection[PeerId]) -> None:
+        """Leave the machines that are forgotten by now out of all counts."""
+        self._forgotten = forgotten
+        for peer in forgotten:
+            self.machines.pop(peer, None)
 
     def update(self, reports: Iterable[NodeReport], swarm: Iterable[SwarmNode], now: float) -> None:
         """Apply the newest reports of all machines, and of their downloads of the version."""
@@ -87,56 +111,66 @@ class WaveProgress(Roster[WaveMachine]):
         listed = {node.id: node for node in reports if node.deployment is not None}
         for peer, node in listed.items():
             if peer not in self.machines and self._is_meant(node):
-                release = self._activated(node)
-                if release is not None and release.state != "running":
-                    self.machines[peer] = _awaited_since(node, now)
+                row = self.row_of(node)
+                if row is not None and row.state != "running":
+                    self.add(node, now)
         for machine in self.machines.values():
             peer, why = machine.node.id, ""
             if peer in listed:
                 why = self._apply(machine, listed[peer], downloads.get(peer), now)
+            elif machine.row is not None and machine.row.state == "failed":
+                why = machine.row.reason
+            elif machine.is_done and self._tolerance.may_leave:
+                continue
             elif now - machine.listed_s > self._tolerance.away_s:
                 why = "it does not answer; it activates the version when it is back"
             machine.why, machine.has_failed = why, bool(why)
             machine.is_done = not why and machine.hook_state == "done"
+            self.is_proven |= machine.is_done
 
     def _is_meant(self, node: NodeReport) -> bool:
         """Whether the activation is for a machine. Released nodes also report NAMEs that they do
         not follow, if they have the same files under another name."""
-        is_follower = follows(node.follows, f"{self._name}:{CURRENT}")
-        return is_follower and keeps_versions(node) and is_in_wave(node, self._tag)
+        return self._is_follower(node.follows) and is_in_wave(node, self._tag)
+
+    def row_of(self, node: NodeReport) -> ReleaseRow | None:
+        """The row of a machine that has acted on this activation. A hook that was running already
+        goes on, and its result will count."""
+        row = self._pushed.row_of(node) or self._records.row_of(node)
+        if row is None or row.state == "pending":
+            return None
+        return row if row.state == "running" or row.active_number >= row.wanted_number else None
+
+    def has_under_other_name(self, node: NodeReport) -> bool:
+        """Whether a machine reports the files of the version as active under another NAME."""
+        releases = node.deployment.releases if node.deployment is not None else ()
+        return any(r.artifact == self._artifact and r.name != self._name for r in releases)
 
     def restart_timeouts(self, now: float) -> None:
         """Give all machines their time again: the tracker has just started, and may miss some."""
         for machine in self.machines.values():
-            machine.listed_s = machine.fetching_s = machine.download.moved_s = now
+            machine.listed_s = machine.busy_s = machine.download.moved_s = now
 
     def _apply(
         self, machine: WaveMachine, node: NodeReport, download: SwarmNode | None, now: float
     ) -> str:
         """Apply the reports of one machine. Returns why it has failed; empty if it has not."""
-        machine.listed_s, machine.release = now, self._activated(node)
+        machine.listed_s, machine.row = now, self.row_of(node)
+        if machine.row is not None:
+            machine.busy_s = machine.download.moved_s = now
+            return machine.row.reason if machine.row.state == "failed" else ""
         if node.fetching:
-            machine.fetching_s = now
+            machine.busy_s = now
         if download is not None:
             machine.on_download(download, now)
-        if (release := machine.release) is not None:
-            return (release.line or "its hook failed") if release.state == "failed" else ""
-        last = max(self._record.version, self._withdrawn)
-        is_newer = any(other.version > last for other in releases_of(node, self._name))
-        self.overtaken |= is_newer and keeps_versions(node)
+        own = releases_of(node, self._name)
+        self.overtaken |= keeps_versions(node) and any(r.version > self._last_version for r in own)
         is_stalled = node.fetching and machine.download.idle_s(now) > waiting.STALLED_S
-        if not (is_stalled or now - machine.fetching_s > waiting.START_S):
+        if not (is_stalled or now - machine.busy_s > waiting.START_S):
             return ""
-        why = node.trouble or (download.why if download is not None else "")
+        row = self._records.row_of(node)
+        why = (row.reason if row else "") or (download.why if download is not None else "")
         return "it has not activated the version" + (f": {why}" if why else "")
-
-    def _activated(self, node: NodeReport) -> Release | None:
-        """What a machine reports of this activation."""
-        record = self._record
-        for release in reversed(releases_of(node, self._name)):
-            if release.artifact == record.artifact and release.version >= record.version:
-                return release
-        return None
 
     # --- results ---------------------------------------------------------------------------------
 
@@ -146,14 +180,23 @@ class WaveProgress(Roster[WaveMachine]):
         return {one.node.id for one in self.failed if one.hook_state != "failed"}
 
     @property
+    def _lacks_witness(self) -> bool:
+        """Whether none of the witnesses can succeed. If all were forgotten, an earlier success
+        stands in for them."""
+        witnesses = self._tolerance.witnesses
+        if left := set(witnesses).difference(self._forgotten):
+            return left <= {machine.node.id for machine in self.failed}
+        return bool(witnesses) and not (self.is_proven or self.awaited)
+
+    @property
     def has_failed(self) -> bool:
         """Whether the activation was overtaken, or more machines have failed than are tolerated."""
-        allowed, spare, witnesses, _ = self._tolerance
-        failed = self.failed
-        if self.overtaken or (witnesses and {one.node.id for one in failed}.issuperset(witnesses)):
+        if self.overtaken or self._lacks_witness:
             return True
-        unreached = sum(machine.release is None for machine in failed)
-        return len(failed) - min(unreached, spare) > allowed.among(self.total)
+        failed, tolerance = self.failed, self._tolerance
+        unreached = sum(machine.row is None for machine in failed)
+        excused = min(unreached, tolerance.spare(self._forgotten))
+        return len(failed) - excused > tolerance.allowed.among(self.total)
 
     @property
     def is_over(self) -> bool:
@@ -163,10 +206,29 @@ class WaveProgress(Roster[WaveMachine]):
         """Why the activation of this version has failed. `hint` is for failed machines."""
         if self.overtaken:
             return overtaken_error(reference)
+        if self._lacks_witness and not self.failed:
+            return PartialError(
+                f"the machines that were to try {reference} first were forgotten", hint=hint
+            )
         return PartialError(
             f"{len(self.failed)} of {self.total} machines failed to activate {reference}",
             hint=hint,
         )
+
+    def reached(self, wave: str = "") -> Reached:
+        """How far the activation has come, which is that of this `wave` if there are several."""
+        start, where = ("the rollout is unfinished: ", f" of wave {wave}") if wave else ("", "")
+        missing = waiting.listed(machine.node for machine in self.missing)
+        return Reached(
+            f"{start}{self.done} of {self.total} machines{where} have activated it",
+            f"not done: {missing}" if missing else "",
+        )
+
+    @property
+    def waiting_note(self) -> str:
+        """What a command says once an activation takes long."""
+        awaited = waiting.listed(machine.node for machine in self.awaited)
+        return f"waiting for the activation on {awaited}"
 
     def facts(self) -> dict[str, Any]:
         """The fields for --json."""
