@@ -10,8 +10,10 @@ import os
 import signal
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
@@ -51,6 +53,7 @@ class Host:
     service: Process | None = None
     stops: int = 0
     """So many faults keep its service from running."""
+    is_retired: bool = False
 
     @property
     def name(self) -> str:
@@ -72,8 +75,23 @@ class Host:
     def settings_file(self) -> Path:
         return self.machine.folder.with_name(f"{self.name}.toml")
 
+    @property
+    def layout(self) -> str:
+        return self.settings.get("layout", "flat")
+
+    def follows(self, reference: str) -> bool:
+        """Whether its patterns match NAME:TAG, or some tag of a NAME."""
+        patterns = self.settings.get("follow", ())
+        if ":" not in reference:
+            patterns = [pattern.partition(":")[0] for pattern in patterns]
+        return any(fnmatchcase(reference, pattern) for pattern in patterns)
+
+    def has_hook(self, reference: str) -> bool:
+        run = self.settings.get("run")
+        return any(fnmatchcase(reference, p) for p in run) if isinstance(run, dict) else bool(run)
+
     def save_settings(self) -> None:
-        lines = [f"{name} = {json.dumps(value)}\n" for name, value in self.settings.items()]
+        lines = [f"{name} = {_as_toml(value)}\n" for name, value in self.settings.items()]
         self.settings_file.write_text("".join(lines))
 
 
@@ -89,6 +107,7 @@ class Fleet:
         """Told of each process that is started."""
         self.on_line: list[Callable[[Process, str], None]] = []
         self.violations: list[Violation] = []
+        self.judgements: Counter[str] = Counter()
         self._signer = world.folder / "publisher.key"
         self._trusted = new_signing_key(self._signer).public.text
         self._since = clocks.utc_now() - datetime.timedelta(days=2)
@@ -111,11 +130,12 @@ class Fleet:
 
     @property
     def nodes(self) -> list[Host]:
-        return [self.hosts[name] for name in self.shape.node_names]
+        """With those that have joined, and without those that have retired."""
+        return [host for host in self.servers if host.role == "node"]
 
     @property
     def servers(self) -> list[Host]:
-        return [host for host in self.hosts.values() if host.role]
+        return [host for host in self.hosts.values() if host.role and not host.is_retired]
 
     def log(self, text: str) -> None:
         self.world.scheduler.record(text.encode())
@@ -125,6 +145,10 @@ class Fleet:
         """The run ends at its next look. A checker may call this from inside a process."""
         self.log(f"VIOLATION {promise}: {text}")
         self.violations.append(Violation(promise, f"at {self.now:.3f} s, {text}"))
+
+    def judged(self, promise: str, count: int = 1) -> None:
+        """A checker has compared something, and would have objected had it been wrong."""
+        self.judgements[promise] += count
 
     def addresses(self, names: Sequence[str] | None = None) -> str:
         return ",".join(self.hosts[name].address for name in names or self.shape.origins)
@@ -170,8 +194,8 @@ class Fleet:
             settings["label"] = ["wave=canary"] * (host.name == "node1")
             settings["run"] = ["hook"] * shape.has_hooks
             settings["mirror"] = ["url"] * shape.has_mirrors
+        settings |= shape.settings.get(host.name, {})
         host.settings = {name: value for name, value in settings.items() if value}
-        host.settings |= shape.settings.get(host.name, {})
         host.save_settings()
         if shape.is_upgraded:
             host.data.mkdir(mode=0o700)
@@ -188,6 +212,19 @@ class Fleet:
         self.read_token = (
             self._new_token("read", "--scope=*") if with_read_token and self.shape.trackers else ""
         )
+
+    def join(self, name: str) -> Host:
+        """Start a further node in the first site. `Shape.settings` may have settings for it."""
+        self.add(name, f"10.1.2.{len(self.hosts)}", self.first_site, "node")
+        self._configure(host := self.hosts[name])
+        self.start_service(host)
+        return host
+
+    def retire(self, name: str) -> None:
+        """Switch a node off for good. The fleet counts it until somebody runs `strew forget`."""
+        host = self.hosts[name]
+        host.is_retired, host.stops = True, host.stops + 1
+        self.world.switch_off(host.machine)
 
     def _new_token(self, *role: str) -> str:
         words = ["token", "new", "--role", *role, "--data", str(self.hosts["tracker1"].data)]
@@ -268,6 +305,12 @@ class Fleet:
         command.ended_s = self.now
         self.log(f"{machine} {process.name} ended with {command.code}")
         return command
+
+
+def _as_toml(value: Any) -> str:
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{json.dumps(k)} = {_as_toml(v)}" for k, v in value.items()) + "}"
+    return json.dumps(value)
 
 
 def _as_program(work: Callable[[], Any]) -> Callable[[Sequence[str]], int]:

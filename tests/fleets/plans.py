@@ -39,7 +39,8 @@ class Shape:
     disk_call_s: float = 0.0002
     """Slow links and disks give faults the time to hit a transfer or an installation."""
     settings: dict[str, dict[str, Any]] = field(default_factory=dict)
-    """Further settings of each machine."""
+    """Further settings of each machine, also of one that joins later. They replace the fleet's
+    `layout`, `follow`, `label` and `run`; an empty list leaves a setting out."""
 
     @property
     def tracker_names(self) -> list[str]:

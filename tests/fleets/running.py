@@ -12,6 +12,7 @@ import tempfile
 import threading
 import time
 import traceback
+from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import cache
@@ -47,11 +48,13 @@ class Outcome:
     digest: int = 0
     virtual_s: float = 0.0
     processor_s: float = 0.0
+    judgements: Counter[str] = field(default_factory=Counter)
     log: list[str] = field(default_factory=list, repr=False)
 
 
 class Run:
-    """A fleet with all its checkers."""
+    """A fleet with all its checkers. Another family of seeds adds its own `actors`, and replaces
+    `finish`."""
 
     def __init__(self, world: World, plan: Plan, log: Callable[[str], None]) -> None:
         fleet = self.fleet = Fleet(world, plan.shape, log)
@@ -60,6 +63,8 @@ class Run:
         self.ending, self._health = Ending(fleet, installed, self.operations), Health(fleet)
         self._reports = Reports(fleet, installed, self.operations.source)
         self._rollbacks, self._plan = Rollbacks(fleet, installed), plan
+        self.actors: list[object] = [self.operations, self.faults]
+        """The first that has a function with the name of a step takes it."""
         Limits(fleet)
 
     def watch(self, story: Callable[["Run"], None]) -> None:
@@ -79,7 +84,7 @@ class Run:
                 self._health.look()
 
     def take(self, step: Step) -> None:
-        actor = self.operations if hasattr(self.operations, step.kind) else self.faults
+        actor = next(actor for actor in self.actors if hasattr(actor, step.kind))
         getattr(actor, step.kind)(**step.arguments)
 
     def follow_plan(self) -> None:
@@ -100,10 +105,16 @@ class Run:
         for check in (self.ending.converge, self.ending.push_again, *judges):
             self.fleet.log(f"STEP {check.__qualname__}")
             check()
+        self.stop_services()
+        self.ending.find_users_files()
+
+    def stop_services(self) -> None:
         for host in reversed(self.fleet.servers):
             host.stops += 1
             self.faults.stop(host)
-        self.ending.find_users_files()
+
+
+Story = Callable[[Run], None]
 
 
 class _Standard(logging.Handler):
@@ -146,13 +157,14 @@ def _folder_for(seed: int) -> Iterator[Path]:
         os.close(lock)
 
 
-def _run_here(plan: Plan, story: Callable[[Run], None], folder: Path, end: Callable) -> None:
+def _run_here(plan: Plan, story: Story, run_class: type[Run], folder: Path, end: Callable) -> None:
     outcome, began_s = Outcome(), process_time()
     os.chdir(folder)
     with virtual_world(plan.seed, folder, EPOCH_S) as world:
         try:
             _watch_processor(world)
-            run = Run(world, plan, outcome.log.append)
+            run = run_class(world, plan, outcome.log.append)
+            outcome.judgements = run.fleet.judgements
             logging.getLogger().handlers[:] = [_Standard(run.fleet)]
             run.watch(story)
             for violation in run.fleet.violations[:1]:
@@ -171,8 +183,9 @@ def _prepare_forks() -> None:
     derive_arguments_once("serve", "node", "push", "get", "share", "rm", "rollback", "status")
 
 
-def run_plan(plan: Plan, story: Callable[[Run], None] = Run.follow_plan) -> Outcome:
-    """Run it in a forked process, so that no run leaves anything to the next."""
+def run_plan(plan: Plan, story: Story | None = None, run_class: type[Run] = Run) -> Outcome:
+    """Run it in a forked process, so that no run leaves anything to the next. Without a story, the
+    run follows the plan."""
     _prepare_forks()
     gc.freeze()
     with _folder_for(plan.seed) as folder:
@@ -186,7 +199,7 @@ def run_plan(plan: Plan, story: Callable[[Run], None] = Run.follow_plan) -> Outc
                         pipe.flush()
                         os._exit(0)
 
-                    _run_here(plan, story, folder, end)
+                    _run_here(plan, story or run_class.follow_plan, run_class, folder, end)
             finally:
                 traceback.print_exc()
                 os._exit(1)
@@ -213,22 +226,24 @@ def _watch_processor(world: World) -> None:
     signal.setitimer(signal.ITIMER_VIRTUAL, STUCK_S, STUCK_S)
 
 
-def shortest(plan: Plan, outcome: Outcome) -> tuple[Plan, Outcome]:
+def shortest(
+    plan: Plan, outcome: Outcome, story: Story | None = None, run_class: type[Run] = Run
+) -> tuple[Plan, Outcome]:
     """Leave out steps for as long as the same promise is broken."""
     numbers, size = list(plan.steps), max(1, len(plan.steps) // 3)
     while True:
         before = numbers
         for start in reversed(range(0, len(before), size)):
             fewer = [number for number in numbers if number not in before[start : start + size]]
-            if (tried := run_plan(plan.only(fewer))).promise == outcome.promise:
+            if (tried := run_plan(plan.only(fewer), story, run_class)).promise == outcome.promise:
                 numbers, outcome = fewer, tried
         if size == 1 and numbers == before:
             return plan.only(numbers), outcome
         size = 1
 
 
-def describe(plan: Plan, outcome: Outcome, week: str | None = None) -> str:
+def describe(plan: Plan, outcome: Outcome, module: str = "tests.fleets") -> str:
     """The seed, the history, and the command that repeats a failure."""
-    history = f"--week {week}" if week else f"--steps={','.join(map(str, plan.steps))}"
-    command = f"python -m tests.fleets --seeds {plan.seed} {history} --log"
+    steps = ",".join(map(str, plan.steps))
+    command = f"python -m {module} --seeds {plan.seed} --steps={steps} --log"
     return f"seed {plan.seed} breaks a promise. {outcome.violation}\n{plan}\nrepeat it: {command}"
