@@ -23,15 +23,19 @@ SHELL_S = 0.01
 
 
 class Child:
-    """`asyncio.subprocess.Process` for a virtual process."""
+    """`asyncio.subprocess.Process` for a virtual process. What that has printed is in the file
+    `output` once it has ended."""
 
-    def __init__(self, process: Process) -> None:
-        self._process = process
+    def __init__(self, process: Process, output: Any) -> None:
+        self._process, self._output = process, output
         self.pid = process.pid
 
     async def wait(self) -> int:
         while self._process.returncode is None:
             await asyncio.sleep(SHELL_S)
+        if text := self._process.stdout.read() + self._process.stderr.read():
+            self._output.write(text.encode())
+            self._output.flush()
         return self._process.returncode
 
 
@@ -74,7 +78,7 @@ def replacements(world: "World") -> Replacements:
             return subprocess.call(words, env=env, stdout=stdout, **how)
 
         program = world.programs.get(name, really)
-        return Child(world.start(parent.machine, name, program, arguments, env, parent.cwd))
+        return Child(world.start(parent.machine, name, program, arguments, env, parent.cwd), stdout)
 
     def finalize(generator: Any) -> None:
         if (loop := asyncio._get_running_loop()) is not None:

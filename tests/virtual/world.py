@@ -20,7 +20,7 @@ import ssl
 import sys
 import warnings
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -68,6 +68,8 @@ class World:
         """What a hook can run as a virtual process, by name."""
         self.processes: dict[int, Process] = {}
         """The living ones, by id."""
+        self.on_end: list[Callable[[Process], None]] = []
+        """Told of each process that ends."""
         self._dead: list[Process] = []
         """Those that have threads left. Freeing these would run their clean-up."""
         self._generators: Counter[str] = Counter()
@@ -116,6 +118,8 @@ class World:
 
     def bury(self, process: Process) -> None:
         """Do what the kernel does when a process has ended."""
+        for listener in self.on_end:
+            listener(process)
         del self.processes[process.pid]
         self._dead = [dead for dead in self._dead if dead.threads] + [process]
         for fd in self.descriptors.of(process):
