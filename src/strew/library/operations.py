@@ -177,7 +177,7 @@ def push(
         include: One pattern or several, such as "*.json". Only files that match are published.
         exclude: Patterns of files to leave out, even if they are included.
         wait: Whether to wait until all nodes that follow the name have the version.
-        expect: A number of nodes to wait for.
+        expect: A number of nodes that is enough. Once they have the version, others may fail.
         fail_if_away: Whether to fail if a machine that follows the name is away.
         stage: Whether only to put the version on the machines, for `activate`.
         background: Whether the transfer yields to other traffic between sites, and to other pushes.

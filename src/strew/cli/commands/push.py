@@ -116,7 +116,10 @@ class WaitFlags:
     ] = False
     expect: Annotated[
         int | None,
-        flag("--expect", "Wait until this many nodes have it; exit code 8 if that is impossible."),
+        flag(
+            "--expect",
+            "Wait until this many nodes have it, even if others fail; exit code 8 if too few do.",
+        ),
     ] = None
     fail_if_away: Annotated[bool, AWAY_FLAG] = False
 

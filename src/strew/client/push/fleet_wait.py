@@ -294,7 +294,7 @@ class FleetWait:
                 machine.is_done and machine.node.state == "fetching"
                 for machine in nodes.machines.values()
             ):
-                report = await self._update_downloads(client)  # for the time at which a hook ended
+                report = await self._update_downloads(client)  # for the last lines of the hooks
         return report
 
     async def _update_downloads(self, client: NodeClient) -> SwarmReport:
