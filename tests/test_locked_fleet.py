@@ -15,7 +15,7 @@ from strew import clocks
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.gossip.protocol import Named
-from strew.protocol.publication import stand_in_for
+from strew.protocol.records import Eviction, Revocation, Spent
 from strew.security.certificates.authority import Authority
 from strew.security.trust.keys import member_key
 from strew.security.trust.signing import Signatory
@@ -238,11 +238,8 @@ def test_what_the_fleet_key_has_signed_before_a_lock_shuts_out_nobody(virtual: W
     other.stop()
     sign = Signatory([member_key(KEY)], 0.0).sign_withdrawal
     records = [
-        Named(sign(withdrawal_of(stand_in_for(reference), 0, clocks.unix_s(), text)), ())
-        for reference, text in (
-            (f"strew.evicted:{peer}", ""),
-            (f"strew.revoked:{token[:16]}", "revoked"),
-        )
+        Named(sign(withdrawal_of(record, 0, clocks.unix_s())), ())
+        for record in (Eviction(peer), Revocation(token[:16], Spent(True)))
     ]
     (other.data / NAMES_FILE).write_bytes(msgspec.json.encode(records))
     other.start()

@@ -21,6 +21,7 @@ from strew.agent.trust import locking
 from strew.agent.trust.protection import Protection
 from strew.api.server import gate
 from strew.fleet_key import FleetKey
+from strew.protocol.records import Lock
 from strew.security.fleet_state import STATE_FILE
 from strew.security.key_files import publisher_key
 from strew.security.trust.keys import SigningKey
@@ -344,7 +345,7 @@ def test_the_fleet_key_neither_locks_nor_prevents_a_lock(
     tracker, one, member = started(virtual, "serve")
     key = publisher_key((member if whose == "member" else tracker).data).public
     with monkeypatch.context() as patch:
-        patch.setattr(locking, "ENCRYPTED", locking.locked_by(key))
+        patch.setattr(locking, "Encryption", lambda: Lock(key.raw.hex()))
         patch.setattr(Protection, "is_false_lock", lambda p, r: _is_false_elsewhere(p, r, member))
         member.result("encrypt", f"--at={member.machine.host}:7300")
         time.sleep(5)

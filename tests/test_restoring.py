@@ -14,8 +14,7 @@ from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.gossip.protocol import Named
 from strew.fleet_key import FleetKey
-from strew.protocol.publication import stand_in_for
-from strew.protocol.revocations import reference_for
+from strew.protocol.records import Revocation, Spent
 from strew.security.access.tokens import id_of
 from strew.security.trust.keys import member_key
 from strew.security.trust.signing import Signatory
@@ -143,15 +142,15 @@ def test_a_backup_from_before_the_lock_lets_no_fleet_key_publish(computers: list
 def test_the_fleet_key_revokes_no_token(computers: list[Computer]) -> None:
     tracker, one, *_ = computers
     tracker.serve()
-    reference = reference_for(id_of(tracker.token("--name=ci", role="publish")))
+    revocation = Revocation(id_of(tracker.token("--name=ci", role="publish")), Spent(True))
     one.node(STREW_FLEET_KEY=tracker.key)
     one.stop()
-    record = withdrawal_of(stand_in_for(reference), 0, clocks.unix_s(), "revoked")
+    record = withdrawal_of(revocation, 0, clocks.unix_s())
     signed = Signatory([member_key(FleetKey.parse(tracker.key))], 0.0).sign_withdrawal(record)
     (one.data / NAMES_FILE).write_bytes(msgspec.json.encode([Named(signed, ())]))
     one.node(STREW_FLEET_KEY=tracker.key)
     time.sleep(10)
-    assert reference in (tracker.data / NAMES_FILE).read_text()
+    assert signed.reference in (tracker.data / NAMES_FILE).read_text()
     assert states(tracker) == {"ci": ("live", 0)}
 
 

@@ -23,11 +23,12 @@ from strew.errors import DeniedError, NotFoundError
 from strew.library.calls import Reporter
 from strew.lifecycle.holds import HoldKind
 from strew.node import PublishedHere
+from strew.protocol.envelope import reference_for
 from strew.protocol.hidden import ManifestWanted, NewName
 from strew.protocol.messages import swarm_key_of
+from strew.protocol.records import Eviction
 from strew.security.access.confinement import Confinement
 from strew.security.access.routes import ROUTES
-from strew.security.certificates.identity import reference_for
 from strew.settings.config import load
 from strew.store.disk import DiskStore
 
@@ -115,7 +116,8 @@ async def test_no_name_of_a_holder_counts(machines: Machines, tmp_path: Path) ->
         await holder.publisher.withdraw(str(NAME)),
     ]
     for victim in machines.victims:
-        eviction = structs.replace(records[2], reference=reference_for(victim.identity.node))
+        reference = reference_for(Eviction, victim.identity.node)
+        eviction = structs.replace(records[2], reference=reference)
         records.append(signatory.sign_withdrawal(structs.replace(eviction, signatures=())))
     assert all(map(holder.trusting.admits, records[2:]))
     for victim in machines.victims:

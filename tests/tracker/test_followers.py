@@ -9,8 +9,8 @@ import pytest
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.records import NodeRecord
 from strew.discovery.gossip.protocol import Member, MemberState
-from strew.protocol.forgotten import reference_for, stand_in
 from strew.protocol.name_index import NameIndex
+from strew.protocol.records import Forgetting
 from strew.tracker.view.followers import COMES_BACK_S, Followers
 from tests.discovery.announce.makers import record
 from tests.tracker.members import member
@@ -288,7 +288,7 @@ async def test_a_forgotten_machine_is_not_away_until_it_has_come_again(tmp_path:
     followers.on_announce(record(1, **APP))
     followers.on_leave(peer, clock.now)
     await followers.keep(last=True)
-    names.put(withdrawal_of(stand_in(reference_for(peer)), 0, clock.now + 1.0))
+    names.put(withdrawal_of(Forgetting(peer), 0, clock.now + 1.0))
     clock.now += 2.0
     dead = Member(peer, "10.0.0.1", 7301, follows=("app:*",), state=MemberState.DEAD)
     for _ in range(2):

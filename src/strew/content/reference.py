@@ -40,11 +40,8 @@ EVICTED_NAME = "strew.evicted"
 FLEET_NAME = "strew.fleet"
 """Records of this name encrypt or lock a fleet; see strew.agent.trust.protection."""
 
-FORGOTTEN_NAME = "strew.forgotten"
-"""Records of this name say that a machine is retired; see strew.protocol.forgotten."""
-
 REVOKED_NAME = "strew.revoked"
-"""Records of this name end a token; see strew.protocol.revocations."""
+"""Records of this name end a token; see strew.agent.trust.revocations."""
 
 RECORD_NAMES = {
     EVICTED_NAME: "evictions",

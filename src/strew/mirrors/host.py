@@ -33,7 +33,6 @@ from strew.lifecycle.holds import HoldKind, Inside
 from strew.lifecycle.states import LifeState
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import PeerId, swarm_key_of
-from strew.protocol.publication import is_withdrawn
 from strew.store.cache.spool import Spool
 from strew.tasks import in_thread
 from strew.telemetry.view import TransferSummary
@@ -279,9 +278,8 @@ class Host:
 
     async def latest_version(self, reference: str) -> Manifest | None:
         """The version that machines have if they follow this name, if the store has it too."""
-        records = self._process.names.index().of_name(name_of(reference))
         latest = max(
-            (record for record in records if not is_withdrawn(record)),
+            self._process.names.index().present(name_of(reference)),
             key=lambda record: (record.reference == reference, record.version),
             default=None,
         )

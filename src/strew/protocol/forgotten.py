@@ -1,27 +1,31 @@
-"""The records by which a fleet forgets a retired machine.
+"""Whether a fleet has forgotten a retired machine.
 
-Such a record is the withdrawn name `strew.forgotten:PEER`. So it is signed, spread and saved like
-any name, with or without a tracker, and also reaches processes that were off at the time. It shuts
-nobody out: a machine that comes back after the record's time counts again.
+The record shuts nobody out: a machine that comes back counts again. So it names the incarnation
+that it ends. Only the machine raises that number, when it starts and when it refutes its death.
 """
 
-from strew.content.reference import FORGOTTEN_NAME
+from strew.protocol.envelope import subject_in
 from strew.protocol.name_index import NameIndex
-from strew.protocol.publication import Publication, is_withdrawn, stand_in_for
+from strew.protocol.records import Forgetting
 
 
-def reference_for(peer: str) -> str:
-    """The name to withdraw in order to forget a machine."""
-    return f"{FORGOTTEN_NAME}:{peer}"
+def stand_in(reference: str) -> Forgetting | None:
+    """The record that a request to withdraw this name asks for. None for any other name."""
+    peer = subject_in(Forgetting, reference)
+    return Forgetting(peer) if peer is not None else None
 
 
-def stand_in(reference: str) -> Publication | None:
-    """The record from which such a withdrawal is made, because the name was never published. None
-    for any other name."""
-    return stand_in_for(reference) if reference.startswith(reference_for("")) else None
+def is_forgotten(
+    peer: str, came_s: float, names: NameIndex, incarnation: int = 0, outlived: int = 0
+) -> bool:
+    """Whether a machine that is not here was forgotten after it came last.
 
-
-def is_forgotten(peer: str, came_s: float, names: NameIndex) -> bool:
-    """Whether a machine was forgotten after it came last, at the unix time `came_s`."""
-    record = names.get(reference_for(peer))
-    return record is not None and is_withdrawn(record) and record.published_s >= came_s
+    `incarnation` is its highest one that is known. Announces have none, so `outlived` is the
+    version of the record that was known when the machine began to announce. Only the records of
+    released versions are compared with `came_s`, the unix time at which it came."""
+    found = names.find(Forgetting, peer)
+    if found is None:
+        return False
+    if found.record.incarnation is None:
+        return found.envelope.published_s >= came_s
+    return incarnation <= found.record.incarnation and outlived < found.envelope.version

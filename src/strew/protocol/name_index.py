@@ -13,7 +13,11 @@ from itertools import islice
 from typing import Final
 
 from strew.content.digest import ArtifactId
+from strew.content.reference import RECORD_NAMES
+from strew.protocol.envelope import decode, is_name, reference_for
 from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.publication import rank as rank
+from strew.protocol.records import R, Signed
 
 JOURNAL_SPARE: Final = 1024
 """The journal has as many changes as there are names, and this many more. Lower: a reader that
@@ -24,13 +28,11 @@ _Entry = tuple[int, str, str, Publication]
 decide the order."""
 
 
-def rank(record: Publication) -> tuple[int, ArtifactId]:
-    """Sort key: of two records of one name the greater one is newer, on all machines."""
-    return (record.version, record.artifact)
-
-
 class NameIndex:
-    """One record of each name, withdrawn names included.
+    """One publication of each reference: a name, a withdrawn name, or another record of the fleet.
+
+    `get`, `records`, `withdrawn` and `placed_since` give any of them, to be stored and relayed.
+    `find` and `of_kind` give typed records. All other queries give only names.
 
     Lists are in order of the records' places, the lowest first. A place is the version, except
     where `place` was called with another number. `lock` is held during each call; it is needed if
@@ -47,6 +49,8 @@ class NameIndex:
         self._by_artifact: dict[str, list[_Entry]] = {}
         self._by_file: dict[str, list[_Entry]] = {}
         self._by_name: dict[str, list[_Entry]] = {}
+        self._others: dict[str, list[_Entry]] = {}
+        """The records that are no names, by the NAME in their reference."""
         self._last_names: list[_Entry] = []
         """The last name of each artifact."""
         self._journal: list[str] = []
@@ -76,11 +80,12 @@ class NameIndex:
             entry = (place, record.artifact, record.reference, record)
             self._entries[record.reference] = entry
             _insert(self._in_order, entry)
-            _insert(self._by_name.setdefault(_name_of(record), []), entry)
             if is_withdrawn(record):
                 _insert(self._withdrawn, entry)
-                _insert(self._withdrawn_of.setdefault(record.artifact, []), entry)
+                for groups, key in self._groups_of_withdrawn(record):
+                    _insert(groups.setdefault(key, []), entry)
             else:
+                _insert(self._by_name.setdefault(_name_of(record), []), entry)
                 _insert(self._by_file.setdefault(record.name, []), entry)
                 named = self._by_artifact.setdefault(record.artifact, [])
                 last = named[-1] if named else None
@@ -99,11 +104,12 @@ class NameIndex:
             for entry in self._in_order:
                 record = entry[3]
                 self._entries[record.reference] = entry
-                self._by_name.setdefault(_name_of(record), []).append(entry)
                 if is_withdrawn(record):
                     self._withdrawn.append(entry)
-                    self._withdrawn_of.setdefault(record.artifact, []).append(entry)
+                    for groups, key in self._groups_of_withdrawn(record):
+                        groups.setdefault(key, []).append(entry)
                 else:
+                    self._by_name.setdefault(_name_of(record), []).append(entry)
                     self._by_file.setdefault(record.name, []).append(entry)
                     self._by_artifact.setdefault(record.artifact, []).append(entry)
             self._last_names = sorted(named[-1] for named in self._by_artifact.values())
@@ -122,16 +128,24 @@ class NameIndex:
             return False
         record = entry[3]
         _delete(self._in_order, entry)
-        _delete_from(self._by_name, _name_of(record), entry)
         if is_withdrawn(record):
             _delete(self._withdrawn, entry)
-            _delete_from(self._withdrawn_of, record.artifact, entry)
+            for groups, key in self._groups_of_withdrawn(record):
+                _delete_from(groups, key, entry)
             return True
+        _delete_from(self._by_name, _name_of(record), entry)
         _delete_from(self._by_file, record.name, entry)
         last = self._by_artifact[record.artifact][-1]
         left = _delete_from(self._by_artifact, record.artifact, entry)
         self._set_last_name(last, left[-1] if left else None)
         return True
+
+    def _groups_of_withdrawn(
+        self, record: Publication
+    ) -> tuple[tuple[dict[str, list[_Entry]], str], ...]:
+        if is_name(record):
+            return (self._by_name, _name_of(record)), (self._withdrawn_of, record.artifact)
+        return ((self._others, _name_of(record)),)
 
     def _set_last_name(self, before: _Entry | None, now: _Entry | None) -> None:
         """The last name of an artifact may have changed."""
@@ -152,22 +166,46 @@ class NameIndex:
     # --- queries ---------------------------------------------------------------------------------
 
     def get(self, reference: str) -> Publication | None:
-        """The record of a name, also if it is withdrawn."""
+        """The publication of a reference, whatever it holds."""
         entry = self._entries.get(reference)
         return entry[3] if entry is not None else None
+
+    def named(self, reference: str) -> Publication | None:
+        """The name with this reference, unless it is withdrawn."""
+        record = self.get(reference)
+        return None if record is None or is_withdrawn(record) else record
+
+    def find(self, kind: type[R], subject: str = "") -> Signed[R] | None:
+        """The record of this kind about a token, a peer, a key or a NAME."""
+        envelope = self.get(reference_for(kind, subject))
+        if envelope is not None and isinstance(record := decode(envelope), kind):
+            return Signed(record, envelope)
+        return None
+
+    def of_kind(self, kind: type[R], name: str = "") -> list[Signed[R]]:
+        """All records of this kind; if it belongs to a NAME, those of that one."""
+        with self._lock:
+            entries = self._others.get(reference_for(kind, name).rpartition(":")[0], ())
+            return [Signed(r, e[3]) for e in entries if isinstance(r := decode(e[3]), kind)]
+
+    def access_records(self) -> list[Publication]:
+        """The publications that take access away (strew.protocol.envelope.takes_access)."""
+        with self._lock:
+            return [entry[3] for name in RECORD_NAMES for entry in self._others.get(name, ())]
 
     def records(self) -> list[Publication]:
         """All records."""
         with self._lock:
             return [entry[3] for entry in self._in_order]
 
-    def present(self) -> list[Publication]:
-        """All names that are not withdrawn."""
+    def present(self, name: str | None = None) -> list[Publication]:
+        """The names that are not withdrawn: all, or those of one NAME."""
         with self._lock:
-            return [entry[3] for entry in self._in_order if not is_withdrawn(entry[3])]
+            entries = self._in_order if name is None else self._by_name.get(name, ())
+            return [entry[3] for entry in entries if not is_withdrawn(entry[3])]
 
     def withdrawn(self) -> list[Publication]:
-        """All withdrawn names."""
+        """All publications that give no name."""
         with self._lock:
             return [entry[3] for entry in self._withdrawn]
 
@@ -220,7 +258,7 @@ class NameIndex:
         ]
 
     def of_name(self, name: str) -> list[Publication]:
-        """The records of all tags of a NAME."""
+        """All tags of a NAME, withdrawn ones included."""
         with self._lock:
             return [entry[3] for entry in self._by_name.get(name, ())]
 

@@ -43,7 +43,7 @@ ReferenceText = Annotated[
 """``NAME:TAG``; see strew.content.reference."""
 
 FileText = Annotated[str, msgspec.Meta(pattern=NAME_PATTERN, max_length=255)]
-"""The name of a file or folder. A withdrawn name has none, but may hold another text here."""
+"""The name of a file or folder. A record has its text here; see strew.protocol.envelope."""
 
 Seconds = Annotated[float, msgspec.Meta(ge=0.0, le=1e12)]
 
@@ -107,8 +107,8 @@ withdrawals treat the name as expired."""
 
 
 def is_withdrawn(publication: Publication) -> bool:
-    """Whether the record withdraws its name. Nodes keep it until the name is published again, so
-    that older records cannot return."""
+    """Whether the publication gives no name, but holds a record (strew.protocol.records). Nodes
+    keep it until it is replaced, so that older ones cannot return."""
     return publication.expires_s == TAKEN_BACK_S
 
 
@@ -123,6 +123,11 @@ def stand_in_for(reference: str) -> Publication:
         published_s=0.0,
         name="",
     )
+
+
+def rank(record: Publication) -> tuple[int, ArtifactId]:
+    """Sort key: of two records of one name the greater one is newer, on all machines."""
+    return (record.version, record.artifact)
 
 
 def named_s(published_s: float, version: int, now_s: float) -> float:

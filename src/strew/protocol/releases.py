@@ -21,13 +21,13 @@ import msgspec
 from blake3 import blake3
 
 from strew.protocol.messages import Event, PeerId
-from strew.protocol.name_index import rank
 from strew.protocol.publication import (
     ArtifactText,
     Count,
     Publication,
     ReasonText,
     is_withdrawn,
+    rank,
 )
 
 CURRENT = "current"

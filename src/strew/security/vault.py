@@ -17,7 +17,7 @@ import msgspec
 
 from strew import clocks
 from strew.errors import ConfigurationError, DiskError, StrewError
-from strew.protocol.revocations import Spent
+from strew.protocol.records import Spent
 from strew.security.access.tokens import (
     ID_BYTES,
     SECRET_BYTES,

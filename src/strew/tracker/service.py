@@ -33,7 +33,7 @@ from strew.api.server.gate import Gate, Guard, Handler, RequestMetrics
 from strew.api.server.turns import Turns, rare_full_collections
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.manifest import Manifest
-from strew.content.reference import REVOKED_NAME, Address
+from strew.content.reference import Address
 from strew.discovery.announce.address import address_of, within_nat
 from strew.discovery.announce.naming import (
     PublishAsked,
@@ -41,7 +41,7 @@ from strew.discovery.announce.naming import (
     WithdrawAsked,
     renewals,
 )
-from strew.discovery.announce.patterns import follower_of, name_of
+from strew.discovery.announce.patterns import follower_of
 from strew.discovery.announce.protocol import PEERS_MAX, Announce, Handout, Peer, spread_of
 from strew.discovery.announce.records import (
     ArtifactFacts,
@@ -72,8 +72,10 @@ from strew.errors import (
 )
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
+from strew.protocol.envelope import is_name, subject_in
 from strew.protocol.messages import PeerId
-from strew.protocol.publication import NOTHING, Publication, Signature, is_withdrawn, stand_in_for
+from strew.protocol.publication import Publication, Signature, is_withdrawn
+from strew.protocol.records import FleetRecord, Revocation, Successor, Unknown, Withdrawal
 from strew.security.access.node_tokens import Readers, SharedKey, readers_of, salt_of
 from strew.security.access.tokens import Record
 from strew.security.trust.signing import UNSIGNED, Signatory
@@ -573,29 +575,30 @@ class Tracker:
 
     async def withdraw(
         self,
-        reference: str,
+        what: str | FleetRecord,
         on_change: OnChange | None = None,
         *,
         draft: bool = False,
         text: str = "",
     ) -> Publication:
-        known = stand_in_for(reference) if text else self.fleet.to_withdraw(reference, draft=draft)
+        what = Unknown(str(what), text) if text else what
+        known = self.fleet.to_withdraw(what, draft=draft) if isinstance(what, str) else what
         above = self.fleet.newest_by_gossip()
-        event = WithdrawAsked(known, draft, above, text)
+        event = WithdrawAsked(known, draft, above)
         withdrawn, is_new = await self._change(lambda: self._decided(event))
         if is_new and on_change is not None:
             on_change(withdrawn)
         return withdrawn
 
-    async def withdraw_surplus(self, record: Publication, text: str) -> None:
+    async def withdraw_surplus(self, record: Publication, successor: Successor | None) -> None:
         """Withdraw a version that is no longer kept, unless its tag was published again meanwhile.
-        `text` is from strew.protocol.successors. Raises NotFoundError if it is withdrawn."""
+        Raises NotFoundError if it is withdrawn."""
 
         def decide() -> Decision:
             known, above = self.fleet.resolve(record.reference), self.fleet.newest_by_gossip()
             if known.version > record.version:
                 return Decision(known)
-            return self._decided(WithdrawAsked(known, above=above, text=text))
+            return self._decided(WithdrawAsked(Withdrawal.of(known, successor), above=above))
 
         await self._change(decide)
 
@@ -634,7 +637,7 @@ class Tracker:
             is_known = known is not None and known.version >= record.version
             is_needless = known is None if is_withdrawn(record) else not self.takes_over
             # with the signature of this tracker, the record of any member would end a token
-            if is_known or is_needless or name_of(record.reference) == REVOKED_NAME:
+            if is_known or is_needless or subject_in(Revocation, record.reference):
                 del self._to_take[record.reference]
                 continue
             try:
@@ -703,7 +706,7 @@ class Tracker:
             await self._enrol(artifact, others)
             while self.feed.is_sending:
                 await asyncio.sleep(0)
-        if artifact == NOTHING and publication.name:  # a history, or the end of a token
+        if not is_name(publication):
             _log.debug("record saved", reference=publication.reference)
             return
         _log.info(

@@ -7,6 +7,7 @@ import pytest
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.gossip.names import CONFLICT_MS, CONFLICTS_MAX, NAMES_MAX, Names
 from strew.discovery.gossip.protocol import Named
+from strew.protocol.records import Eviction, Revocation, Spent
 from tests.discovery.gossip.makers import named_rumour
 
 FIRST = named_rumour(version=1_000_000, artifact="one", by=1)
@@ -118,8 +119,8 @@ def test_sums_do_not_depend_on_the_order() -> None:
 def test_an_eviction_is_not_deleted_for_other_names() -> None:
     names = Names()
     for number in range(100):
-        names.apply(named_rumour(f"strew.evicted:{number:032x}", 1 + number))
-    names.apply(named_rumour(f"strew.revoked:{0:016x}", 1))
+        names.apply(Named(withdrawal_of(Eviction(f"{number:032x}"), number, 0.0), ()))
+    names.apply(Named(withdrawal_of(Revocation(f"{0:016x}", Spent(True)), 0, 0.0), ()))
     for number in range(NAMES_MAX):
         names.apply(named_rumour(f"app:{number}", 1000 + number))
     assert len(names.by_reference) == NAMES_MAX

@@ -10,14 +10,15 @@ import msgspec
 import pytest
 from aiohttp import ClientError, ClientSession, ClientTimeout, web
 
-from strew.content.digest import ArtifactId
 from strew.content.reference import parse_name
 from strew.errors import StrewError, UsageError
+from strew.protocol.envelope import reference_for
 from strew.protocol.messages import Offer
-from strew.protocol.publication import TAKEN_BACK_S, Publication, ReferenceText
+from strew.protocol.publication import ReferenceText
+from strew.protocol.records import Eviction
 from strew.security.certificates.credentials import TlsCredentials
 from strew.security.certificates.eviction import Context, Evictions
-from strew.security.certificates.identity import EVICTED_BACK_S, reference_for
+from strew.security.certificates.identity import EVICTED_BACK_S
 from tests.net.ends import HIGH, LOW, SWARM, Station, two_linked, until
 from tests.security.certificates.issued import Issuer, utc
 
@@ -27,18 +28,9 @@ def issuer(tmp_path: Path) -> Issuer:
     return Issuer(tmp_path / "ca")
 
 
-def evicting(peer: str, at_s: float = 0.0) -> Publication:
-    """The record that evicts a peer, now or at another time."""
-    return Publication(
-        reference=reference_for(peer),
-        artifact=ArtifactId("blake3:" + "0" * 64),
-        version=1,
-        size_bytes=0,
-        chunk_count=0,
-        published_s=utc(at_s).timestamp(),
-        name="",
-        expires_s=TAKEN_BACK_S,
-    )
+def evicting(peer: str, at_s: float = 0.0) -> tuple[str, float]:
+    """The eviction of a peer, now or at another time."""
+    return peer, utc(at_s).timestamp()
 
 
 def evictions_of(context: ssl.SSLContext) -> Evictions:
@@ -47,17 +39,14 @@ def evictions_of(context: ssl.SSLContext) -> Evictions:
 
 
 def test_its_record_is_sent_like_any_other_and_nobody_can_publish_the_name() -> None:
-    assert msgspec.convert(reference_for(LOW), ReferenceText) == reference_for(LOW)
-    for text in (reference_for(LOW), reference_for(LOW).upper()):
+    reference = reference_for(Eviction, LOW)
+    assert msgspec.convert(reference, ReferenceText) == reference
+    for text in (reference, reference.upper()):
         with pytest.raises(UsageError, match="reserved for evictions"):
             parse_name(text)
-    evictions, record = Evictions(), evicting(LOW)
-    assert not evictions.add_record(msgspec.structs.replace(record, expires_s=0.0)), (
-        "given, not taken"
-    )
-    assert not evictions.add_record(msgspec.structs.replace(record, reference=f"app:{LOW}"))
-    assert evictions.add_record(record)
-    assert not evictions.add_record(record) and not evictions.add_record(evicting(LOW, -60.0))
+    evictions, now = Evictions(), evicting(LOW)
+    assert evictions.add(*now)
+    assert not evictions.add(*now) and not evictions.add(*evicting(LOW, -60.0))
 
 
 @pytest.mark.parametrize("evicted", [LOW, HIGH], ids=["dialled here", "was dialled"])
@@ -66,7 +55,7 @@ async def test_a_link_that_stands_ends_with_the_next_byte(issuer: Issuer, evicte
     heeding = high if evicted == LOW else low
     assert heeding.port.security is not None
     for context in (heeding.port.security.server, heeding.port.security.met):
-        evictions_of(context).add_record(evicting(evicted))
+        evictions_of(context).add(*evicting(evicted))
     heeding.link.send(Offer(SWARM))
     await until(lambda: not low.port.links and not high.port.links)
     with pytest.raises(StrewError):
@@ -103,7 +92,7 @@ async def test_http_connections_end_and_a_new_certificate_lets_in_again(
     async with ClientSession(timeout=ClientTimeout(total=5.0)) as session:
         box, other = issuer.credentials("box"), issuer.credentials("other")
         assert await answer(session, box) == "inside"
-        evictions.add_record(evicting(box.certified.digits, -EVICTED_BACK_S))
+        evictions.add(*evicting(box.certified.digits, -EVICTED_BACK_S))
         issuer.authority.evict(box.certified.digits, utc(-EVICTED_BACK_S))
         with pytest.raises((ClientError, OSError)):
             await answer(session, box)  # over the connection that stood
@@ -117,7 +106,7 @@ async def test_http_connections_end_and_a_new_certificate_lets_in_again(
 
 async def test_a_process_asks_nothing_of_an_evicted_one(issuer: Issuer, serving: Station) -> None:
     mine = issuer.credentials("mine")
-    evictions_of(mine.met).add_record(evicting(HIGH))
+    evictions_of(mine.met).add(*evicting(HIGH))
     async with ClientSession(timeout=ClientTimeout(total=5.0)) as session:
         with pytest.raises(ClientError, match="evicted from this fleet"):
             await session.get(f"https://127.0.0.1:{serving.port.port}/", ssl=mine.met)

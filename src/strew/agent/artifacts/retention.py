@@ -51,7 +51,7 @@ from strew.protocol.messages import swarm_key_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_pointer
-from strew.protocol.successors import successor_texts
+from strew.protocol.successors import successors_of
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.system import reserve
@@ -443,14 +443,14 @@ class Retention:
                 await in_thread(self._store.set_kept, stored.artifact, is_kept)
                 marked.append(structs.replace(stored, kept=is_kept))
         if self._tracker is not None:
-            texts_of = cache(lambda name: successor_texts(names, name))
+            successors = cache(lambda name: successors_of(names, name))
             for artifact in self._versions.old():
                 for record in names.of_artifact(artifact):
                     if not self._versions.is_old(record, self._names.index()):
                         continue
-                    text = texts_of(name_of(record.reference)).get(record.reference, "")
+                    successor = successors(name_of(record.reference)).get(record.reference)
                     with contextlib.suppress(NotFoundError):  # it was withdrawn already
-                        await self._tracker.withdraw_surplus(record, text)
+                        await self._tracker.withdraw_surplus(record, successor)
         return marked
 
     def _in_use(self) -> set[tuple[str, ArtifactId]]:

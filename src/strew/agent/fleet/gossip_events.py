@@ -19,7 +19,6 @@ from strew.api.server.turns import rare_full_collections
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.logs import Logger
-from strew.protocol.publication import is_withdrawn
 from strew.tasks import Work, next_beat, running
 from strew.tracker.boards.observer import LocalTelemetry, Observer
 from strew.tracker.state.clock import SteadyClock, follow_system
@@ -83,9 +82,9 @@ class GossipEvents:
         if before is None:
             return
         changed = names.changed_since(before)
-        records = names.records() if changed is None else map(names.get, changed)
+        records = names.present() if changed is None else map(names.named, changed)
         for record in records:
-            if record is not None and not is_withdrawn(record):
+            if record is not None:
                 data = _encoder.encode(PublicationEvent(record))
                 self.feed.publish("publication", data, self._clock())
 

@@ -29,7 +29,8 @@ from strew.discovery.announce.records import ArtifactFacts
 from strew.errors import DeniedError, UnavailableError
 from strew.node import PublishedHere
 from strew.protocol.messages import swarm_key_of
-from strew.protocol.publication import Publication, is_withdrawn, stand_in_for
+from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.records import FleetRecord, Unknown
 from strew.tasks import in_thread
 from strew.tracker.view.fleet import FleetView
 
@@ -89,14 +90,15 @@ class GossipPublisher:
 
     async def withdraw(
         self,
-        reference: str,
+        what: str | FleetRecord,
         on_change: OnChange | None = None,
         *,
         draft: bool = False,
         text: str = "",
     ) -> Publication:
-        known = stand_in_for(reference) if text else self._fleet.to_withdraw(reference, draft=draft)
-        withdrawn = withdrawal_of(known, newest_version(self._fleet.index), clocks.unix_s(), text)
+        what = Unknown(str(what), text) if text else what
+        known = self._fleet.to_withdraw(what, draft=draft) if isinstance(what, str) else what
+        withdrawn = withdrawal_of(known, newest_version(self._fleet.index), clocks.unix_s())
         if draft:
             return withdrawn
         signed = self._spread_signed(self._trusting.signatory.sign_withdrawal(withdrawn))

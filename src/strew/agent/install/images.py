@@ -238,8 +238,8 @@ class Prefetches:
         for reference in filter(is_image_name, changed):
             if reference in self._records:
                 before.add(self._records.pop(reference).artifact)
-            record = names.get(reference)
-            if record is not None and not (record.name or is_withdrawn(record)):
+            record = names.named(reference)
+            if record is not None and not record.name:
                 self._records[reference] = record
         return before
 

@@ -20,7 +20,6 @@ from strew.logs import Logger
 from strew.node import Obtain, TrustChanged, Withdrawn
 from strew.protocol.messages import Declined, Invited, Voided
 from strew.protocol.publication import Publication
-from strew.protocol.revocations import access_records
 
 _log = Logger(__name__)
 
@@ -105,7 +104,7 @@ class NameEvents:
             self._follower.trust_changed()
         self._prefetches.trust_changed()
         trust, names = self._trusting.trust, self._names.index()
-        for record in filter(trust.admits, access_records(names)):
+        for record in filter(trust.admits, names.access_records()):
             self._protection.on_withdrawal(record)
         accepted = filter(trust.has_accepted, names.records())
         self._driver.spawn(self._accept_again(list(filter(trust.admits, accepted))))

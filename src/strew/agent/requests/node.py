@@ -28,7 +28,7 @@ from strew.content.manifest import NEWEST_FORMAT
 from strew.discovery.announce.patterns import follower_of, name_of
 from strew.errors import DeniedError, DiskError, NotFoundError
 from strew.net.port import Identity, Port
-from strew.protocol.publication import Signature, is_withdrawn
+from strew.protocol.publication import Signature
 from strew.protocol.releases import CURRENT
 from strew.security.trust.keys import KeyId
 from strew.settings.quantity import format_size
@@ -153,8 +153,7 @@ class NodeRequests:
         )
 
     async def _is_new(self, reference: str, request: CheckRequest) -> bool:
-        versions = self._gossip.joined_index().of_name(name_of(reference))
-        if not request.size_bytes or not all(map(is_withdrawn, versions)):
+        if not request.size_bytes or self._gossip.joined_index().present(name_of(reference)):
             return False
         return not await in_thread(self._store.has_alike, request.name, request.size_bytes)
 

@@ -33,10 +33,11 @@ from strew.errors import ConfigurationError, DeniedError, UsageError, see_manual
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.logs import Logger
 from strew.node import PublishedHere
+from strew.protocol.envelope import envelope_of
 from strew.protocol.messages import PeerId
-from strew.protocol.publication import NOTHING, TAKEN_BACK_S, Publication
+from strew.protocol.records import Eviction
 from strew.security.certificates.holders import HOLDERS_FILE, Holder
-from strew.security.certificates.identity import EVICTED_BACK_S, FOR_GOOD, reference_for
+from strew.security.certificates.identity import EVICTED_BACK_S
 from strew.security.vault import Vault
 from strew.settings.config import AUTHORITY_FILE, FLEET_KEY_FILE
 from strew.settings.settings import Settings
@@ -85,17 +86,9 @@ class CertificateEviction:
         holder = await in_thread(issuer.holders.get, request.peer) if issuer is not None else None
         newest_s = (self._protection.evictions.newest_ms + 2) / 1000  # each turns the key
         now_s = max(clocks.unix_s() - EVICTED_BACK_S, newest_s)
-        record = Publication(
-            reference=reference_for(request.peer),
-            artifact=NOTHING,
-            version=next_version(self._names.last_version(), clocks.unix_s()),
-            size_bytes=0,
-            chunk_count=0,
-            published_s=now_s,
-            name=FOR_GOOD if holder is not None else "",
-            expires_s=TAKEN_BACK_S,
-        )
-        signed = self._trusting.signatory.sign_withdrawal(record)
+        record = Eviction(request.peer, for_good=holder is not None)
+        version = next_version(self._names.last_version(), clocks.unix_s())
+        signed = self._trusting.signatory.sign_withdrawal(envelope_of(record, version, now_s))
         if not self._trusting.admits(signed):
             raise DeniedError(
                 "this process does not trust its own signature",

@@ -9,16 +9,16 @@ from strew import clocks
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
-from strew.agent.trust.protection import ENCRYPTED, Protection, locked_by
+from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
 from strew.api.client.client import Clients
 from strew.api.formats.values import NodeReport, ShutOut, StateReport, StateRequest
 from strew.content.reference import FLEET_NAME
-from strew.discovery.announce.naming import next_version
+from strew.discovery.announce.naming import withdrawal_of
 from strew.errors import NotFoundError, UsageError
 from strew.node import PublishedHere
 from strew.protocol.messages import PeerId
-from strew.protocol.publication import NOTHING, TAKEN_BACK_S, Publication
+from strew.protocol.records import Encryption, Lock
 from strew.security.access.callers import Callers, Way
 from strew.security.access.tokens import Record
 from strew.security.trust.keys import PublicKey
@@ -90,13 +90,13 @@ class Locking:
             shut_out = tuple(self._shut_out(signer, nodes, enrolled))
         if not request.dry_run and (request.force or not shut_out):
             protection.move_to(request.state, signer)
-            await self._publish(ENCRYPTED if signer is None else locked_by(signer))
+            await self._publish(Encryption() if signer is None else protection.lock_by(signer))
         return StateReport(state=protection.state, shut_out=shut_out)
 
     async def tell_of_lock(self) -> None:
         """Publish the record if it is missing, as it is at a tracker that has started locked."""
         if self._protection.keyring is not None and self._protection.is_locked:
-            await self._publish(locked_by(self._signer()))
+            await self._publish(self._protection.lock_by(self._signer()))
 
     def _has_enrolled(self, node: PeerId) -> bool:
         return self._issuer is not None and self._issuer.holders.get(node) is not None
@@ -116,21 +116,11 @@ class Locking:
             )
         return own[0]
 
-    async def _publish(self, reference: str) -> None:
-        if self._protection.keyring is None or self._names.by_gossip().get(reference) is not None:
+    async def _publish(self, record: Encryption | Lock) -> None:
+        draft = withdrawal_of(record, self._names.last_version(), clocks.unix_s())
+        if self._protection.keyring is None or self._names.by_gossip().get(draft.reference):
             return
-        now_s = clocks.unix_s()
-        record = Publication(
-            reference=reference,
-            artifact=NOTHING,
-            version=next_version(self._names.last_version(), now_s),
-            size_bytes=0,
-            chunk_count=0,
-            published_s=now_s,
-            name="",
-            expires_s=TAKEN_BACK_S,
-        )
-        self._driver.tell(PublishedHere(self._trusting.signatory.sign_withdrawal(record)))
+        self._driver.tell(PublishedHere(self._trusting.signatory.sign_withdrawal(draft)))
         if self._saved_names is not None:
             await in_thread(self._saved_names.save)
 

@@ -4,41 +4,37 @@
     encrypted   everything has TLS, except with released versions; the state of a new data folder
     locked      profile strict: a member is whoever has a certificate of the tracker's authority
 
-The state never moves back. It travels as a withdrawn name, as evictions do: `strew.fleet:encrypted`
-counts whoever signed it, as it takes nothing away. In `strew.fleet:locked-KEY`, KEY is the
-tracker's public key. A node follows it if it trusts the record's signature, or KEY for some name.
-Every member could write that, so the record also holds the authority's signature of its name, in
-the field for the file name.
+The state never moves back. It travels as a record (strew.protocol.records). An Encryption counts
+whoever signed it, as it takes nothing away. A node follows a Lock if it trusts the record's
+signature, or the tracker's key in it for some name. Every member could write that, so the record
+also holds a signature of the authority.
 """
 
 from __future__ import annotations
 
 import asyncio
-import base64
 import ssl
 from collections.abc import Callable
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, get_args
 
-from msgspec import structs
-
 from strew import clocks
 from strew.agent.trust.profile import lacks_certificate
 from strew.agent.trust.trusting import Trusting
 from strew.api.client.client import FleetTls
 from strew.api.client.negotiating import Negotiator
-from strew.content.reference import FLEET_NAME
 from strew.discovery.announce.naming import CLOCK_MAX_S, next_version
 from strew.errors import StrewError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.net.port import PortSecurity
+from strew.protocol.envelope import decode, reference_for
 from strew.protocol.messages import PeerId
-from strew.protocol.publication import Publication, is_withdrawn
-from strew.protocol.revocations import spent_by
+from strew.protocol.publication import Publication
+from strew.protocol.records import Encryption, Eviction, Lock, Revocation
 from strew.security.certificates.files import public_bytes
-from strew.security.certificates.identity import EVICTED_BACK_S, FOR_GOOD
+from strew.security.certificates.identity import EVICTED_BACK_S
 from strew.security.certificates.keyring import FleetState, Keyring
 from strew.security.certificates.own import files_in, has_enrolled, own_files
 from strew.security.fleet_state import keep_state, state_in
@@ -48,9 +44,6 @@ if TYPE_CHECKING:
     from strew.agent.trust.securing import Security
     from strew.security.certificates.authority import Authority
     from strew.security.certificates.eviction import Evictions
-
-ENCRYPTED = f"{FLEET_NAME}:encrypted"
-LOCKED = f"{FLEET_NAME}:locked-"
 
 AHEAD_MAX_S = 86_400.0
 """How far the clock of the process that was told to encrypt may be ahead."""
@@ -82,6 +75,7 @@ class Protection:
         """Called after the state has changed."""
         self.on_evicted: Callable[[PeerId, float], None] = lambda peer, until_s: None
         """Called with each peer that is evicted, and the unix time from which it may start anew."""
+        self._authority: Authority | None = None
         self.keyring = None
         if hand_made is None and folder is not None:
             self.keyring = Keyring(key, state_in(folder), new_context=self._evictable)
@@ -145,19 +139,18 @@ class Protection:
 
     def lock_with(self, authority: Authority) -> None:
         """This process is a tracker, and signs a lock with its authority."""
+        self._authority = authority
 
-        def endorse(record: Publication) -> Publication:
-            if not record.reference.startswith(LOCKED):
-                return record
-            signature = authority.sign(record.reference.encode())
-            return structs.replace(record, name=base64.b32encode(signature).decode())
-
-        self._trusting.signatory.endorse = endorse
+    def lock_by(self, signer: PublicKey) -> Lock:
+        """The record with which the tracker that has this key locks the fleet."""
+        key, authority = signer.raw.hex(), self._authority
+        return Lock(key, authority.sign(reference_for(Lock, key).encode()) if authority else b"")
 
     def is_false_lock(self, record: Publication) -> bool:
         """Whether a record claims a lock without the signature of the authority that this process
         has enrolled with. It is not passed on, as it could take the place of the true one."""
-        if not record.reference.startswith(LOCKED) or self.is_locked or self._folder is None:
+        lock = decode(record)
+        if not isinstance(lock, Lock) or self.is_locked or self._folder is None:
             return False
         from cryptography import x509  # commands do without
 
@@ -165,14 +158,13 @@ class Protection:
         from strew.security.certificates.parsing import UNREADABLE
 
         try:
-            signature = base64.b32decode(record.name)
             authority = x509.load_pem_x509_certificate(files_in(self._folder).ca.read_bytes())
         except (FileNotFoundError, *UNREADABLE):
             return True
         except OSError as error:  # gossip brings the record again
             _log.warning("cannot check a lock", file=error.filename, reason=error.strerror)
             return True
-        return not is_signed_by(authority, record.reference.encode(), signature)
+        return not is_signed_by(authority, record.reference.encode(), lock.endorsement)
 
     def reload(self) -> None:
         """Use the certificate in the data folder for new connections, if it is valid."""
@@ -184,33 +176,32 @@ class Protection:
         while every member could have signed it, as its effect would outlast a lock."""
         if not (self._folder or self._hand_made) or self._trusting.trust.trusts_members:
             return
-        if record.reference.startswith(LOCKED):
-            self.evictions.end_credential("", record.published_s)
-        elif spent_by(record).is_revoked:
-            self.evictions.end_credential(record.reference.partition(":")[2], record.published_s)
-        elif self.evictions.add_record(record):
-            peer = PeerId(record.reference.partition(":")[2])
-            _log.warning("evicted", peer=peer)
-            is_final = record.name == FOR_GOOD
-            self.on_evicted(peer, CLOCK_MAX_S if is_final else record.published_s + EVICTED_BACK_S)
+        at_s = record.published_s
+        match decode(record):
+            case Lock():
+                self.evictions.end_credential("", at_s)
+            case Revocation(token, spent) if spent.is_revoked:
+                self.evictions.end_credential(token, at_s)
+            case Eviction(peer, for_good) if self.evictions.add(peer, at_s):
+                _log.warning("evicted", peer=peer)
+                self.on_evicted(PeerId(peer), CLOCK_MAX_S if for_good else at_s + EVICTED_BACK_S)
 
     def needs_no_trust(self, record: Publication) -> bool:
         """Whether to pass a record on, whoever signed it: nodes without a tracker may trust only
         keys that none of them has. Its version must not push those of later names ahead."""
-        if record.reference != ENCRYPTED or not is_withdrawn(record) or self.is_locked:
+        if not isinstance(decode(record), Encryption) or self.is_locked:
             return False
         return record.version <= next_version(0, clocks.unix_s() + AHEAD_MAX_S)
 
     def on_record(self, record: Publication, *, is_trusted: bool) -> None:
         """A name has arrived. A change follows after this turn of the event loop, because the node
         is in the middle of an event."""
-        if not (record.reference.startswith(FLEET_NAME) and is_withdrawn(record)):
-            return
-        loop, signer = asyncio.get_running_loop(), _signer_in(record.reference)
-        if record.reference == ENCRYPTED:
-            loop.call_soon(self._follow, "encrypted", None)
-        elif signer is not None and (is_trusted or signer.id in self._trusting.trust.key_ids):
-            loop.call_soon(self._follow, "locked", signer)
+        match decode(record):
+            case Encryption():
+                asyncio.get_running_loop().call_soon(self._follow, "encrypted", None)
+            case Lock(key) if (signer := _signer_in(key)) is not None:
+                if is_trusted or signer.id in self._trusting.trust.key_ids:
+                    asyncio.get_running_loop().call_soon(self._follow, "locked", signer)
 
     def _follow(self, state: FleetState, signer: PublicKey | None) -> None:
         try:
@@ -234,14 +225,9 @@ class Protection:
                 changed()
 
 
-def locked_by(signer: PublicKey) -> str:
-    """The name to withdraw in order to lock a fleet."""
-    return LOCKED + signer.raw.hex()
-
-
-def _signer_in(reference: str) -> PublicKey | None:
+def _signer_in(key: str) -> PublicKey | None:
     try:
-        raw = bytes.fromhex(reference.removeprefix(LOCKED))
+        raw = bytes.fromhex(key)
     except ValueError:
         return None
     return PublicKey(raw) if len(raw) == KEY_BYTES else None

@@ -1,4 +1,4 @@
-"""Keeps the tokens of a tracker and the fleet's records of them alike (strew.protocol.revocations).
+"""Keeps the tokens of a tracker and the fleet's records of them alike (strew.protocol.records).
 
 What the tracker has revoked or used becomes a record. A record that says more than the tracker
 knows comes from before a restored backup, and is applied. A tracker cannot tell a restored data
@@ -23,9 +23,10 @@ from strew.content.reference import Address
 from strew.errors import StrewError
 from strew.logs import Logger
 from strew.node import Remembered
+from strew.protocol.envelope import takes_access
 from strew.protocol.name_index import rank
 from strew.protocol.publication import Admits, Publication
-from strew.protocol.revocations import Spent, reference_for, spent_by, takes_access
+from strew.protocol.records import Revocation, Signed, Spent
 from strew.security.access.tokens import Record
 from strew.security.trust.keys import KeyId
 from strew.security.trust.policy import Trust
@@ -159,19 +160,20 @@ class Revocations:
                 if await self._write_records():
                     self._alike = state
 
-    def _record_of(self, token: Record) -> Publication | None:
-        record = self._names.index().get(reference_for(token.id))
-        is_valid = record is not None and set(self._trust.signers(record)) - {self._member}
-        return record if is_valid else None
+    def _record_of(self, token: Record) -> Signed[Revocation] | None:
+        found = self._names.index().find(Revocation, token.id)
+        is_valid = found is not None and set(self._trust.signers(found.envelope)) - {self._member}
+        return found if is_valid else None
 
     async def _apply_records(self) -> None:
         gate, vault = self._tracker.gate, self._vault
         for token in vault.records():
-            record = self._record_of(token)
-            if record is None or not (spent := spent_by(record)).exceeds(_spent_of(token)):
+            found = self._record_of(token)
+            if found is None or not (spent := found.record.spent).exceeds(_spent_of(token)):
                 continue
-            revoked = await in_thread(vault.spend, token.id, spent, record.published_s)
-            _log.warning("the fleet knows more of a token", token=token.id, state=spent.text())
+            revoked = await in_thread(vault.spend, token.id, spent, found.envelope.published_s)
+            state = "revoked" if spent.is_revoked else f"used {spent.joined}"
+            _log.warning("the fleet knows more of a token", token=token.id, state=state)
             for ended in revoked:
                 gate.end_streams(ended.id)
                 if gate.guard.audit is not None:
@@ -184,15 +186,15 @@ class Revocations:
         """Returns whether all are written."""
         now_s, is_complete = self._vault.now(), True
         for token in self._vault.records():
-            record, spent = self._record_of(token), _spent_of(token)
+            found, spent = self._record_of(token), _spent_of(token)
             is_expired = 0 < token.expires_s <= now_s
-            if is_expired or not spent.exceeds(spent_by(record) if record else Spent()):
+            if is_expired or not spent.exceeds(found.record.spent if found else Spent()):
                 continue
-            age_s = abs(now_s - record.published_s) if record is not None else COUNTED_EVERY_S
+            age_s = abs(now_s - found.envelope.published_s) if found else COUNTED_EVERY_S
             if token.state(now_s) == "live" and age_s < COUNTED_EVERY_S:
                 is_complete = False
             else:
-                await self._tracker.withdraw(reference_for(token.id), text=spent.text())
+                await self._tracker.withdraw(Revocation(token.id, spent))
         return is_complete
 
 

@@ -22,14 +22,14 @@ from typing import TYPE_CHECKING
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.known_tokens import KnownTokens
-from strew.agent.trust.protection import LOCKED, Protection
+from strew.agent.trust.protection import Protection
 from strew.api.client.client import NodeClient
-from strew.content.reference import EVICTED_NAME
 from strew.discovery.announce.protocol import spread_of
 from strew.fleet_key import FleetKey
 from strew.net.sealing import Seal
 from strew.node import Remembered
 from strew.protocol.publication import Publication
+from strew.protocol.records import Eviction, Lock
 from strew.security.access.node_tokens import REASONS_MAX, SharedKey
 
 if TYPE_CHECKING:
@@ -107,8 +107,8 @@ class Turning:
         return self.shared is None or self.shared.number < self._protection.evictions.newest_ms
 
     def _reasons(self) -> tuple[Publication, ...]:
-        records = self._names.by_gossip().records()
-        found = [r for r in records if r.reference.startswith((f"{EVICTED_NAME}:", LOCKED))]
+        names = self._names.by_gossip()
+        found = [signed.envelope for signed in (*names.of_kind(Eviction), *names.of_kind(Lock))]
         return tuple(sorted(found, key=lambda record: record.published_s)[-REASONS_MAX:])
 
     async def ask(self, known: KnownTokens, trackers: list[NodeClient]) -> None:

@@ -12,7 +12,7 @@ from strew.content.pattern import any_matches
 from strew.content.reference import Link, Name, parse_reference
 from strew.errors import DeniedError, NotFoundError, StrewError, UsageError
 from strew.logs import Logger
-from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.publication import Publication
 
 TRACKERS_WITHIN_S = 1.0
 """How long the trackers may take to say what a name means. Lower: a busy one is passed over, and a
@@ -58,8 +58,8 @@ class Resolver:
             )
         if not take.is_repeated:
             self._is_current = await self._ask_trackers(name)
-        record = self._names.index().get(str(name))
-        if record is None or is_withdrawn(record):
+        record = self._names.index().named(str(name))
+        if record is None:
             unsure = "" if self._is_current else ", as far as is known while no tracker answers"
             raise NotFoundError(f"{name} is not published{unsure}")
         if not (self._is_current or take.is_repeated):

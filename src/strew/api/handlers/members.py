@@ -61,7 +61,8 @@ def without_forgotten(members: Iterable[Member], names: NameIndex) -> list[Membe
     return [
         member
         for member in members
-        if member.state < GONE or not is_forgotten(member.id, member.incarnation / 1000.0, names)
+        if member.state < GONE
+        or not is_forgotten(member.id, member.incarnation / 1000.0, names, member.incarnation)
     ]
 
 

@@ -17,9 +17,9 @@ from strew.api.formats.values import (
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Gate, Handler, sealed_for_caller, shown_by
 from strew.api.server.responses import json_response
-from strew.content.reference import EVICTED_NAME
 from strew.discovery.announce.protocol import decoded
-from strew.protocol.revocations import reference_for
+from strew.protocol.envelope import reference_for
+from strew.protocol.records import Eviction, Revocation
 from strew.security.access.tokens import Record
 from strew.security.vault import Vault
 from strew.tasks import in_thread
@@ -102,7 +102,7 @@ class TokenHandlers:
         for record in ended:
             self._gate.end_streams(record.id)
             self._gate.note(request, "token-revoked", id=record.id, made=record.role)
-        await self._spread(*(reference_for(record.id) for record in ended))
+        await self._spread(*(reference_for(Revocation, record.id) for record in ended))
         report = _report(ended[0], self._vault.now())
         return json_response(
             msgspec.structs.replace(report, also=tuple(revoked.id for revoked in ended[1:]))
@@ -121,9 +121,8 @@ class TokenHandlers:
             self._gate.end_streams(token_id)
             self._gate.note(request, "token-revoked", id=token_id)
         if report.profile == "strict":  # else the fleet key is replaced, and no record is needed
-            await self._spread(
-                f"{EVICTED_NAME}:{eviction.peer}", *map(reference_for, report.revoked)
-            )
+            tokens = (reference_for(Revocation, token_id) for token_id in report.revoked)
+            await self._spread(reference_for(Eviction, eviction.peer), *tokens)
         return json_response(report)
 
     async def _spread(self, *references: str) -> None:

@@ -22,7 +22,8 @@ from strew.client.fleet.away import away_facts
 from strew.client.fleet.waiting import listed
 from strew.client.naming import own_signatory, withdraw
 from strew.errors import NotFoundError, UsageError, quoted
-from strew.protocol.forgotten import reference_for, stand_in
+from strew.protocol.envelope import envelope_of
+from strew.protocol.records import Forgetting
 
 app = command_app(
     "forget",
@@ -54,8 +55,7 @@ async def forget(
         nodes += with_addresses(nodes, process.address)  # as `strew status` prints them
         retired = {node.id: node for host in hosts for node in _retired(host, nodes)}
         for peer, node in retired.items():
-            record = stand_in(reference_for(peer))
-            assert record is not None
+            record = envelope_of(Forgetting(peer), 1, 0.0)  # the process adds the incarnation
             try:
                 await withdraw(process, record, settings, signatory)
             except NotFoundError:

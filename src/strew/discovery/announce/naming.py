@@ -23,9 +23,11 @@ from strew.discovery.announce.records import (
     RegistryView,
 )
 from strew.errors import ProtocolError
+from strew.protocol.envelope import envelope_of
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
-from strew.protocol.publication import TAKEN_BACK_S, Publication, ReferenceText, is_withdrawn
+from strew.protocol.publication import Publication, ReferenceText, is_withdrawn
+from strew.protocol.records import FleetRecord, Unknown, Withdrawal
 
 AHEAD_MAX_S = 86_400.0
 """How far a version that was signed elsewhere may be ahead of this machine's clock. Lower:
@@ -72,13 +74,12 @@ class RecordGiven(msgspec.Struct, frozen=True):
 
 
 class WithdrawAsked(msgspec.Struct, frozen=True):
-    """Withdraw the name whose current record is `present`. `draft` and `above` as in
-    PublishAsked, `text` as in `withdrawal_of`."""
+    """Withdraw a name or store a record; `present` as in `withdrawal_of`. `draft` and `above` as
+    in PublishAsked."""
 
-    present: Publication
+    present: Publication | FleetRecord
     draft: bool = False
     above: int = 0
-    text: str = ""
 
 
 def next_version(last: int, now_s: float) -> int:
@@ -159,7 +160,7 @@ def record(event: RecordGiven, view: RegistryView, now: float) -> Decision:
 
 def withdraw(event: WithdrawAsked, view: RegistryView, now: float, signatory: Signer) -> Decision:
     """Decide on a WithdrawAsked."""
-    draft = withdrawal_of(event.present, max(view.last_version(), event.above), now, event.text)
+    draft = withdrawal_of(event.present, max(view.last_version(), event.above), now)
     return Decision(draft) if event.draft else _stored(signatory.sign_withdrawal(draft), view)
 
 
@@ -176,21 +177,15 @@ def draft_of(reference: str, facts: ArtifactFacts, version: int, published_s: fl
     )
 
 
-def withdrawal_of(present: Publication, last: int, now_s: float, text: str = "") -> Publication:
-    """An unsigned record that withdraws the name of `present`. `last` is the highest version so
-    far.
-
-    It has no file name. Nodes find newer versions of a file by its name, so they could take the
-    withdrawal for a newer version of a file that another name has published. That field is free for
-    the `text` of a history or a successor (strew.protocol.history, strew.protocol.successors)."""
-    return msgspec.structs.replace(
-        present,
-        version=next_version(last, now_s),
-        published_s=now_s,
-        expires_s=TAKEN_BACK_S,
-        name=text,
-        signatures=(),
-    )
+def withdrawal_of(
+    present: Publication | FleetRecord, last: int, now_s: float, text: str = ""
+) -> Publication:
+    """The unsigned publication that withdraws the name of `present`, or holds it if it is a record.
+    `last` is the highest version so far."""
+    record = Withdrawal.of(present) if isinstance(present, Publication) else present
+    if text and isinstance(present, Publication):
+        record = Unknown(present.reference, text)
+    return envelope_of(record, next_version(last, now_s), now_s)
 
 
 def misfit(record: Publication, facts: ArtifactFacts) -> Refused | None:

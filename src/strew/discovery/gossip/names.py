@@ -14,18 +14,16 @@ version can return."""
 
 from collections.abc import Iterator
 
-from strew.content.reference import RECORD_NAMES
 from strew.discovery.gossip.digests import Digests, named_digest
 from strew.discovery.gossip.protocol import Holder, Named
 from strew.limits.bounded import BoundedMap
+from strew.protocol.envelope import takes_access
 from strew.protocol.messages import Action
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Admits, Publication, is_withdrawn
 
 NAMES_MAX = 16_384
 """Maximum number of names, about 8 MB. Beyond it, the one with the lowest version is deleted."""
-
-LASTING = tuple(f"{name}:" for name in RECORD_NAMES)
 
 CONFLICT_MS = 10_000
 """Maximum difference between conflicting versions. A rumour takes a few seconds, so a publisher
@@ -102,7 +100,7 @@ class Names:
     def _make_room(self, named: Named) -> bool:
         """Delete the name with the lowest version, but no record such as an eviction:
         those are old, and count for ever."""
-        lowest = next((p for p in self._by_version() if not p.reference.startswith(LASTING)), None)
+        lowest = next((p for p in self._by_version() if not takes_access(p)), None)
         if lowest is None or rank(named.publication) <= rank(lowest):
             return False
         self._forget(self.by_reference[lowest.reference])

@@ -28,7 +28,7 @@ from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import DeniedError, NotFoundError, UsageError, quoted
 from strew.fleet_key import Role
 from strew.protocol.publication import PATTERN_CHARS_MAX
-from strew.protocol.revocations import Spent
+from strew.protocol.records import Spent
 
 TokenRole = Literal["publish", "admin", "read", "join"]
 

@@ -1,12 +1,9 @@
 """Evictions: excluding a peer from a fleet of profile strict by rejecting its certificates.
 
-An eviction is a signed record, the withdrawn name `strew.evicted:PEER`. So it is distributed,
-trusted and stored like names, also by members with earlier versions. Nobody can publish that name,
-which would replace the record.
-
-It applies to certificates issued up to its time. A peer with a newer certificate is accepted again,
-and after the old ones have expired the record has no effect. An enrolled machine is different: its
-certificates renew themselves, so its id ends for good, and it comes back with a new key and id.
+An eviction is a signed record (strew.protocol.records). It applies to certificates issued up to its
+time. A peer with a newer certificate is accepted again, and after the old ones have expired the
+record has no effect. An enrolled machine is different: its certificates renew themselves, so its id
+ends for good, and it comes back with a new key and id.
 
 Certificates are checked after each TLS handshake. Existing connections of an evicted peer end with
 the next read or write.
@@ -20,9 +17,7 @@ from typing import NoReturn
 
 from cryptography import x509
 
-from strew.content.reference import EVICTED_NAME
 from strew.errors import DeniedError
-from strew.protocol.publication import Publication, is_withdrawn
 from strew.security.certificates.identity import Certified
 from strew.security.certificates.parsing import UNREADABLE, certified_by
 
@@ -42,15 +37,12 @@ class Evictions:
         """The unix time of the newest eviction."""
         self._connections: weakref.WeakSet[EvictableConnection] = weakref.WeakSet()
 
-    def add_record(self, record: Publication) -> bool:
-        """Process a trusted record; True if it is a new eviction."""
-        name, _, peer = record.reference.partition(":")
-        if name != EVICTED_NAME or not is_withdrawn(record):
+    def add(self, peer: str, until_s: float) -> bool:
+        """End the certificates of a peer that were issued up to this time; True if that is new."""
+        if until_s <= self._until_s.get(peer, 0.0):
             return False
-        if record.published_s <= self._until_s.get(peer, 0.0):
-            return False
-        self._until_s[peer] = record.published_s
-        self.newest_ms = max(self.newest_ms, int(record.published_s * 1000))
+        self._until_s[peer] = until_s
+        self.newest_ms = max(self.newest_ms, int(until_s * 1000))
         self._end_connections()
         return True
 

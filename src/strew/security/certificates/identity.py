@@ -20,7 +20,6 @@ from urllib.parse import quote
 
 import msgspec
 
-from strew.content.reference import EVICTED_NAME
 from strew.errors import DeniedError
 from strew.protocol.messages import PeerId
 
@@ -51,9 +50,6 @@ are a digest of that start and the machine's id, so no machine can reach the id 
 EVICTED_BACK_S = 1.0
 """Evictions are dated back by this time, so that a certificate issued right afterwards is valid.
 Certificates begin before they are issued, so none is missed."""
-
-FOR_GOOD = "for good"
-"""The text of the eviction of an enrolled machine, whose id never comes back."""
 
 
 class Enrolment(msgspec.Struct, frozen=True):
@@ -134,11 +130,6 @@ def require_certified(transport: asyncio.BaseTransport | None, peer: str) -> Non
     certified = transport.get_extra_info(CERTIFIED) if transport is not None else None
     if isinstance(certified, Certified):
         certified.require(peer)
-
-
-def reference_for(peer: str) -> str:
-    """The name to withdraw in order to evict a node, or a user."""
-    return f"{EVICTED_NAME}:{peer}"
 
 
 def read_uri(pattern: str) -> str:

@@ -1,6 +1,6 @@
 """Signs names and manifests with the keys of a process."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
@@ -22,8 +22,6 @@ class Signatory:
     def __init__(self, keys: Sequence[SigningKey], life_s: float) -> None:
         self._keys = tuple(keys)
         self._life_s = life_s
-        self.endorse: Callable[[Publication], Publication] = lambda withdrawal: withdrawal
-        """Adds the signature of a tracker's authority to a withdrawal that needs it."""
 
     @property
     def keys(self) -> tuple[PublicKey, ...]:
@@ -39,7 +37,7 @@ class Signatory:
 
     def sign_withdrawal(self, withdrawal: Publication) -> Publication:
         """Sign a withdrawal, which never expires."""
-        return signed(self.endorse(withdrawal), self._keys, TAKEN_BACK_S)
+        return signed(withdrawal, self._keys, TAKEN_BACK_S)
 
     def sign_notice(
         self, reference: str, manifest: Manifest, version: int, now_s: float

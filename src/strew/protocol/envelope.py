@@ -1,0 +1,155 @@
+"""The border between the fleet's records and the publications in which they travel.
+
+Released versions know only names. So a record is sent and stored as a withdrawn name, which they
+verify, keep and relay: the reference has its kind and subject, and the field for the file name has
+a text. docs/protocol.md lists them. A publication that has arrived is passed on as it is, never
+encoded again.
+
+A withdrawal, an eviction and a lock take something away, so they count whatever their text is. Any
+other record with a damaged text is Unknown.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from functools import lru_cache
+from typing import Final
+
+from strew.content.digest import ArtifactId
+from strew.content.reference import EVICTED_NAME, FLEET_NAME, RECORD_NAMES, REVOKED_NAME
+from strew.protocol.publication import TAKEN_BACK_S, Publication, is_withdrawn
+from strew.protocol.records import (
+    Encryption,
+    Eviction,
+    FleetRecord,
+    Forgetting,
+    Lock,
+    Revocation,
+    Spent,
+    Successor,
+    Unknown,
+    Withdrawal,
+)
+
+NOTHING: Final = ArtifactId("blake3:" + "0" * 64)
+"""The artifact of all records but withdrawals."""
+
+DECODED_MAX: Final = 1024
+"""Records that are kept decoded. A decoded history takes five times the memory of its envelope."""
+
+_FORGOTTEN_NAME: Final = "strew.forgotten"
+_OWN_NAMES: Final = tuple(f"{name}:" for name in (*RECORD_NAMES, _FORGOTTEN_NAME))
+
+_REFERENCES: Final[dict[type[FleetRecord], str]] = {
+    Revocation: REVOKED_NAME + ":{}",
+    Eviction: EVICTED_NAME + ":{}",
+    Encryption: FLEET_NAME + ":encrypted",
+    Lock: FLEET_NAME + ":locked-{}",
+    Forgetting: _FORGOTTEN_NAME + ":{}",
+}
+
+_REVOKED: Final = "revoked"
+_FOR_GOOD: Final = "for good"
+_USED: Final = re.compile(r"used ([0-9]{1,9})")
+_INCARNATION: Final = re.compile(r"incarnation ([0-9]{1,19})")
+_SUCCESSOR: Final = re.compile(r"replaced by (\S+) ([0-9]{1,19})")
+
+
+def reference_for(kind: type[FleetRecord], subject: str = "") -> str:
+    """Where the record about a token, a peer, a key or a NAME is."""
+    return _REFERENCES[kind].format(subject)
+
+
+def subject_in(kind: type[FleetRecord], reference: str) -> str | None:
+    """The reverse of `reference_for`, for a token, a peer or a key. None for other references."""
+    start = reference_for(kind)
+    return reference.removeprefix(start) if reference.startswith(start) else None
+
+
+def is_name(publication: Publication) -> bool:
+    """Whether a publication gives or withdraws a name, and is no other record."""
+    return not (is_withdrawn(publication) and publication.reference.startswith(_OWN_NAMES))
+
+
+def takes_access(publication: Publication) -> bool:
+    """Whether it is about the state of the fleet, an eviction or a token, even if it is Unknown."""
+    return publication.reference.partition(":")[0] in RECORD_NAMES and is_withdrawn(publication)
+
+
+# --- reading -------------------------------------------------------------------------------------
+
+
+def decode(publication: Publication) -> FleetRecord | None:
+    """The record in a publication; None if that gives a name. This checks no signature."""
+    return _decoded(publication) if is_withdrawn(publication) else None
+
+
+@lru_cache(DECODED_MAX)
+def _decoded(envelope: Publication) -> FleetRecord:
+    reference, text = envelope.reference, envelope.name
+    if is_name(envelope):
+        found = _SUCCESSOR.fullmatch(text)
+        return Withdrawal.of(envelope, Successor(found[1], int(found[2])) if found else None)
+    if (peer := subject_in(Eviction, reference)) is not None:
+        return Eviction(peer, text == _FOR_GOOD)
+    if (key := subject_in(Lock, reference)) is not None:
+        return Lock(key, _endorsement_in(text))
+    if reference == reference_for(Encryption):
+        return Encryption()
+    token, used = subject_in(Revocation, reference), _USED.fullmatch(text)
+    if token is not None and (used or text == _REVOKED):
+        return Revocation(token, Spent(joined=int(used[1])) if used else Spent(is_revoked=True))
+    peer, last = subject_in(Forgetting, reference), _INCARNATION.fullmatch(text)
+    if peer is not None and (last or not text):
+        return Forgetting(peer, int(last[1]) if last else None)
+    return Unknown(reference, text)
+
+
+def _endorsement_in(text: str) -> bytes:
+    try:
+        return base64.b32decode(text)
+    except ValueError:
+        return b""
+
+
+# --- writing -------------------------------------------------------------------------------------
+
+
+def envelope_of(record: FleetRecord, version: int, published_s: float) -> Publication:
+    """The publication to sign for a record.
+
+    It has no file name. Nodes find newer versions of a file by its name, so they could take a
+    withdrawal for a newer version of a file that another name has published."""
+    reference, text = _encoded(record)
+    ended = record if isinstance(record, Withdrawal) else Withdrawal(reference, NOTHING, 0, 0)
+    return Publication(
+        reference=reference,
+        artifact=ended.artifact,
+        version=version,
+        size_bytes=ended.size_bytes,
+        chunk_count=ended.chunk_count,
+        published_s=published_s,
+        name=text,
+        expires_s=TAKEN_BACK_S,
+    )
+
+
+def _encoded(record: FleetRecord) -> tuple[str, str]:
+    """The reference and the text."""
+    match record:
+        case Withdrawal(reference, successor=by):
+            return reference, f"replaced by {by.tag} {by.version}" if by is not None else ""
+        case Revocation(token, spent):
+            text = _REVOKED if spent.is_revoked else f"used {spent.joined}"
+            return reference_for(Revocation, token), text
+        case Eviction(peer, for_good):
+            return reference_for(Eviction, peer), _FOR_GOOD if for_good else ""
+        case Encryption():
+            return reference_for(Encryption), ""
+        case Lock(key, endorsement):
+            return reference_for(Lock, key), base64.b32encode(endorsement).decode()
+        case Forgetting(peer, last):
+            return reference_for(Forgetting, peer), "" if last is None else f"incarnation {last}"
+        case Unknown(reference, text):
+            return reference, text

@@ -1,0 +1,100 @@
+"""The fleet's records: what it signs, spreads and saves beside the names of artifacts.
+
+strew.protocol.envelope turns them into the publications that are sent and stored, and back. The
+NameIndex finds them by kind. Of two records about one subject, that with the higher version counts.
+"""
+
+from __future__ import annotations
+
+from typing import Generic, NamedTuple, TypeVar
+
+import msgspec
+
+from strew.content.digest import ArtifactId
+from strew.protocol.publication import Publication
+
+
+class Successor(NamedTuple):
+    """The record that has replaced a withdrawn version; see strew.protocol.successors."""
+
+    tag: str
+    version: int
+
+
+class Withdrawal(msgspec.Struct, frozen=True):
+    """The end of a name, with the artifact that it named last."""
+
+    reference: str
+    artifact: ArtifactId
+    size_bytes: int
+    chunk_count: int
+    successor: Successor | None = None
+
+    @classmethod
+    def of(cls, name: Publication, successor: Successor | None = None) -> Withdrawal:
+        return cls(name.reference, name.artifact, name.size_bytes, name.chunk_count, successor)
+
+
+class Spent(NamedTuple):
+    """How far a token has come towards its end. It only ever grows."""
+
+    is_revoked: bool = False
+    joined: int = 0
+
+    def exceeds(self, other: Spent) -> bool:
+        """Whether this says more than `other`. The uses of a revoked token do not matter."""
+        return not other.is_revoked and (self.is_revoked or self.joined > other.joined)
+
+
+class Revocation(msgspec.Struct, frozen=True):
+    """A token was revoked or used. A tracker whose backup was restored learns it from this."""
+
+    token: str
+    spent: Spent
+
+
+class Eviction(msgspec.Struct, frozen=True):
+    """The certificates of a peer end; see strew.security.certificates.eviction. The id of an
+    enrolled machine ends `for_good`."""
+
+    peer: str
+    for_good: bool = False
+
+
+class Encryption(msgspec.Struct, frozen=True):
+    """The fleet has left the state clear; see strew.agent.trust.protection."""
+
+
+class Lock(msgspec.Struct, frozen=True):
+    """The fleet is locked by the tracker with this public `key`, in hex. `endorsement` is the
+    authority's signature of the record's reference."""
+
+    key: str
+    endorsement: bytes = b""
+
+
+class Forgetting(msgspec.Struct, frozen=True):
+    """A machine is retired; see strew.protocol.forgotten. `incarnation` is its last one: 0 if
+    gossip never knew it, and None in the records of released versions."""
+
+    peer: str
+    incarnation: int | None = None
+
+
+class Unknown(msgspec.Struct, frozen=True):
+    """A record of a later version, or a damaged one. It is kept and relayed, and has no effect."""
+
+    reference: str
+    text: str = ""
+
+
+FleetRecord = Withdrawal | Revocation | Eviction | Encryption | Lock | Forgetting | Unknown
+
+R = TypeVar("R", bound=FleetRecord)
+
+
+class Signed(NamedTuple, Generic[R]):
+    """A record, and the publication that has its version, time and signatures."""
+
+    record: R
+    envelope: Publication
