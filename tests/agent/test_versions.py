@@ -13,9 +13,9 @@ from strew.agent.artifacts.targets import NoFolder
 from strew.agent.artifacts.versions import Versions
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.naming import withdrawal_of
-from strew.protocol.history import HISTORY, History
+from strew.protocol.history import History, SavedHistory
 from strew.protocol.name_index import NameIndex
-from strew.protocol.publication import TAKEN_BACK_S, Publication, stand_in_for
+from strew.protocol.publication import TAKEN_BACK_S, Publication
 
 DAY_S = 86_400.0
 NOW_S = 1_700_000_000.0
@@ -100,8 +100,11 @@ async def test_the_history_is_kept_until_the_active_version_has_succeeded(tmp_pa
     await versions.remember(names, {artifact(n) for n in range(1, 5)})
 
     async def surplus(*, trial: bool) -> set[ArtifactId]:
-        text, last = replace(history, trial=trial).text(), names.records()[-1].version
-        names.put(withdrawal_of(stand_in_for(f"app:{HISTORY}"), last, NOW_S, text))
+        saved, last = (
+            SavedHistory("app", replace(history, trial=trial)),
+            names.records()[-1].version,
+        )
+        names.put(withdrawal_of(saved, last, NOW_S))
         await versions.update(names)
         return versions.surplus()
 

@@ -29,9 +29,12 @@ from strew.content.reference import Address, Name
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.protocol import MachineFacts
 from strew.errors import NotFoundError
-from strew.protocol.history import HISTORY, history_of
+from strew.protocol.envelope import reference_for
+from strew.protocol.history import SavedHistory, history_of
 from strew.protocol.messages import PeerId
-from strew.protocol.publication import Publication, stand_in_for
+from strew.protocol.name_index import NameIndex
+from strew.protocol.publication import Publication
+from strew.protocol.records import Unknown
 from strew.protocol.releases import Deployment, Release, active_versions, number_of
 from tests.cli.processes import Done, call
 
@@ -251,12 +254,13 @@ class Tracker(NodeClient):
     async def history(self, name: str, *, held: bool = False) -> HistoryReport:
         if not self.keeps_history:
             raise NotFoundError("no history")
-        history = history_of(filter(None, (*self.records.values(), self._history)))
-        return HistoryReport(history=history, rollback="", record=self._history)
+        names = NameIndex()
+        names.load(filter(None, (*self.records.values(), self._history)))
+        return HistoryReport(history=history_of(names, name), rollback="", record=self._history)
 
     async def save_history(self, name: str, request: HistoryRequest) -> Publication:
-        unsaved = stand_in_for(f"{name}:{HISTORY}")
-        self._history = withdrawal_of(unsaved, self._version, time.time(), request.text)
+        unsaved = Unknown(reference_for(SavedHistory, name), request.text)
+        self._history = withdrawal_of(unsaved, self._version, time.time())
         self._version = self._history.version
         return self._history
 

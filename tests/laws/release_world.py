@@ -33,10 +33,12 @@ from strew.discovery.announce.protocol import Announce, Holding
 from strew.discovery.announce.records import DropNode, PutNode, PutPublication
 from strew.discovery.announce.registry import record_after
 from strew.errors import InputChangedError, NotFoundError
-from strew.protocol.history import HISTORY, state_of
+from strew.protocol.envelope import reference_for
+from strew.protocol.history import SavedHistory, state_of
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
-from strew.protocol.publication import Publication, is_withdrawn, stand_in_for
+from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.records import Unknown
 from strew.protocol.releases import Deployment, Release, active_versions, number_of
 from strew.tracker.boards.observer import Observer
 from strew.tracker.state.state import MemoryState
@@ -254,8 +256,8 @@ class World(NodeClient):
         return replace(report, returning_s=self.fleet.followers.returning_s([f"{name}:current"]))
 
     async def save_history(self, name: str, request: HistoryRequest) -> Publication:
-        unsaved = stand_in_for(f"{name}:{HISTORY}")
-        record = withdrawal_of(unsaved, self.state.last_version(), now_s(), request.text)
+        unsaved = Unknown(reference_for(SavedHistory, name), request.text)
+        record = withdrawal_of(unsaved, self.state.last_version(), now_s())
         self.state.apply([PutPublication(record)])
         return record
 

@@ -7,9 +7,14 @@ import pytest
 
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.naming import withdrawal_of
-from strew.protocol.history import ACTIVATIONS_MAX, HISTORY, History, history_of, parse_history
-from strew.protocol.publication import Publication, stand_in_for
+from strew.protocol.envelope import decode, text_of
+from strew.protocol.history import ACTIVATIONS_MAX, History, SavedHistory, history_of
+from strew.protocol.name_index import NameIndex
+from strew.protocol.publication import Publication
+from strew.protocol.records import Unknown
 from strew.protocol.releases import Deployment, Release, ReleaseState
+
+HISTORY = "strew.history"
 
 
 def artifact(number: int) -> ArtifactId:
@@ -39,20 +44,22 @@ class Names:
             name="app.bin",
         )
 
-    def withdraw(self, tag: str, text: str = "") -> None:
-        present = self.records.get(tag) or stand_in_for(f"app:{tag}")
-        self.records[tag] = withdrawal_of(present, self._version, 0.0, text)
+    def withdraw(self, tag: str, record: SavedHistory | None = None) -> None:
+        present = record or self.records.get(tag) or Unknown(f"app:{tag}")
+        self.records[tag] = withdrawal_of(present, self._version, 0.0)
         self._version += 1
 
     def save(self, history: History | None = None) -> None:
-        self.withdraw(HISTORY, (history or self.history()).text())
+        self.withdraw(HISTORY, SavedHistory("app", history or self.history()))
 
     def push(self, tag: str, number: int) -> None:
         self.save()
         self.give(tag, number)
 
     def history(self, *stored: int) -> History:
-        return history_of(self.records.values(), map(artifact, stored))
+        names = NameIndex()
+        names.load(self.records.values())
+        return history_of(names, "app", map(artifact, stored))
 
 
 def numbers(history: History) -> list[int]:
@@ -196,11 +203,12 @@ def test_saving_changes_nothing_and_fits_a_record(seed: int) -> None:
             names.give(tag, rng.randint(1, 12))
         before = names.history()
         names.save()
-        assert names.history().text() == before.text()
+        assert text_of(SavedHistory("app", names.history())) == text_of(SavedHistory("app", before))
         saved = names.records[HISTORY]
         assert msgspec.json.decode(msgspec.json.encode(saved), type=Publication) == saved
 
 
 @pytest.mark.parametrize("text", ["", "app.bin", "h9.", "h0.AAAA", "h0." + 264 * "A", "h0.\n"])
 def test_another_text_is_no_history(text: str) -> None:
-    assert parse_history(text) is None
+    damaged = Unknown(f"app:{HISTORY}", text)
+    assert decode(withdrawal_of(damaged, 0, 0.0)) == damaged

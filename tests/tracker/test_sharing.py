@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 
 from strew.content.reference import Name
 from strew.errors import DatabaseAwayError
-from strew.protocol.history import is_history
+from strew.protocol.envelope import is_history
 from strew.security.access.tokens import Grant
 from strew.security.vault import Vault
 from strew.tracker.recordings import recording_files

@@ -13,18 +13,32 @@ from __future__ import annotations
 
 import base64
 import re
+import struct
 from functools import lru_cache
 from typing import Final
 
-from strew.content.digest import ArtifactId
+from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.reference import EVICTED_NAME, FLEET_NAME, RECORD_NAMES, REVOKED_NAME
+from strew.protocol.history import (
+    ACTIVATIONS_MAX,
+    ID_BYTES,
+    Activation,
+    History,
+    Result,
+    SavedHistory,
+)
 from strew.protocol.publication import TAKEN_BACK_S, Publication, is_withdrawn
 from strew.protocol.records import (
+    ID_DIGITS,
+    Action,
+    Author,
     Encryption,
     Eviction,
     FleetRecord,
     Forgetting,
     Lock,
+    NameChange,
+    Page,
     Revocation,
     Spent,
     Successor,
@@ -35,6 +49,9 @@ from strew.protocol.records import (
 NOTHING: Final = ArtifactId("blake3:" + "0" * 64)
 """The artifact of all records but withdrawals."""
 
+TEXT_CHARS_MAX: Final = 255
+"""The length of a file name."""
+
 DECODED_MAX: Final = 1024
 """Records that are kept decoded. A decoded history takes five times the memory of its envelope."""
 
@@ -42,6 +59,8 @@ _FORGOTTEN_NAME: Final = "strew.forgotten"
 _OWN_NAMES: Final = tuple(f"{name}:" for name in (*RECORD_NAMES, _FORGOTTEN_NAME))
 
 _REFERENCES: Final[dict[type[FleetRecord], str]] = {
+    SavedHistory: "{}:strew.history",
+    Page: "{}:strew.history.",
     Revocation: REVOKED_NAME + ":{}",
     Eviction: EVICTED_NAME + ":{}",
     Encryption: FLEET_NAME + ":encrypted",
@@ -55,9 +74,41 @@ _USED: Final = re.compile(r"used ([0-9]{1,9})")
 _INCARNATION: Final = re.compile(r"incarnation ([0-9]{1,19})")
 _SUCCESSOR: Final = re.compile(r"replaced by (\S+) ([0-9]{1,19})")
 
+_HISTORY_REFERENCE: Final = re.compile(r"(.*):strew[.]history(?:[.]([0-9]))?")
+
+_RESULTS: Final[tuple[Result, ...]] = ("unknown", "succeeded", "failed")
+
+_ACTIVATION: Final = struct.Struct(f">{ID_BYTES}s5sB")
+"""An activation: the beginning of the id, unix seconds, and the result with three flags. Released
+versions ignore the last flag, and drop it when they save the history."""
+
+_RESULT_MASK, _PARTIAL, _ROLLED_BACK, _LEAVING = 3, 4, 8, 16
+_STAGING, _TRIAL = 1, 2
+
+HISTORY_PATTERN: Final = rf"^h([0-3])[.]((?:[A-Za-z0-9_-]{{24}}){{0,{ACTIVATIONS_MAX}}})\Z"
+"""A saved history: its flags, and its entries in base64, the oldest first."""
+
+_HISTORY: Final = re.compile(HISTORY_PATTERN)
+
+_PAGE_FORMAT: Final = "c1"
+_ACTIONS: Final[dict[str, Action]] = {
+    "p": "published",
+    "a": "activated",
+    "b": "rolled back",
+    "r": "removed",
+}
+_LETTERS: Final = {action: letter for letter, action in _ACTIONS.items()}
+
+_CHANGE: Final = re.compile(
+    rf"([pabr]),([0-9]{{1,11}}),([0-9a-f]{{{ID_DIGITS}}}),([\w.-]{{0,128}}),"
+    r"([0-9a-f]{16}|),([\w.@-]{0,32}),([\w.:%-]{0,45})",
+    re.ASCII,
+)
+"""Action, unix seconds, artifact, tag, token, its name, and source. The longest one fits a page."""
+
 
 def reference_for(kind: type[FleetRecord], subject: str = "") -> str:
-    """Where the record about a token, a peer, a key or a NAME is."""
+    """Where the record about a token, a peer, a key or a NAME is. A page adds its number."""
     return _REFERENCES[kind].format(subject)
 
 
@@ -69,7 +120,14 @@ def subject_in(kind: type[FleetRecord], reference: str) -> str | None:
 
 def is_name(publication: Publication) -> bool:
     """Whether a publication gives or withdraws a name, and is no other record."""
-    return not (is_withdrawn(publication) and publication.reference.startswith(_OWN_NAMES))
+    return not is_withdrawn(publication) or not (
+        publication.artifact == NOTHING or publication.reference.startswith(_OWN_NAMES)
+    )
+
+
+def is_history(reference: str) -> bool:
+    """Whether a reference is kept for the history of its NAME, or for a page."""
+    return _HISTORY_REFERENCE.fullmatch(reference) is not None
 
 
 def takes_access(publication: Publication) -> bool:
@@ -103,7 +161,44 @@ def _decoded(envelope: Publication) -> FleetRecord:
     peer, last = subject_in(Forgetting, reference), _INCARNATION.fullmatch(text)
     if peer is not None and (last or not text):
         return Forgetting(peer, int(last[1]) if last else None)
+    if found := _HISTORY_REFERENCE.fullmatch(reference):
+        if found[2] is None and (saved := _HISTORY.match(text)):
+            return SavedHistory(found[1], _history_in(saved))
+        if found[2] is not None and (changes := _changes_in(text)):
+            return Page(found[1], int(found[2]), changes)
     return Unknown(reference, text)
+
+
+def _history_in(found: re.Match[str]) -> History:
+    entries = tuple(
+        Activation(
+            artifact=ARTIFACT_ID_PREFIX + start.hex(),
+            activated_s=int.from_bytes(time),
+            result=_RESULTS[(flags & _RESULT_MASK) % len(_RESULTS)],
+            partial=bool(flags & _PARTIAL),
+            rolled_back=bool(flags & _ROLLED_BACK),
+            leaving=bool(flags & _LEAVING),
+        )
+        for start, time, flags in _ACTIVATION.iter_unpack(base64.urlsafe_b64decode(found[2]))
+    )
+    flags = int(found[1])
+    return History(activations=entries, staging=bool(flags & _STAGING), trial=bool(flags & _TRIAL))
+
+
+def _changes_in(text: str) -> tuple[NameChange, ...]:
+    """Those that can be read; none if the page has another format."""
+    start, *texts = text.split(" ")
+    return tuple(
+        NameChange(
+            action=_ACTIONS[found[1]],
+            at_s=int(found[2]),
+            artifact=ARTIFACT_ID_PREFIX + found[3],
+            tag=found[4],
+            by=Author(token=found[5], token_name=found[6], source=found[7]),
+        )
+        for found in map(_CHANGE.fullmatch, texts)
+        if found is not None and start == _PAGE_FORMAT
+    )
 
 
 def _endorsement_in(text: str) -> bytes:
@@ -135,11 +230,21 @@ def envelope_of(record: FleetRecord, version: int, published_s: float) -> Public
     )
 
 
+def text_of(record: FleetRecord) -> str:
+    """What a record has in the field for the file name."""
+    return _encoded(record)[1]
+
+
 def _encoded(record: FleetRecord) -> tuple[str, str]:
     """The reference and the text."""
     match record:
         case Withdrawal(reference, successor=by):
             return reference, f"replaced by {by.tag} {by.version}" if by is not None else ""
+        case SavedHistory(name, history):
+            return reference_for(SavedHistory, name), _history_text(history)
+        case Page(name, number, changes):
+            text = " ".join((_PAGE_FORMAT, *map(_change_text, changes)))
+            return f"{reference_for(Page, name)}{number}", text
         case Revocation(token, spent):
             text = _REVOKED if spent.is_revoked else f"used {spent.joined}"
             return reference_for(Revocation, token), text
@@ -153,3 +258,25 @@ def _encoded(record: FleetRecord) -> tuple[str, str]:
             return reference_for(Forgetting, peer), "" if last is None else f"incarnation {last}"
         case Unknown(reference, text):
             return reference, text
+
+
+def _history_text(history: History) -> str:
+    raw = b"".join(
+        _ACTIVATION.pack(
+            bytes.fromhex(entry.artifact.removeprefix(ARTIFACT_ID_PREFIX))[:ID_BYTES],
+            entry.activated_s.to_bytes(5),
+            _RESULTS.index(entry.result)
+            | _PARTIAL * entry.partial
+            | _ROLLED_BACK * entry.rolled_back
+            | _LEAVING * entry.leaving,
+        )
+        for entry in history.activations
+    )
+    flags = _STAGING * history.staging | _TRIAL * history.trial
+    return f"h{flags}.{base64.urlsafe_b64encode(raw).decode()}"
+
+
+def _change_text(change: NameChange) -> str:
+    by, digits = change.by, change.artifact.removeprefix(ARTIFACT_ID_PREFIX)
+    fields = (_LETTERS[change.action], str(change.at_s), digits, change.tag)
+    return ",".join((*fields, by.token, by.token_name, by.source[:45]))

@@ -1,8 +1,6 @@
 """The history of a NAME: its last activations with their results, and where a rollback leads.
 
-The history is saved as the withdrawn name `NAME:strew.history`, in the field for the file name. So
-it is signed, spread and stored like any name, also by released versions, and nothing is downloaded
-for it.
+The history is saved as a record (strew.protocol.records), so nothing is downloaded for it.
 
 That record may lag behind. What is active now follows from the other names
 (strew.protocol.releases), and `history_of` adds it. So a command may be killed at any point,
@@ -15,18 +13,14 @@ sees its target active without knowing that a rollback has led there.
 
 from __future__ import annotations
 
-import base64
-import re
-import struct
 from collections.abc import Iterable, Sequence
-from typing import Annotated, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from strew.content.digest import ARTIFACT_ID_PREFIX
-from strew.protocol.name_index import rank
-from strew.protocol.publication import Count, Publication, is_withdrawn
+from strew.protocol.publication import Count, Publication, is_withdrawn, rank
 from strew.protocol.releases import (
     CURRENT,
     PREVIOUS,
@@ -36,8 +30,8 @@ from strew.protocol.releases import (
     is_pointer,
 )
 
-HISTORY: Final = "strew.history"
-"""The tag of the record."""
+if TYPE_CHECKING:
+    from strew.protocol.name_index import NameIndex
 
 ACTIVATIONS_MAX: Final = 10
 """As many as fit into the 255 characters of a file name."""
@@ -46,25 +40,9 @@ Result = Literal["unknown", "succeeded", "failed"]
 """`failed`: the hook has failed on at least half of the machines on which it ended, or the rollout
 undid itself. `unknown`: no machine has reported a result."""
 
-_RESULTS: Final[tuple[Result, ...]] = ("unknown", "succeeded", "failed")
-
-_ID_BYTES: Final = 12
+ID_BYTES: Final = 12
 """The record has only the beginning of each artifact's id. To make another artifact that begins
 alike takes 2**96 attempts."""
-
-_ENTRY: Final = struct.Struct(f">{_ID_BYTES}s5sB")
-"""An activation: the beginning of the id, unix seconds, and the result with three flags. Released
-versions ignore the last flag, and drop it when they save the history."""
-
-_RESULT_MASK, _PARTIAL, _ROLLED_BACK, _LEAVING = 3, 4, 8, 16
-_STAGING, _TRIAL = 1, 2
-
-TEXT_PATTERN: Final = rf"^h([0-3])[.]((?:[A-Za-z0-9_-]{{24}}){{0,{ACTIVATIONS_MAX}}})\Z"
-"""A saved history: its flags, and its entries in base64, the oldest first."""
-
-_TEXT: Final = re.compile(TEXT_PATTERN)
-
-_TAG: Final = re.compile(rf":{re.escape(HISTORY)}([.][0-9])?\Z")
 
 _ShortId = Annotated[str, msgspec.Meta(pattern=r"^blake3:[0-9a-f]{24}(?:[0-9a-f]{40})?\Z")]
 
@@ -239,23 +217,12 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
                 entries[place] = _with_result(entries[place], active + late)
         return replace(self, activations=tuple(entries))
 
-    # --- the record ------------------------------------------------------------------------------
 
-    def text(self) -> str:
-        """What the record holds."""
-        raw = b"".join(
-            _ENTRY.pack(
-                bytes.fromhex(_short(entry.artifact).removeprefix(ARTIFACT_ID_PREFIX)),
-                entry.activated_s.to_bytes(5),
-                _RESULTS.index(entry.result)
-                | _PARTIAL * entry.partial
-                | _ROLLED_BACK * entry.rolled_back
-                | _LEAVING * entry.leaving,
-            )
-            for entry in self.activations
-        )
-        flags = _STAGING * self.staging | _TRIAL * self.trial
-        return f"h{flags}.{base64.urlsafe_b64encode(raw).decode()}"
+class SavedHistory(msgspec.Struct, frozen=True):
+    """The record with the history of a NAME. It has no tags, and only the beginnings of ids."""
+
+    name: str
+    history: History
 
 
 def _with_result(entry: Activation, releases: Iterable[Release]) -> Activation:
@@ -264,32 +231,6 @@ def _with_result(entry: Activation, releases: Iterable[Release]) -> Activation:
     if not (failed or done):
         return entry
     return replace(entry, result="succeeded" if failed < done else "failed")
-
-
-def parse_history(text: str) -> History | None:
-    """The history that a record holds; None if it holds none."""
-    found = _TEXT.match(text)
-    if found is None:
-        return None
-    entries = tuple(
-        Activation(
-            artifact=ARTIFACT_ID_PREFIX + start.hex(),
-            activated_s=int.from_bytes(time),
-            result=_RESULTS[(flags & _RESULT_MASK) % len(_RESULTS)],
-            partial=bool(flags & _PARTIAL),
-            rolled_back=bool(flags & _ROLLED_BACK),
-            leaving=bool(flags & _LEAVING),
-        )
-        for start, time, flags in _ENTRY.iter_unpack(base64.urlsafe_b64decode(found[2]))
-    )
-    flags = int(found[1])
-    return History(activations=entries, staging=bool(flags & _STAGING), trial=bool(flags & _TRIAL))
-
-
-def is_history(reference: str) -> bool:
-    """Whether this name holds the history of its NAME, or a page of it
-    (strew.protocol.history_changes)."""
-    return _TAG.search(reference) is not None
 
 
 def state_of(records: Iterable[Publication]) -> int:
@@ -306,14 +247,13 @@ def state_of(records: Iterable[Publication]) -> int:
     )
 
 
-def history_of(records: Iterable[Publication], stored: Iterable[str] = ()) -> History:
-    """The history of a NAME, from the records of all its tags, withdrawn ones included. `stored`
-    are artifacts that can be activated although they have no tag."""
-    by_tag = {record.reference.rpartition(":")[2]: record for record in sorted(records, key=rank)}
-    record = by_tag.pop(HISTORY, None)
-    saved = parse_history(record.name) if record is not None else None
+def history_of(names: NameIndex, name: str, stored: Iterable[str] = ()) -> History:
+    """The history of a NAME, from its record and all its tags. `stored` are artifacts that can be
+    activated although they have no tag."""
+    by_tag = {r.reference.rpartition(":")[2]: r for r in sorted(names.of_name(name), key=rank)}
+    saved = names.find(SavedHistory, name)
     describe = _Describer(by_tag, stored)
-    history = describe(saved or History())
+    history = describe(saved.record.history if saved is not None else History())
     present = {tag: record for tag, record in by_tag.items() if not is_withdrawn(record)}
     current = present.get(CURRENT)
     if current is not None:
@@ -325,7 +265,7 @@ def history_of(records: Iterable[Publication], stored: Iterable[str] = ()) -> Hi
         bases = versions[-1 if saved is not None else -ACTIVATIONS_MAX :]
     if current is not None and (previous := present.get(PREVIOUS)) is not None:
         # a `previous` that is newer than `current` belongs to an activation that is under way
-        is_news = record is None or current.version > max(previous.version, record.version)
+        is_news = saved is None or current.version > max(previous.version, saved.envelope.version)
         history = _with_previous(history, previous, current) if is_news else history
     wave = _wave_in_force(list(present.values()), bases)
     for base in bases:
@@ -390,4 +330,4 @@ class _Describer:
 
 
 def _short(artifact: str) -> str:
-    return artifact[: len(ARTIFACT_ID_PREFIX) + 2 * _ID_BYTES]
+    return artifact[: len(ARTIFACT_ID_PREFIX) + 2 * ID_BYTES]

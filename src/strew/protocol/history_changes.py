@@ -1,26 +1,27 @@
 """The part of a NAME's history that says who published, activated, rolled back or removed what.
 
-Released versions read `NAME:strew.history` (strew.protocol.history) to its last character, so the
-history continues in *pages*: the withdrawn names `NAME:strew.history.0` to `.7`. Only the process
-that takes a request knows who sent it, so that process writes and signs them. It fills the newest
-page, and then replaces the oldest.
+It is kept in *pages* (strew.protocol.records). Only the process that takes a request knows who sent
+it, so that process writes and signs them. It fills the newest page, and then replaces the oldest.
 
 A change that no page has is taken from the record that it left, with the key that signed that.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
-from typing import Final, Literal
+from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from strew.content.digest import ARTIFACT_ID_PREFIX
-from strew.protocol.history import HISTORY, History, is_history
+from strew.protocol.envelope import TEXT_CHARS_MAX, decode, is_name, reference_for, text_of
+from strew.protocol.history import History
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.records import ID_DIGITS, Page
+from strew.protocol.records import Action as Action
+from strew.protocol.records import Author as Author
+from strew.protocol.records import NameChange as NameChange
 from strew.protocol.releases import CURRENT, is_active_name, is_pointer, is_previous
 
 PAGES: Final = 8
@@ -29,59 +30,6 @@ number of records, and each page counts."""
 
 SHOWN_MAX: Final = 32
 """Changes in an answer, the last ones."""
-
-_PAGE_CHARS: Final = 255
-"""The length of a file name, whose field holds the page."""
-
-_ID_DIGITS: Final = 12
-"""Of an artifact's id, as many as commands show. Nothing is decided by them."""
-
-_FORMAT: Final = "c1"
-
-Action = Literal["published", "activated", "rolled back", "removed"]
-
-_ACTIONS: Final[dict[str, Action]] = {
-    "p": "published",
-    "a": "activated",
-    "b": "rolled back",
-    "r": "removed",
-}
-_LETTERS: Final = {action: letter for letter, action in _ACTIONS.items()}
-
-_ENTRY: Final = re.compile(
-    rf"([pabr]),([0-9]{{1,11}}),([0-9a-f]{{{_ID_DIGITS}}}),([\w.-]{{0,128}}),"
-    r"([0-9a-f]{16}|),([\w.@-]{0,32}),([\w.:%-]{0,45})",
-    re.ASCII,
-)
-"""Action, unix seconds, artifact, tag, token, its name, and source. The longest one fits a page."""
-
-
-class Author(msgspec.Struct, frozen=True, kw_only=True):
-    """Who made a change. A request came from the address `source`, with a `token` (its id) or else
-    with the fleet key. A `token_name` without a token is `tracker`: it also showed the certificate
-    of a locked tracker. Without a source, only the id of the signing `key` is known."""
-
-    token: str = ""
-    token_name: str = ""
-    source: str = ""
-    key: str = ""
-
-
-class NameChange(msgspec.Struct, frozen=True, kw_only=True):
-    """At `at_s`, in unix time, the name with this `tag` was changed. An activation has the tag of
-    its pointer, and a rollback none. `artifact` is the beginning of an id, for a rollback that of
-    the version that was left. `version` is the tag that the artifact had, if that is known."""
-
-    action: Action
-    at_s: int
-    artifact: str
-    tag: str = ""
-    version: str = ""
-    by: Author = Author()
-
-    def is_of(self, record: Publication) -> bool:
-        """Whether this change has made that record."""
-        return replace(self, version="", by=Author()) == _change_of(record)
 
 
 # --- writing -------------------------------------------------------------------------------------
@@ -112,32 +60,32 @@ def rollback_in(new: History, old: History | None, now_s: float) -> NameChange |
     return NameChange(action="rolled back", at_s=int(now_s), artifact=_short(left.artifact))
 
 
-def page_with(change: NameChange, name: str, names: NameIndex) -> tuple[str, str] | None:
-    """The reference and the new text of the page that takes a change. None if released versions
-    have given all those tags to artifacts."""
-    by, digits = change.by, change.artifact.removeprefix(ARTIFACT_ID_PREFIX)
-    fields = (_LETTERS[change.action], str(change.at_s), digits, change.tag)
-    entry = ",".join((*fields, by.token, by.token_name, by.source[:45]))
-    records = {page: names.get(page) for page in (f"{name}:{HISTORY}.{n}" for n in range(PAGES))}
-    written = sorted((r for r in records.values() if r is not None and is_withdrawn(r)), key=rank)
-    if written and _read(written[-1]) and len(written[-1].name) + 1 + len(entry) <= _PAGE_CHARS:
-        return written[-1].reference, f"{written[-1].name} {entry}"
-    free = [page for page, record in records.items() if record is None]
-    pages = free + [record.reference for record in written]
-    return (pages[0], f"{_FORMAT} {entry}") if pages else None
+def page_with(change: NameChange, name: str, names: NameIndex) -> Page | None:
+    """The page that takes a change. None if released versions have given all their tags to
+    artifacts. A page with changes that this version cannot read is not continued."""
+    if pages := names.of_kind(Page, name):
+        last, envelope = max(pages, key=lambda page: rank(page.envelope))
+        longer = replace(last, changes=(*last.changes, change))
+        if text_of(last) == envelope.name and len(text_of(longer)) <= TEXT_CHARS_MAX:
+            return longer
+    versions: dict[int, int] = {}
+    for number in range(PAGES):
+        reference = f"{reference_for(Page, name)}{number}"
+        if names.named(reference) is None:
+            versions[number] = known.version if (known := names.get(reference)) else -1
+    return Page(name, min(versions, key=versions.__getitem__), (change,)) if versions else None
 
 
 # --- reading -------------------------------------------------------------------------------------
 
 
 def changes_of(records: Iterable[Publication]) -> list[NameChange]:
-    """The last changes of a NAME, the oldest first, from the records of all its tags."""
+    """The last changes of a NAME, the oldest first, from all its publications."""
     ordered = sorted(records, key=rank)
-    written = [
-        change for record in ordered if is_history(record.reference) for change in _read(record)
-    ]
+    pages = (page for page in map(decode, ordered) if isinstance(page, Page))
+    written = [change for page in pages for change in page.changes]
     known = {replace(change, by=Author()) for change in written}
-    named = [record for record in ordered if not is_history(record.reference)]
+    named = list(filter(is_name, ordered))
     others = [
         replace(change, by=Author(key=record.signatures[0].key if record.signatures else ""))
         for record in named
@@ -149,21 +97,9 @@ def changes_of(records: Iterable[Publication]) -> list[NameChange]:
     return list(_with_versions(changes, named))[-SHOWN_MAX:]
 
 
-def _read(page: Publication) -> list[NameChange]:
-    """The changes on a page; none if it has another format."""
-    start, *texts = page.name.split(" ")
-    entries = map(_ENTRY.fullmatch, texts) if start == _FORMAT and is_withdrawn(page) else ()
-    return [
-        NameChange(
-            action=_ACTIONS[found[1]],
-            at_s=int(found[2]),
-            artifact=ARTIFACT_ID_PREFIX + found[3],
-            tag=found[4],
-            by=Author(token=found[5], token_name=found[6], source=found[7]),
-        )
-        for found in entries
-        if found is not None
-    ]
+def has_made(change: NameChange, record: Publication) -> bool:
+    """Whether this change has given or withdrawn that name."""
+    return replace(change, version="", by=Author()) == _change_of(record)
 
 
 def _change_of(record: Publication) -> NameChange:
@@ -191,4 +127,4 @@ def _with_versions(changes: list[NameChange], named: list[Publication]) -> Itera
 
 
 def _short(artifact: str) -> str:
-    return artifact[: len(ARTIFACT_ID_PREFIX) + _ID_DIGITS]
+    return artifact[: len(ARTIFACT_ID_PREFIX) + ID_DIGITS]

@@ -193,10 +193,13 @@ class NameIndex:
         with self._lock:
             return [entry[3] for name in RECORD_NAMES for entry in self._others.get(name, ())]
 
-    def records(self) -> list[Publication]:
-        """All records."""
+    def records(self, name: str | None = None) -> list[Publication]:
+        """All publications, or those of one NAME."""
         with self._lock:
-            return [entry[3] for entry in self._in_order]
+            if name is None:
+                return [entry[3] for entry in self._in_order]
+            entries = *self._by_name.get(name, ()), *self._others.get(name, ())
+            return [entry[3] for entry in sorted(entries)]
 
     def present(self, name: str | None = None) -> list[Publication]:
         """The names that are not withdrawn: all, or those of one NAME."""

@@ -98,9 +98,6 @@ def parse_valid(entries: Iterable[msgspec.Raw], read: Callable[[msgspec.Raw], T]
     return found
 
 
-NOTHING = ArtifactId("blake3:" + "0" * 64)
-"""The artifact of a record that evicts or forgets a machine, or holds the history of a NAME."""
-
 TAKEN_BACK_S = 1.0
 """`expires_s` of a record that withdraws a name. It is in the past, so nodes that do not know
 withdrawals treat the name as expired."""
@@ -110,19 +107,6 @@ def is_withdrawn(publication: Publication) -> bool:
     """Whether the publication gives no name, but holds a record (strew.protocol.records). Nodes
     keep it until it is replaced, so that older ones cannot return."""
     return publication.expires_s == TAKEN_BACK_S
-
-
-def stand_in_for(reference: str) -> Publication:
-    """The record from which a withdrawal is made for a name that was never published."""
-    return Publication(
-        reference=reference,
-        artifact=NOTHING,
-        version=1,
-        size_bytes=0,
-        chunk_count=0,
-        published_s=0.0,
-        name="",
-    )
 
 
 def rank(record: Publication) -> tuple[int, ArtifactId]:

@@ -6,12 +6,18 @@ NameIndex finds them by kind. Of two records about one subject, that with the hi
 
 from __future__ import annotations
 
-from typing import Generic, NamedTuple, TypeVar
+from typing import Final, Generic, Literal, NamedTuple, TypeVar
 
 import msgspec
 
 from strew.content.digest import ArtifactId
+from strew.protocol.history import SavedHistory
 from strew.protocol.publication import Publication
+
+ID_DIGITS: Final = 12
+"""Of an artifact's id, as many as commands show. Nothing is decided by them."""
+
+Action = Literal["published", "activated", "rolled back", "removed"]
 
 
 class Successor(NamedTuple):
@@ -33,6 +39,38 @@ class Withdrawal(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, name: Publication, successor: Successor | None = None) -> Withdrawal:
         return cls(name.reference, name.artifact, name.size_bytes, name.chunk_count, successor)
+
+
+class Author(msgspec.Struct, frozen=True, kw_only=True):
+    """Who made a change. A request came from the address `source`, with a `token` (its id) or else
+    with the fleet key. A `token_name` without a token is `tracker`: it also showed the certificate
+    of a locked tracker. Without a source, only the id of the signing `key` is known."""
+
+    token: str = ""
+    token_name: str = ""
+    source: str = ""
+    key: str = ""
+
+
+class NameChange(msgspec.Struct, frozen=True, kw_only=True):
+    """At `at_s`, in unix time, the name with this `tag` was changed. An activation has the tag of
+    its pointer, and a rollback none. `artifact` is the beginning of an id, for a rollback that of
+    the version that was left. `version` is the tag that the artifact had, if that is known."""
+
+    action: Action
+    at_s: int
+    artifact: str
+    tag: str = ""
+    version: str = ""
+    by: Author = Author()
+
+
+class Page(msgspec.Struct, frozen=True):
+    """Some changes of a NAME, the oldest first; see strew.protocol.history_changes."""
+
+    name: str
+    number: int
+    changes: tuple[NameChange, ...]
 
 
 class Spent(NamedTuple):
@@ -88,7 +126,17 @@ class Unknown(msgspec.Struct, frozen=True):
     text: str = ""
 
 
-FleetRecord = Withdrawal | Revocation | Eviction | Encryption | Lock | Forgetting | Unknown
+FleetRecord = (
+    Withdrawal
+    | SavedHistory
+    | Page
+    | Revocation
+    | Eviction
+    | Encryption
+    | Lock
+    | Forgetting
+    | Unknown
+)
 
 R = TypeVar("R", bound=FleetRecord)
 

@@ -75,7 +75,7 @@ from strew.logs import Logger
 from strew.protocol.envelope import is_name, subject_in
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature, is_withdrawn
-from strew.protocol.records import FleetRecord, Revocation, Successor, Unknown, Withdrawal
+from strew.protocol.records import FleetRecord, Revocation, Successor, Withdrawal
 from strew.security.access.node_tokens import Readers, SharedKey, readers_of, salt_of
 from strew.security.access.tokens import Record
 from strew.security.trust.signing import UNSIGNED, Signatory
@@ -579,9 +579,7 @@ class Tracker:
         on_change: OnChange | None = None,
         *,
         draft: bool = False,
-        text: str = "",
     ) -> Publication:
-        what = Unknown(str(what), text) if text else what
         known = self.fleet.to_withdraw(what, draft=draft) if isinstance(what, str) else what
         above = self.fleet.newest_by_gossip()
         event = WithdrawAsked(known, draft, above)

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, Protocol
 from strew.discovery.announce.naming import REFERENCES_MAX
 from strew.discovery.announce.records import PutPublication
 from strew.errors import ConfigurationError, NotFoundError, UsageError, quoted
-from strew.protocol.history import is_history
+from strew.protocol.envelope import is_history
 from strew.security.audit import AUDIT_FILE
 from strew.security.key_files import PUBLISHER_FILE
 from strew.security.trust_file import TRUST_FILE

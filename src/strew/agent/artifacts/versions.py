@@ -36,7 +36,7 @@ from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follows, name_of
 from strew.protocol.history import history_of
 from strew.protocol.name_index import NameIndex, rank
-from strew.protocol.publication import ArtifactText, Publication, is_withdrawn, named_s
+from strew.protocol.publication import ArtifactText, Publication, named_s
 from strew.protocol.releases import CURRENT, RELEASES_MAX, Deleted, is_pointer, is_previous
 from strew.settings.settings import Settings
 from strew.store.system.saved import NeededFile
@@ -209,7 +209,7 @@ class Versions:
                     self._note_changes(names, now_s)
                     continue
                 name = self._due.pop()
-                self._judge(name, names.of_name(name), now_s)
+                self._judge(name, names, now_s)
                 await pace.step()
 
     def _note_changes(self, names: NameIndex, now_s: float) -> None:
@@ -222,20 +222,16 @@ class Versions:
             self._due |= self._by_name.keys() | self._verdicts.keys()
         self._due.update(map(name_of, changed))
 
-    def _judge(self, name: str, records: Collection[Publication], now_s: float) -> None:
-        """Find out which versions of a NAME are kept. `records` are those of all its tags."""
-        kept = {
-            record.artifact
-            for record in records
-            if not is_withdrawn(record) and is_pointer(record.reference)
-        }
-        present = [record for record in records if not is_withdrawn(record)]
+    def _judge(self, name: str, names: NameIndex, now_s: float) -> None:
+        """Find out which versions of a NAME are kept."""
+        present = names.present(name)
+        kept = {record.artifact for record in present if is_pointer(record.reference)}
         if pushed := [record for record in present if not is_pointer(record.reference)]:
             kept.add(max(pushed, key=rank).artifact)  # a rollback must not cost a staged version
         is_activated = any(record.reference == f"{name}:{CURRENT}" for record in present)
         if is_activated or self._keep > 1:
-            kept.update(self._for_rollbacks(name, records, is_activated=is_activated))
-        versions = self._versions_named(name, records)
+            kept.update(self._for_rollbacks(name, names, is_activated=is_activated))
+        versions = self._versions_named(name, names)
         kept.update([version.artifact for version in versions if version.is_good][:1])
         newer_s = math.inf
         for place, version in enumerate(versions):
@@ -256,13 +252,13 @@ class Versions:
             self._of_followed.exchange(before, verdict)
 
     def _for_rollbacks(
-        self, name: str, records: Collection[Publication], *, is_activated: bool
+        self, name: str, names: NameIndex, *, is_activated: bool
     ) -> list[ArtifactId]:
         """The earlier versions that the history of a NAME needs. Only the one to which a rollback
         leads is fetched again. The others are needed if that one, or the active one, turns out to
         be bad."""
         here = {version.artifact for version in self._by_name.get(name, ())}
-        history = history_of(records, here)
+        history = history_of(names, name, here)
         earlier, active = history.earlier(), history.active
         has_proved = (
             active is not None
@@ -278,19 +274,20 @@ class Versions:
         needed = earlier[:1] + [entry for entry in spare if entry and entry.artifact in here]
         return [ArtifactId(entry.artifact) for entry in needed]
 
-    def _versions_named(self, name: str, records: Collection[Publication]) -> list[Version]:
+    def _versions_named(self, name: str, names: NameIndex) -> list[Version]:
         """Recorded and present versions of a NAME: each artifact once, the newest first."""
         found = {version.artifact: version for version in self._by_name.get(name, ())}
         good = self._good.get(name, set())
-        named = {record.artifact for record in records if not is_withdrawn(record)}
-        for record in records:
+        present = names.present(name)
+        named = {record.artifact for record in present}
+        for record in names.of_name(name):
             if record.artifact not in named:
                 found.pop(record.artifact, None)
-        for record in records:
+        for record in present:
             known = found.get(record.artifact)
             # `previous` comes just before `current`, and must not displace what that will name
             version = 0 if is_previous(record.reference) else record.version
-            if not is_withdrawn(record) and (known is None or known.version < version):
+            if known is None or known.version < version:
                 found[record.artifact] = Version(version, record.published_s, record.artifact)
         versions = [
             msgspec.structs.replace(version, is_good=version.artifact in good)
@@ -312,7 +309,7 @@ class Versions:
         for name in due | self._by_name.keys():
             versions = [
                 version
-                for version in self._versions_named(name, names.of_name(name))
+                for version in self._versions_named(name, names)
                 if version.artifact in stored
             ]
             if versions:

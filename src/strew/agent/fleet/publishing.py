@@ -30,7 +30,7 @@ from strew.errors import DeniedError, UnavailableError
 from strew.node import PublishedHere
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
-from strew.protocol.records import FleetRecord, Unknown
+from strew.protocol.records import FleetRecord
 from strew.tasks import in_thread
 from strew.tracker.view.fleet import FleetView
 
@@ -94,9 +94,7 @@ class GossipPublisher:
         on_change: OnChange | None = None,
         *,
         draft: bool = False,
-        text: str = "",
     ) -> Publication:
-        what = Unknown(str(what), text) if text else what
         known = self._fleet.to_withdraw(what, draft=draft) if isinstance(what, str) else what
         withdrawn = withdrawal_of(known, newest_version(self._fleet.index), clocks.unix_s())
         if draft:

@@ -11,7 +11,8 @@ import msgspec
 from strew.content.digest import ArtifactId
 from strew.content.listing import Kind
 from strew.discovery.announce.protocol import MachineFacts
-from strew.protocol.history import TEXT_PATTERN, History
+from strew.protocol.envelope import HISTORY_PATTERN
+from strew.protocol.history import History
 from strew.protocol.history_changes import NameChange
 from strew.protocol.packing import PackMode
 from strew.protocol.publication import (
@@ -250,7 +251,7 @@ class HistoryReport(msgspec.Struct, frozen=True, kw_only=True):
 class HistoryRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Body of PUT /api/v1/histories/{name}. `draft` and `record` as in PublishRequest."""
 
-    text: Annotated[str, msgspec.Meta(pattern=TEXT_PATTERN, max_length=255)]
+    text: Annotated[str, msgspec.Meta(pattern=HISTORY_PATTERN, max_length=255)]
     after: Count
     """The version of the record that this one replaces; 0 if there is none."""
     draft: bool = False

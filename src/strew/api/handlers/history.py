@@ -26,10 +26,12 @@ from strew.discovery.announce.patterns import follows, name_of
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import DeniedError, InputChangedError, StrewError, UnavailableError, UsageError
 from strew.logs import Logger
-from strew.protocol.history import HISTORY, history_of, parse_history, state_of
+from strew.protocol.envelope import decode, is_name, reference_for
+from strew.protocol.history import SavedHistory, history_of, state_of
 from strew.protocol.history_changes import NameChange, change_by, changes_of, page_with, rollback_in
 from strew.protocol.name_index import NameIndex
-from strew.protocol.publication import NOTHING, Publication, is_withdrawn
+from strew.protocol.publication import Publication
+from strew.protocol.records import Page, Unknown
 from strew.protocol.releases import CURRENT
 
 if TYPE_CHECKING:
@@ -46,14 +48,14 @@ def history_report(
     name: str, names: NameIndex, nodes: Iterable[NodeReport], stored: Collection[str]
 ) -> HistoryReport:
     """The history of a NAME, with the results that `nodes` report."""
-    history = history_of(names.of_name(name), stored)
+    history = history_of(names, name, stored)
     history = history.with_results(name, (node.deployment for node in nodes))
     way = history.next_rollback()
     return HistoryReport(
         history=history,
         rollback=way.artifact if way is not None else "",
-        record=names.get(f"{name}:{HISTORY}"),
-        changes=tuple(changes_of(names.of_name(name))),
+        record=names.get(reference_for(SavedHistory, name)),
+        changes=tuple(changes_of(names.records(name))),
         state=state_of(names.of_name(name)),
     )
 
@@ -81,8 +83,8 @@ class HistoryHandlers:
             limit.check("history", None, f"{name}:*")  # it tells of all tags
         nodes: Iterable[NodeReport] = ()
         stored: list[str] = []
-        records = () if CHANGES in request.query else self._gate.names().of_name(name)
-        activations = history_of(records).activations
+        is_brief = CHANGES in request.query
+        activations = () if is_brief else history_of(self._gate.names(), name).activations
         if activations and self._clients is not None:
             nodes = await self._fleet.deployments(self._clients)
         elif activations:
@@ -90,7 +92,7 @@ class HistoryHandlers:
         if HELD in request.query and any(e.removed and not e.tag for e in activations):
             stored = [report.artifact for report in await self._fleet.artifacts() if report.held]
         report = history_report(name, self._gate.names(), nodes, stored)
-        if CHANGES not in request.query:
+        if not is_brief:
             returning_s = round(self._returning_s(name), 1) if activations else 0.0
             report = msgspec.structs.replace(
                 report, returning_s=returning_s, is_behind=self._is_behind(name)
@@ -115,7 +117,7 @@ class HistoryHandlers:
         if clocks.monotonic_s() - self._started_s >= CATCHES_UP_S:
             return False
         fleet, current = self._fleet, f"{name}:{CURRENT}"
-        newest = max((record.version for record in self._gate.names().of_name(name)), default=0)
+        newest = max((record.version for record in self._gate.names().records(name)), default=0)
         back = [
             node.deployment
             for node in fleet.nodes()
@@ -135,9 +137,8 @@ class HistoryHandlers:
         body = await body_of(request, CONTROL_BODY_BYTES_MAX)
         asked = decoded(body, _decoder, "history")
         record = asked.record
-        if record is not None and not (
-            is_withdrawn(record)
-            and (record.reference, record.artifact, record.name) == (reference, NOTHING, asked.text)
+        if record is not None and (
+            is_name(record) or (record.reference, record.name) != (reference, asked.text)
         ):
             raise UsageError(f"the record is not this history of {name_of(reference)}")
 
@@ -146,7 +147,7 @@ class HistoryHandlers:
 
         async with self._saving:
             present = self._gate.names().get(reference)
-            if present is not None and not is_withdrawn(present):
+            if self._gate.names().named(reference) is not None:
                 raise DeniedError(
                     f"{reference} is a version, but that tag is kept for the history",
                     hint=f"strew rm {reference}",
@@ -157,19 +158,20 @@ class HistoryHandlers:
                     hint="read it again",
                 )
             if record is not None:
-                handed_in = PublishRequest(NOTHING, record=record)
+                handed_in = PublishRequest(record.artifact, record=record)
                 return json_response(await self._publisher.publish(reference, handed_in, note))
-            saved = await self._publisher.withdraw(
-                reference, note, draft=asked.draft, text=asked.text
-            )
-        new, old = parse_history(asked.text), parse_history(present.name) if present else None
-        if new is not None and not asked.draft:
-            await self._note(request, name_of(reference), rollback_in(new, old, saved.published_s))
+            old = self._gate.names().find(SavedHistory, name_of(reference))
+            # the text is signed as it came: a later version may set flags that this one ignores
+            as_given = Unknown(reference, asked.text)
+            saved = await self._publisher.withdraw(as_given, note, draft=asked.draft)
+        if isinstance(new := decode(saved), SavedHistory) and not asked.draft:
+            before = old.record.history if old is not None else None
+            await self._note(request, new.name, rollback_in(new.history, before, saved.published_s))
         return json_response(saved)
 
     async def note_record(self, request: web.Request, record: Publication) -> None:
         """Add to the history who has asked for a record that this process has just signed."""
-        if record.artifact != NOTHING:
+        if is_name(record):
             change = change_by(record, self._gate.names())
             await self._note(request, name_of(record.reference), change)
 
@@ -183,8 +185,8 @@ class HistoryHandlers:
             page = page_with(change, name, self._gate.names())
             try:
                 if page is None:
-                    raise DeniedError(f"the tags {HISTORY}.* are taken by versions")
-                await self._publisher.withdraw(page[0], text=page[1])
+                    raise DeniedError(f"{reference_for(Page, name)}* are all taken by versions")
+                await self._publisher.withdraw(page)
             except (StrewError, HttpRefusal) as error:
                 _log.warning("cannot add a change to the history", name=name, reason=str(error))
 

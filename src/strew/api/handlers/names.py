@@ -21,8 +21,9 @@ from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import UsageError
-from strew.protocol.history import is_history
+from strew.protocol.envelope import is_history
 from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.records import FleetRecord
 from strew.protocol.releases import CURRENT, is_pointer
 from strew.security.audit import Event
 
@@ -57,16 +58,14 @@ class Publisher(Protocol):
 
     async def withdraw(
         self,
-        reference: str,
+        what: str | FleetRecord,
         on_change: OnChange | None = None,
         *,
         draft: bool = False,
-        text: str = "",
     ) -> Publication:
-        """Withdraw a name; returns its last record. A draft is only returned, also for a name that
-        is withdrawn already: some machines may need another signature. With `text` the record
-        holds a history (strew.protocol.history), and its name was never published. Raises
-        NotFoundError."""
+        """Withdraw the name with this reference, or sign and store a record; returns its envelope.
+        A draft is only returned, also for a name that is withdrawn already: some machines may need
+        another signature. Raises NotFoundError."""
 
 
 class NameHandlers:

@@ -42,7 +42,8 @@ from strew.fleet_key import FleetKey, Role, bearer_of, same_text
 from strew.logs import Logger
 from strew.net.web import WebConnection
 from strew.protocol.addresses import is_same_machine
-from strew.protocol.history import HISTORY
+from strew.protocol.envelope import reference_for
+from strew.protocol.history import SavedHistory
 from strew.protocol.history_changes import Author
 from strew.protocol.name_index import NameIndex
 from strew.security.access.budgets import Budgets
@@ -764,8 +765,8 @@ def _shown(path: str) -> str:
 def reference_of(request: web.Request) -> str:
     """NAME:TAG of a route that ends in both; for one that ends in NAME, that of its history. Raises
     UsageError."""
-    parts = request.match_info
-    return str(parse_name(f"{parts['name']}:{parts.get('tag', HISTORY)}"))
+    name, tag = request.match_info["name"], request.match_info.get("tag")
+    return str(parse_name(reference_for(SavedHistory, name) if tag is None else f"{name}:{tag}"))
 
 
 def named_in(request: web.Request) -> str | None:

@@ -50,7 +50,7 @@ from strew.content.reference import Address, Link, Name, Reference
 from strew.discovery.announce.patterns import name_of
 from strew.errors import DiskError, NotFoundError, UsageError
 from strew.fleet_key import FleetKey
-from strew.protocol.history_changes import NameChange
+from strew.protocol.history_changes import NameChange, has_made
 from strew.protocol.prefetches import image_size_in
 from strew.protocol.publication import Publication
 from strew.settings.quantity import format_size
@@ -156,7 +156,7 @@ async def _change_behind(tracker: NodeClient, record: Publication | None) -> Nam
     if record is None:
         return None
     changes = await read_changes(tracker, name_of(record.reference))
-    return next((change for change in reversed(changes) if change.is_of(record)), None)
+    return next((change for change in reversed(changes) if has_made(change, record)), None)
 
 
 async def _show_report(

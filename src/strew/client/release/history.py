@@ -16,11 +16,12 @@ from strew.client.naming import until_accepted
 from strew.client.output.listener import Listener
 from strew.client.release.pointers import pointers_in
 from strew.content.digest import ArtifactId
-from strew.discovery.announce.naming import version_to_sign, withdrawal_of
+from strew.discovery.announce.naming import version_to_sign
 from strew.errors import DeniedError, NotFoundError, UnavailableError
-from strew.protocol.history import HISTORY, Activation, History, history_of
+from strew.protocol.envelope import envelope_of, text_of
+from strew.protocol.history import Activation, History, SavedHistory, history_of
 from strew.protocol.history_changes import NameChange
-from strew.protocol.publication import stand_in_for
+from strew.protocol.name_index import NameIndex
 from strew.protocol.releases import CURRENT
 from strew.settings.quantity import format_duration
 
@@ -74,7 +75,9 @@ async def read_history(client: NodeClient, name: str, out: Listener | None = Non
     if CURRENT not in pointers:
         return NameState(History(), None, problem)  # nothing says which versions were only staged
     nodes = await client.nodes(deployments=True)
-    history = history_of(record for record in names if record.reference.startswith(f"{name}:"))
+    index = NameIndex()
+    index.load(record for record in names if record.reference.startswith(f"{name}:"))
+    history = history_of(index, name)
     return NameState(history.with_results(name, (node.deployment for node in nodes)), None, problem)
 
 
@@ -116,9 +119,10 @@ async def save_history(
 
     async def attempt() -> None:
         report = await _caught_up(client, name, out)
-        text = change(report.history).text()
-        if text != (report.record.name if report.record is not None else History().text()):
-            await _save(client, name, text, report, signatory)
+        new = SavedHistory(name, change(report.history))
+        old = report.record.name if report.record else text_of(SavedHistory(name, History()))
+        if text_of(new) != old:
+            await _save(client, new, report, signatory)
 
     try:
         await until_accepted(attempt, out)
@@ -146,18 +150,17 @@ async def save_result(
 
 
 async def _save(
-    client: NodeClient, name: str, text: str, read: HistoryReport, signatory: Signatory | None
+    client: NodeClient, new: SavedHistory, read: HistoryReport, signatory: Signatory | None
 ) -> None:
     """Have the process sign the record, or sign it here. Only its version is taken from a draft."""
-    request = HistoryRequest(text, read.record.version if read.record is not None else 0)
+    name, after = new.name, read.record.version if read.record is not None else 0
+    request = HistoryRequest(text_of(new), after)
     if signatory is not None:
         draft, now_s = (
             await client.save_history(name, replace(request, draft=True)),
             clocks.unix_s(),
         )
         version = version_to_sign(draft, read.record, signatory, now_s)
-        record = withdrawal_of(stand_in_for(f"{name}:{HISTORY}"), 0, now_s, text)
-        request = replace(
-            request, record=signatory.sign_withdrawal(replace(record, version=version))
-        )
+        signed = signatory.sign_withdrawal(envelope_of(new, version, now_s))
+        request = replace(request, record=signed)
     await client.save_history(name, request)

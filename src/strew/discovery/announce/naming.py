@@ -27,7 +27,7 @@ from strew.protocol.envelope import envelope_of
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, ReferenceText, is_withdrawn
-from strew.protocol.records import FleetRecord, Unknown, Withdrawal
+from strew.protocol.records import FleetRecord, Withdrawal
 
 AHEAD_MAX_S = 86_400.0
 """How far a version that was signed elsewhere may be ahead of this machine's clock. Lower:
@@ -177,14 +177,10 @@ def draft_of(reference: str, facts: ArtifactFacts, version: int, published_s: fl
     )
 
 
-def withdrawal_of(
-    present: Publication | FleetRecord, last: int, now_s: float, text: str = ""
-) -> Publication:
+def withdrawal_of(present: Publication | FleetRecord, last: int, now_s: float) -> Publication:
     """The unsigned publication that withdraws the name of `present`, or holds it if it is a record.
     `last` is the highest version so far."""
     record = Withdrawal.of(present) if isinstance(present, Publication) else present
-    if text and isinstance(present, Publication):
-        record = Unknown(present.reference, text)
     return envelope_of(record, next_version(last, now_s), now_s)
 
 
