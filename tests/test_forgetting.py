@@ -1,9 +1,11 @@
 """`strew forget` takes a retired machine out of a fleet of processes, without a new key."""
 
+import re
 from pathlib import Path
 
 import pytest
 
+from strew.agent.fleet.saved_names import NAMES_FILE
 from tests.cli.processes import until
 from tests.machines import Machine
 from tests.members import Members, make_file
@@ -36,6 +38,9 @@ def test_a_retired_machine_is_forgotten_until_it_returns(tmp_path: Path) -> None
         assert not away_ports(serve) and serve.api.metric("strew_tracker_nodes_away") == 0
         assert retired.port not in {node["port"] for node in serve.api.json("members")["members"]}
         assert not serve.api.json("names")
+        saved = serve.data / NAMES_FILE
+        until(saved.exists, "the names to be saved")
+        until(lambda: re.search('"incarnation [1-9]', saved.read_text()), "the record to be saved")
         retired.start()
         until(lambda: retired.port in serve.nodes(), "the node to return")
         retired.running.stop()

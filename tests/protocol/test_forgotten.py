@@ -35,4 +35,5 @@ def test_the_record_of_a_released_version_counts_by_its_time():
 
 
 def test_a_damaged_record_forgets_nobody():
-    assert not is_forgotten(PEER, 0.0, knowing(Unknown(f"strew.forgotten:{PEER}", "incarnation x")))
+    names = knowing(Unknown(f"strew.forgotten:{PEER}", "incarnation x"))
+    assert not is_forgotten(PEER, 0.0, names, 0)

@@ -9,6 +9,7 @@ import pytest
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.records import NodeRecord
 from strew.discovery.gossip.protocol import Member, MemberState
+from strew.protocol.envelope import envelope_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.records import Forgetting
 from strew.protocol.releases import Deployment, Release
@@ -302,6 +303,35 @@ async def test_a_forgotten_machine_is_not_away_until_it_has_come_again(tmp_path:
     followers.on_leave(peer, clock.now)
     followers.drop_forgotten(names)
     assert followers.away_count() == 1
+
+
+@pytest.mark.parametrize("wrong_by_s", [-1e8, 1e8])
+@pytest.mark.parametrize("gossips", [True, False])
+async def test_a_wrong_clock_does_not_decide_who_is_forgotten(
+    tmp_path: Path, gossips: bool, wrong_by_s: float
+) -> None:
+    clock, names, peer = Clock(), NameIndex(), record(1).peer.id
+
+    async def come_and_go(incarnation: int) -> Followers:
+        followers = Followers(tmp_path, clock)
+        if gossips:
+            followers.set_members([msgspec.structs.replace(member(1), incarnation=incarnation)])
+            followers.set_members([])
+        else:
+            followers.on_announce(record(1, **APP))
+            followers.on_leave(peer, clock.now)
+        followers.drop_forgotten(names)
+        await followers.keep(last=True)
+        return Followers(tmp_path, clock)
+
+    for run in (1, 2):
+        restarted = await come_and_go(run)
+        restarted.drop_forgotten(names)
+        assert restarted.away_count() == 1
+        forgetting = Forgetting(peer, restarted.incarnation_of(peer))
+        names.put(envelope_of(forgetting, run, max(0.0, clock.now + wrong_by_s)))
+        restarted.drop_forgotten(names)
+        assert restarted.away_count() == 0
 
 
 def test_followers_that_an_older_version_saved(tmp_path: Path) -> None:

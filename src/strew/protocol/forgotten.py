@@ -4,19 +4,12 @@ The record shuts nobody out: a machine that comes back counts again. So it names
 that it ends. Only the machine raises that number, when it starts and when it refutes its death.
 """
 
-from strew.protocol.envelope import subject_in
 from strew.protocol.name_index import NameIndex
 from strew.protocol.records import Forgetting
 
 
-def stand_in(reference: str) -> Forgetting | None:
-    """The record that a request to withdraw this name asks for. None for any other name."""
-    peer = subject_in(Forgetting, reference)
-    return Forgetting(peer) if peer is not None else None
-
-
 def is_forgotten(
-    peer: str, came_s: float, names: NameIndex, incarnation: int = 0, outlived: int = 0
+    peer: str, came_s: float, names: NameIndex, incarnation: int, outlived: int = 0
 ) -> bool:
     """Whether a machine that is not here was forgotten after it came last.
 

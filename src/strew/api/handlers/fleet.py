@@ -54,7 +54,6 @@ from strew.errors import NotFoundError, UnavailableError
 from strew.packing.manifests import fits, is_packed
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
-from strew.protocol.revocations import access_records
 from strew.store.disk import DiskStore
 from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
@@ -231,7 +230,7 @@ class FleetHandlers:
 
     async def _gossip_names(self, request: web.Request) -> web.Response:
         if ACCESS in request.query:
-            return json_response(access_records(self._fleet.index))
+            return json_response(self._fleet.index.access_records())
         return await self._names(request)
 
     async def _resolve(self, request: web.Request) -> web.Response:

@@ -33,11 +33,12 @@ from strew.discovery.gossip.protocol import Held, Member
 from strew.errors import NotFoundError
 from strew.limits.bounded import BoundedMap
 from strew.node.participation import REASON_CHARS_MAX
-from strew.protocol.forgotten import stand_in
+from strew.protocol.envelope import subject_in
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.prefetches import is_too_old
-from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.publication import Publication
+from strew.protocol.records import Forgetting
 from strew.protocol.releases import Deployment, is_pointer
 from strew.tasks import together
 from strew.telemetry.progress import Facts
@@ -371,16 +372,28 @@ class FleetView:
         return self.index.present()
 
     def resolve(self, reference: str) -> Publication:
-        record = self.index.get(reference)
-        if record is None or is_withdrawn(record):
+        record = self.index.named(reference)
+        if record is None:
             raise NotFoundError(f"no artifact is named {reference}", hint="see `strew ls`")
         return record
 
-    def to_withdraw(self, reference: str, *, draft: bool) -> Publication:
-        """The record that a withdrawal of a name replaces. For a `draft` it may be a withdrawal
-        itself. Raises NotFoundError if there is none."""
+    def to_withdraw(self, reference: str, *, draft: bool) -> Publication | Forgetting:
+        """The record that a withdrawal of a name replaces, or the one that forgets a machine. For a
+        `draft` it may be a withdrawal itself. Raises NotFoundError if there is none."""
+        if (peer := subject_in(Forgetting, reference)) is not None:
+            return Forgetting(peer, self._last_incarnation(PeerId(peer)))
         known = self.index.get(reference) if draft else None
-        return known or stand_in(reference) or self.resolve(reference)
+        return known or self.resolve(reference)
+
+    def _last_incarnation(self, peer: PeerId) -> int:
+        """If a machine is forgotten twice, only the first record may still know it."""
+        member = self.gossip.member(peer) if self.gossip is not None else None
+        earlier = self.index.find(Forgetting, peer)
+        return max(
+            self.followers.incarnation_of(peer),
+            member.incarnation if member is not None else 0,
+            (earlier.record.incarnation or 0) if earlier is not None else 0,
+        )
 
     def check_pointer(self, reference: str, artifact: ArtifactId) -> None:
         """Raises NotFoundError if a name such as app:current would name a version that was removed.

@@ -27,6 +27,7 @@ from strew.discovery.gossip.protocol import Member
 from strew.protocol.forgotten import is_forgotten
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
+from strew.protocol.records import Forgetting
 from strew.protocol.releases import Deployment
 from strew.store.system.saved import NeededFile
 from strew.tasks import in_thread
@@ -61,7 +62,7 @@ class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
     """What is remembered of a machine. `heard_s`: the unix time at which it last showed that it
     lives; 0 while it is here. `came_s`: when it came here last, if that is known. `layout`: the
     one that it reported last; empty if it has reported none. Released versions read only that,
-    and not the whole `deployment`."""
+    and not the whole `deployment`. For `incarnation` and `outlived` see `is_forgotten`."""
 
     host: str
     port: int
@@ -72,6 +73,8 @@ class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
     came_s: float = 0.0
     layout: str = ""
     deployment: Deployment | None = None
+    incarnation: int = 0
+    outlived: int = 0
 
 
 Saved = dict[PeerId, KnownFollower | tuple[str, ...]]
@@ -108,6 +111,8 @@ class Followers:
         """Ids that have not announced since another one came to their address. A machine that lost
         its data folder is back with a new id before its old one is missed."""
         self._announcing: set[PeerId] = set()
+        self._came: set[PeerId] = set()
+        """Machines that have begun to announce since the last call of `drop_forgotten`."""
         self._members: dict[PeerId, Member] = {}
         """The living members, as gossip reported them last."""
         self._gone: set[PeerId] = set()
@@ -137,7 +142,8 @@ class Followers:
         peer, machine = record.peer, record.machine
         is_known = peer.id in self._announcing or any(peer.id in known for known in self._known())
         self._lost |= record.seen > 0 and not is_known
-        self._returning.pop(peer.id, None)
+        if record.follows and peer.id not in self._announcing:
+            self._came.add(peer.id)
         self._announcing.add(peer.id)
         if peer.id in self._replaced:  # two machines behind one NAT
             self._replaced.remove(peer.id)
@@ -160,6 +166,7 @@ class Followers:
             is_known = before.get(peer) is member
             if not is_known and peer not in self._announcing:  # an announce says more
                 self._set_member(member)
+            self._raise(peer, member.incarnation)
         for peer in before.keys() - self._members.keys():
             self._gone.add(peer)
             self._check(peer, self._clock())
@@ -176,6 +183,8 @@ class Followers:
                 now, came_s = self._clock(), member.incarnation / 1000.0
                 follower = KnownFollower(*address, member.follows, member.zone, "", now, came_s)
                 self._set_away(member.id, follower)
+        for member in members:
+            self._raise(member.id, member.incarnation)
         self._gone = {member.id for member in members}
 
     def host_name(self, peer: PeerId) -> str:
@@ -214,10 +223,35 @@ class Followers:
 
     def drop_forgotten(self, names: NameIndex) -> None:
         """Drop the machines that are not here, and were forgotten since they came last."""
+        for peer in self._came:
+            if (found := names.find(Forgetting, peer)) is not None:
+                self._raise(peer, outlived=found.envelope.version)
+        self._came.clear()
         for known in (self._away, self._returning):
             for peer, follower in list(known.items()):
-                if is_forgotten(peer, follower.came_s, names):
+                if is_forgotten(
+                    peer, follower.came_s, names, follower.incarnation, follower.outlived
+                ):
                     self._remove(peer, known)
+
+    def incarnation_of(self, peer: PeerId) -> int:
+        """The highest incarnation of a machine that gossip has reported; 0 if there is none."""
+        follower = self._follower(peer)
+        return follower.incarnation if follower is not None else 0
+
+    def _raise(self, peer: PeerId, incarnation: int = 0, outlived: int = 0) -> None:
+        for known in self._known():
+            last = known.get(peer)
+            if last is not None and (last.incarnation < incarnation or last.outlived < outlived):
+                known[peer] = msgspec.structs.replace(
+                    last,
+                    incarnation=max(last.incarnation, incarnation),
+                    outlived=max(last.outlived, outlived),
+                )
+                self._changes += 1  # the counts stay valid
+
+    def _follower(self, peer: PeerId) -> KnownFollower | None:
+        return next((known[peer] for known in self._known() if peer in known), None)
 
     def _remove(self, peer: PeerId, known: dict[PeerId, KnownFollower]) -> None:
         self._vacate(peer, known[peer])
@@ -231,14 +265,16 @@ class Followers:
         return self._here, self._away, self._returning
 
     def _set_member(self, member: Member) -> None:
-        known = next((known[member.id] for known in self._known() if member.id in known), None)
+        known = self._follower(member.id)
         name, deployment = (known.name, _deployment_of(known)) if known else ("", None)
-        was_here = self._returning.pop(member.id, None) is not None
+        was_here = member.id in self._returning
         self._is_first &= not (member.follows and (was_here or self.joins_others))
         follower = KnownFollower(member.host, member.port, member.follows, member.zone, name)
         self._set_here(member.id, _with_deployment(follower, deployment))
 
     def _set_here(self, peer: PeerId, follower: KnownFollower) -> None:
+        last = self._follower(peer) or follower
+        self._returning.pop(peer, None)
         if not follower.follows:
             if peer in self._here:
                 self._vacate(peer, self._here.pop(peer))
@@ -246,7 +282,9 @@ class Followers:
             return
         before = self._here.get(peer)
         came_s = before.came_s if before is not None else self._clock()
-        follower = msgspec.structs.replace(follower, came_s=came_s)
+        follower = msgspec.structs.replace(
+            follower, came_s=came_s, incarnation=last.incarnation, outlived=last.outlived
+        )
         if before is not None and _with_deployment(before, follower.deployment) == follower:
             self._changes += before.deployment != follower.deployment  # the counts stay valid
             self._here[peer] = follower  # so that an equal deployment is not in memory twice
