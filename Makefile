@@ -7,8 +7,8 @@
 #   make test-free-threaded  the tests of what threads share, in a Python without its lock
 #   make test-compiled  the tests of the compiled modules, and the simulations, in compiled form
 #   make test-guards  the long tests that guard users' files or SECURITY.md (Debian, root)
-#   make test-seeds   200 seeded fleets with faults, and a week of one, on a virtual clock
-#   make soak         10,000 further seeds: about two seconds of processor time each
+#   make test-seeds   190 seeded fleets with faults and releases, and a week of one, on a virtual clock
+#   make soak         12,000 further seeds: some seconds of processor time each
 #   make test-faults  what breaks real processes, sockets or disks, the long tests too
 #   make test-cluster the Helm chart in a real Kubernetes cluster (Debian, root, micromamba)
 #   make fuzz         every reader of bytes from outside under a fuzzer, FUZZ_SECONDS=60 each
@@ -60,9 +60,14 @@ SIMULATIONS := $(filter-out %/test_sites.py,$(wildcard tests/experiments/sim/tes
 	tests/laws/test_swarm_laws.py
 # What make compiles besides compiled-modules.txt.
 SIMULATOR := $(patsubst %,strew_experiments/sim/%.py,world network peers)
-SEEDS ?= 1-200
-SOAK_SEEDS ?= 201-10200
+SEEDS ?= 1-150
+RELEASE_SEEDS ?= 1-40
+SOAK_SEEDS ?= 151-10150
+SOAK_RELEASE_SEEDS ?= 41-2040
+# Leave it empty to run fewer seeds.
+MINIMUMS ?= --minimums
 FLEETS = $(BIN)/python -m tests.fleets --jobs $$(getconf _NPROCESSORS_ONLN)
+RELEASING = $(BIN)/python -m tests.fleets.releasing --jobs $$(getconf _NPROCESSORS_ONLN)
 FUZZ_SECONDS ?= 60
 FUZZ_ARGS ?=
 PACKAGES_ARGS ?=
@@ -267,10 +272,13 @@ test-guards: $(VENV)/.dev-stamp test-tools build/slurm/.stamp
 # The week has a seed of its own, as one seed cannot run twice at a time.
 test-seeds: $(VENV)/.tools-stamp
 	$(FLEETS) --seeds 0 --week suspended & week=$$!; \
-		$(FLEETS) --seeds $(SEEDS); status=$$?; wait $$week && exit $$status
+		$(FLEETS) --seeds $(SEEDS) $(MINIMUMS); status=$$?; \
+		$(RELEASING) --seeds $(RELEASE_SEEDS) $(MINIMUMS) || status=1; \
+		wait $$week && exit $$status
 
 soak: $(VENV)/.tools-stamp
-	$(FLEETS) --seeds $(SOAK_SEEDS)
+	$(FLEETS) --seeds $(SOAK_SEEDS); status=$$?; \
+		$(RELEASING) --seeds $(SOAK_RELEASE_SEEDS) && exit $$status
 
 # Of each promise it prints what was measured beside it, last of all.
 test-faults: $(VENV)/.dev-stamp test-tools fleet-tools lab-tools build/slurm/.stamp

@@ -8,7 +8,35 @@ from tests.fleets.command_line import main
 from tests.fleets.plans import draw_plan
 from tests.fleets.week import live_a_week, week_plan
 
-MINIMUMS: dict[str, int] = {}
+MINIMUMS = {
+    "a command outlasts an outage": 3,
+    "a download by include has the right files": 2,
+    "a download by ticket has the right files": 10,
+    "a download by token has the right files": 5,
+    "a failure follows from a fault": 15,
+    "a file of a user stays": 3,
+    "a further version arrives": 140,
+    "a hook has succeeded as a command has reported": 20,
+    "a line shows no crash": 4000,
+    "a machine has what a command has reported": 150,
+    "a mirror gives a recent version": 5,
+    "a revoked token stays revoked": 3,
+    "a version appears or goes in one step": 700,
+    "activate succeeded": 5,
+    "an evicted machine is refused": 3,
+    "files in use stay": 10,
+    "get succeeded": 40,
+    "machines converge": 80,
+    "no loop spins": 3000,
+    "push succeeded": 250,
+    "rate-down holds": 500,
+    "rate-up holds": 200,
+    "rollback target judged": 8,
+    "site-rate holds": 100,
+    "staging activates nothing": 30,
+    "wait_for gives the right files": 8,
+}
+"""For the seeds of `make test-seeds`."""
 
 if __name__ == "__main__":
     weeks = argparse.ArgumentParser(add_help=False, allow_abbrev=False)

@@ -6,6 +6,7 @@ import posix
 import shutil
 import signal
 import subprocess
+import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,6 +18,8 @@ from tests.virtual.disks import used_bytes
 
 STOPS_WITHIN_S = 90.0
 """After this time systemd kills a service that does not stop."""
+
+PUBLISHES_WITHIN_S = 10.0
 
 
 class Faults:
@@ -94,6 +97,21 @@ class Faults:
             for cut in cuts:
                 network.cuts.remove(cut)
             network.changed()
+
+    def outage(self, kind: str, machine: str, for_s: float) -> None:
+        """An origin goes away as soon as a push has published its version."""
+        published = threading.Event()
+
+        def on_line(_: object, line: str) -> None:
+            if line.startswith('{"type":"published"'):
+                published.set()
+
+        self._fleet.on_line.append(on_line)
+        published.wait(PUBLISHES_WITHIN_S)
+        if kind == "kill":
+            self.kill(machine, for_s, disk_calls=0)
+        else:
+            getattr(self, kind)(machine, for_s)
 
     def bad_link(self, machine: str, for_s: float, loss: float, delay_s: float) -> None:
         with self._disturbing("bad_link", machine) as host:

@@ -243,6 +243,8 @@ class Fleet:
         def on_output(line: str) -> None:
             if (event := json.loads(line))["type"] != "progress":
                 events.append(event)
+                if event["type"] == "published":
+                    process.command.published_s = self.now
                 on_error(line)
 
         process.stdout.on_line, process.stderr.on_line = on_output, on_error

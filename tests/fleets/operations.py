@@ -14,6 +14,7 @@ import strew
 import strew.aio
 from strew.security.certificates.holding import Holding
 from tests.fleets.checkers.installed import Installed
+from tests.fleets.checkers.names import existing
 from tests.fleets.contents import OF_USERS, Content, digest_of
 from tests.fleets.fleet import SOURCE_HOST, Fleet
 from tests.fleets.plans import GUEST, LAPTOP
@@ -73,7 +74,21 @@ class Operations:
         content.write(target := self._fleet.hosts[LAPTOP].machine.folder / path)
         return "path", str(target)
 
+    def _with_existing(self, given: dict[str, Any]) -> dict[str, Any]:
+        """A plan cannot know which pushes will fail, or what `keep` will remove. With `exists`, the
+        latest version that is there takes the place of one that is not."""
+        versions = existing(self._fleet) if given.get("exists") else {}
+        if given.get("way") == "include":
+            folders = {v: c for v, c in versions.items() if any(".bin" in p for p in c.entries)}
+            if versions and not folders:
+                given = given | {"way": "key"}
+            versions = folders or versions
+        if versions and given["version"] not in versions:
+            return given | {"version": list(versions)[-1]}
+        return given
+
     def activate(self, **given: Any) -> None:
+        given = self._with_existing(given)
         words = ["activate", given["version"], "--waves", given["waves"]]
         self._fleet.command("activate", given, words + ["--rollback-on-failure"] * given["undoes"])
 
@@ -82,6 +97,8 @@ class Operations:
         self._fleet.command("rollback", given, words)
 
     def remove(self, **given: Any) -> None:
+        given = self._with_existing(given)
+
         async def by_python() -> None:
             await strew.aio.remove(given["version"])
 
@@ -132,6 +149,7 @@ class Operations:
         return self._fleet.command("list", {"at": at}, work).last.get("names")
 
     def get(self, **given: Any) -> None:
+        given = self._with_existing(given)
         fleet, version, way, rate = self._fleet, given["version"], given["way"], given["rate"]
         host, name = fleet.hosts[given["machine"]], version.partition(":")[0]
         folder = host.machine.folder / f"downloads-{way}"
@@ -172,7 +190,7 @@ class Operations:
 
     def wait_for(self, **given: Any) -> None:
         """A program asks for a version, and uses its files for a while."""
-        fleet = self._fleet
+        fleet, given = self._fleet, self._with_existing(given)
 
         def work() -> dict[str, Any]:
             with strew.wait_for(given["version"], timeout=30) as path:
@@ -268,7 +286,7 @@ class Operations:
 
         def work() -> dict[str, Any]:
             if not link.exists():
-                return {"is_same": True}
+                return {"is_same": True, "is_used": False}
             os.chdir(folder := link.resolve())
             first = fleet.reader.files(str(folder))
             time.sleep(given["for_s"])

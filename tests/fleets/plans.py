@@ -17,6 +17,10 @@ LAPTOP = "laptop"
 GUEST = "guest"
 """A machine that joins with a token, and is evicted."""
 
+ROLLED_BACK = "job"
+"""The name that plans roll back. No other step changes it, so the target is known whatever happens
+to the fleet. The seeds of tests/fleets/releasing have rollbacks in all other situations."""
+
 
 @dataclass(frozen=True)
 class Shape:
@@ -123,6 +127,9 @@ def draw_shape(rng: random.Random) -> Shape:
     return shape
 
 
+_CUTTING = ("signal", "signal_after_s", "deadline_s")
+
+
 class _Author:
     """Draws the arguments of each kind of step. It remembers what it has pushed, so that most steps
     are about something that exists."""
@@ -138,6 +145,9 @@ class _Author:
 
     def _version(self) -> str:
         return self._rng.choice(self._versions[-3:] + self._versions[-1:])
+
+    def _existing(self) -> dict[str, Any]:
+        return {"version": self._version(), "exists": self._maybe(0.92)}
 
     def _node(self) -> str:
         return self._rng.choice(self._shape.node_names)
@@ -177,23 +187,30 @@ class _Author:
             **self._typed(),
         }
 
+    def plain_push(self) -> dict[str, Any]:
+        """One that nothing cuts short."""
+        return {name: value for name, value in self.push().items() if name not in _CUTTING}
+
+    def outage(self) -> dict[str, Any]:
+        kind = self._rng.choice(("kill", "kill", "restart", "switch_off", "pause"))
+        return {"kind": kind, "for_s": self._rng.choice((0.3, 2, 8, 25))}
+
     def activate(self) -> dict[str, Any]:
         waves = self._rng.choice(("100%", "100%", "canary,100%", "50%,100%", "canary"))
         undoes = self._maybe(0.5)
-        return {"version": self._version(), "waves": waves, "undoes": undoes, **self._typed()}
+        return {**self._existing(), "waves": waves, "undoes": undoes, **self._typed()}
 
     def rollback(self) -> dict[str, Any]:
-        name = self._version().partition(":")[0]
-        return {"name": name, "further": self._maybe(0.3), **self._typed()}
+        return {"name": ROLLED_BACK, "further": self._maybe(0.3)}
 
     def remove(self) -> dict[str, Any]:
-        return {"version": self._version(), "by_python": self._maybe(0.3), **self._typed()}
+        return {**self._existing(), "by_python": self._maybe(0.3), **self._typed()}
 
     def get(self) -> dict[str, Any]:
-        ways = ["key", "key", "python", "open", "include", "delete", "dry-run", "from"]
-        ways += ["token"] * (not self._shape.is_strict)
+        ways = ["key", "python", "open", "include", "include", "delete", "dry-run", "from"]
+        ways += ["token", "token"] * (not self._shape.is_strict)
         return {
-            "version": self._version(),
+            **self._existing(),
             "machine": self._rng.choice((LAPTOP, LAPTOP, self._node())),
             "way": self._rng.choice(ways),
             "rate": self._rng.choice((None, 100_000)),
@@ -202,7 +219,7 @@ class _Author:
 
     def wait_for(self) -> dict[str, Any]:
         machine = self._rng.choice((LAPTOP, self._node()))
-        return {**self._lasting(), "machine": machine, "version": self._version()}
+        return {**self._lasting(), "machine": machine, **self._existing()}
 
     def look(self) -> dict[str, Any]:
         version = self._version()
@@ -287,13 +304,11 @@ def draw_plan(seed: int) -> Plan:
     rng = random.Random(seed)
     shape = draw_shape(rng)
     author = _Author(rng, shape)
-    usual = ["get", "get", "remove", "touch", "reload", "look", "collect", "wait_for"]
+    usual = ["get", "remove", "touch", "reload", "look", "collect", "wait_for"]
     usual += ["monitor", "share"] * (not shape.is_strict)
-    operations = ["push", "push", "push", *rng.sample(usual, 4)]
+    operations = ["push", "push", "push", "get", "get", *rng.sample(usual, 4)]
     if shape.layout == "releases":
-        operations += rng.sample(["activate", "activate", "rollback", "rollback", "use"], 3)
-    else:
-        operations += ["rollback"] * rng.choice((0, 0, 2))
+        operations += rng.sample(["activate", "activate", "activate", "use"], 3)
     operations += ["mirror"] * 4 * shape.has_mirrors
     faults = rng.sample(FAULTS, rng.choice((0, 1, 1, 2, 2, 3)))
     overlapping = rng.choice((0.0, 0.4, 0.8))
@@ -304,10 +319,19 @@ def draw_plan(seed: int) -> Plan:
         after_s = rng.choice((0, 0, 0.01, 0.05, 0.2, 0.5, 1, 4))
         steps.append(Step(kind, draw(), after_s, overlaps))
 
-    add("push", False)
-    for _ in range(rng.randint(3, 8)):
-        kind = rng.choice(operations)
-        if not faults or rng.random() < 0.45:
+    kinds = [rng.choice(operations) for _ in range(rng.randint(3, 8))]
+    if _keeps_earlier_versions(shape) and rng.random() < 0.3:
+        steps += _before_rollback(rng, shape)
+        kinds.insert(rng.randint(0, len(kinds)), "rollback")
+    steps.append(Step("push", author.plain_push(), 3.5 * (shape.trackers > 1)))
+    for kind in kinds:
+        if kind == "remove" and rng.random() < 0.7:  # so that a version is left
+            add("push", rng.random() < overlapping)
+        if kind == "push" and faults and rng.random() < 0.25:
+            push = author.plain_push() | {"waits": True, "by_python": False}
+            steps.append(Step("outage", author.outage() | {"machine": push["at"][0]}, 0.0, True))
+            steps.append(Step("push", push))
+        elif not faults or rng.random() < 0.45:
             add(kind, kind in ("use", "wait_for") or rng.random() < overlapping)
         else:  # the two meet, in either order
             for one in rng.sample([kind, rng.choice(faults)], 2):
@@ -319,6 +343,28 @@ def draw_plan(seed: int) -> Plan:
     return _protected(
         random.Random(f"{seed} protection"), Plan(seed, shape, dict(enumerate(steps)))
     )
+
+
+def _keeps_earlier_versions(shape: Shape) -> bool:
+    """A name that was only pushed needs `keep = 2` or more for a rollback (releases.md). Without a
+    tracker, a step may lower the `keep` of an origin."""
+    settings = [shape.settings[name] for name in shape.tracker_names]
+    return bool(settings) and all(s.get("keep", 1 if "keep-for" in s else 2) > 1 for s in settings)
+
+
+def _before_rollback(rng: random.Random, shape: Shape) -> list[Step]:
+    """Three versions, of which the later two may be bad. Each tracker learns of one before the
+    next comes."""
+    for name in shape.node_names:
+        shape.settings[name]["follow"] = ["app:*", "web:*", f"{ROLLED_BACK}:*"]
+    steps, pause_s = [], 3.5 * (shape.trackers > 1)
+    for tag in (1, 2, 3):
+        is_bad = tag > 1 and shape.has_hooks and rng.random() < 0.5
+        data = rng.randbytes(rng.choice((300, 50_000)))
+        content = Content(f"{'bad ' * is_bad}file of {len(data)} B", {"": data}, is_bad)
+        given = {"version": f"{ROLLED_BACK}:{tag}", "content": content, "waits": True}
+        steps.append(Step("push", given, pause_s))
+    return steps
 
 
 def _protected(rng: random.Random, plan: Plan) -> Plan:

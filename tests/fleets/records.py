@@ -28,6 +28,8 @@ class Command:
     ended_s: float = math.inf
     code: int | None = None
     events: list[dict[str, Any]] = field(default_factory=list)
+    published_s: float = math.inf
+    """When it printed that it had published its version."""
     found: Files | None = None
     """What it has read or downloaded."""
 
@@ -42,11 +44,6 @@ class Command:
     @property
     def name(self) -> str:
         return self.arguments.get("name") or self.version.partition(":")[0]
-
-    @property
-    def may_be_cut(self) -> bool:
-        """Whether a signal or a deadline may end it early."""
-        return "signal" in self.arguments or "deadline_s" in self.arguments
 
     def overlaps(self, other: "Command", slack_s: float = 0.0) -> bool:
         return self.began_s <= other.ended_s + slack_s and other.began_s <= self.ended_s + slack_s

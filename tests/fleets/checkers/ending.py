@@ -4,9 +4,9 @@
 import time
 
 from strew.errors import DeniedError
-from tests.fleets.checkers.installed import NAMES, Installed
+from tests.fleets.checkers.causes import DESTROYING
+from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.names import possible
-from tests.fleets.checkers.reports import DESTROYING
 from tests.fleets.contents import Content
 from tests.fleets.fleet import Fleet
 from tests.fleets.operations import Operations
@@ -36,6 +36,9 @@ class Ending:
                 fleet.violated("converge", f"{CONVERGES_S:g} s after the last step, {problem}")
             time.sleep(pause_s)
             pause_s = min(1.5 * pause_s, 30.0)
+        if not fleet.records.has_happened(DESTROYING, fleet.shape.origins):
+            fleet.judged("machines converge")
+        fleet.judged("origins agree")
 
     def _problem(self) -> str:
         fleet, now = self._fleet, self._fleet.now
@@ -58,7 +61,7 @@ class Ending:
                 if not {digest for _, digest in content.files} <= held:
                     return f"{tracker} has no copy of {version}"
         for host in fleet.nodes:
-            for name in NAMES:
+            for name in dict.fromkeys(push.name for push in fleet.records.of("push")):
                 if problem := self._difference(host.name, name, listed):
                     return problem
             names = {v.partition(":")[0] for v in listed if v.partition(":")[2].isdigit()}
@@ -107,6 +110,7 @@ class Ending:
         if command.code != 0 and not fleet.records.is_calm(command.began_s, command.began_s):
             time.sleep(60.0)
             command = self._operations.push(version="app:last", content=content, **given)
+        fleet.judged("a further version arrives")
         if command.code != 0:
             fleet.violated("converge", f"the fleet takes no further version: {command}")
 
@@ -126,6 +130,7 @@ class Ending:
                 given, env = {"at": [host.name]}, {"STREW_DATA": str(fleet.hosts[GUEST].data)}
                 if fleet.command("as_evicted", given, ["ls"], machine=GUEST, env=env).code == 0:
                     fleet.violated("evicted", f"{host.name} answers an evicted machine")
+            fleet.judged("an evicted machine is refused")
             node = fleet.start_guest()
             time.sleep(5.0)
             if node.is_alive or node.returncode != DeniedError.exit_code:
@@ -135,5 +140,6 @@ class Ending:
         fleet = self._fleet
         for machine, digest in fleet.records.users_files:
             files = fleet.reader.files(str(fleet.hosts[machine].machine.folder), with_others=True)
+            fleet.judged("a file of a user stays")
             if not any(found == digest and not path.startswith("data/") for path, found in files):
                 fleet.violated("lost", f"a file that a user wrote on {machine} is gone")

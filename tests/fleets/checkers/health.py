@@ -29,6 +29,7 @@ class Health:
                 self._fleet.violated("crash", f"{where} printed a traceback")
             return
         fields = json.loads(line)
+        self._fleet.judged("a line shows no crash")
         if "exception" in fields or fields.get("code") == "internal":
             text = fields.get("exception") or fields["message"]
             self._fleet.violated("crash", f"{where}: {fields.get('event', '')} {text}")
@@ -40,6 +41,7 @@ class Health:
             since_s, count = self._turns[pid] = turns.get(pid, (now, process.turns))
             if now - since_s >= 2.0:
                 self._turns[pid] = now, process.turns
+                fleet.judged("no loop spins")
                 if process.turns - count > TURNS_PER_S_MAX * (now - since_s):
                     fleet.violated("spin", f"'{process.name}' on {process.machine.name} spins")
         for host in fleet.servers:

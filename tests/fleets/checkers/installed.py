@@ -19,8 +19,6 @@ from tests.fleets.contents import Content, Files
 from tests.fleets.fleet import Fleet
 from tests.virtual.machines import Machine
 
-NAMES = ("app", "web")
-
 
 @dataclass(frozen=True)
 class View:
@@ -174,6 +172,7 @@ class Installed:
         before = self.views[machine, name][-1]
         if view != before:
             self.views[machine, name].append(view)
+            fleet.judged("a version appears or goes in one step")
             others = sorted(content.about for content in view.present - {view.active})
             fleet.log(f"{machine} has {name}: {view.active}, and {others}")
             may_be_gone = fleet.records.of("remove", name=name) or self._is_set_aside(machine)

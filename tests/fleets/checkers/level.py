@@ -104,6 +104,7 @@ class Level:
         day may be measured while a TLS connection is open, which has a buffer of 256 KiB."""
         for (machine, what), last in self._days[-1].items():
             least = min(last, self._days[-2][machine, what]) if what == "memory" else last
+            self._fleet.judged("use is level")
             if least > self._days[3][machine, what] + self._slack[what]:
                 text = f"the {what} of {machine} grew: {[day[machine, what] for day in self._days]}"
                 if (machine, what) in self._parts[-1]:

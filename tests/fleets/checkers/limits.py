@@ -52,7 +52,10 @@ class Limits:
         shape = self._fleet.shape
         reads_ahead = shape.is_strict and name == "rate-down"
         ahead_bytes = PIECE_BYTES * shape.nodes * reads_ahead
-        if excess_bytes > BURST_BYTES + ahead_bytes and self._fleet.records.is_calm(now, now):
+        if not self._fleet.records.is_calm(now, now):
+            return
+        self._fleet.judged(f"{name} holds")
+        if excess_bytes > BURST_BYTES + ahead_bytes:
             self._excess[name, whose] = 0.0, now
             about = (
                 f"'{end.process.name}' on {end.machine.name}, to or from '{end.peer.process.name}'"

@@ -5,6 +5,7 @@ import math
 
 from tests.fleets.contents import Content
 from tests.fleets.fleet import Fleet
+from tests.fleets.plans import ROLLED_BACK
 from tests.fleets.records import Command
 
 CHANGING = ("push", "remove", "activate", "rollback")
@@ -26,6 +27,19 @@ def is_ordered(fleet: Fleet, earlier: Command, later: Command) -> bool:
         return earlier.ended_s <= later.began_s
     is_known = earlier.ended_s + SPREADS_S <= later.began_s
     return is_known and records.is_calm(earlier.began_s, later.ended_s)
+
+
+def existing(fleet: Fleet) -> dict[str, Content]:
+    """The versions that a user expects to be there, the latest last. No checker judges by this."""
+    versions: dict[str, Content] = {}
+    for write in fleet.records.of("push", "remove"):
+        if write.kind == "remove" or has_written(write):
+            versions.pop(write.version, None)
+        if write.kind == "push" and has_written(write) and write.name != ROLLED_BACK:
+            versions[write.version] = write.arguments["content"]
+    settings = [fleet.hosts[origin].settings for origin in fleet.shape.origins]
+    kept = min(own.get("keep", 1 if "keep-for" in own else len(versions)) for own in settings)
+    return dict(list(versions.items())[-kept:])
 
 
 def possible(fleet: Fleet, version: str, first_s: float, last_s: float) -> set[Content | None]:

@@ -1,5 +1,14 @@
 """What a command has reported was true then, and a command fails only for a reason."""
 
+from tests.fleets.checkers.causes import (
+    CONFIGURATION,
+    DEADLINE,
+    DESTROYING,
+    NOT_FOUND,
+    PARTIAL,
+    USAGE,
+    Causes,
+)
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.names import CHANGING, SPREADS_S, possible
 from tests.fleets.contents import Content, digest_of
@@ -10,33 +19,47 @@ from tests.fleets.source import Source
 FRESH_S = 60.0
 """A mirror checks its source again after this time (docs/reference/mirrors.md)."""
 
-USAGE, NOT_FOUND, PARTIAL, CONFIGURATION = 2, 3, 8, 9
-DESTROYING = ("rot", "lose_data", "restore", "edit", "delete")
-
 
 class Reports:
     def __init__(self, fleet: Fleet, installed: Installed, source: Source | None) -> None:
         self._fleet, self._records = fleet, fleet.records
         self._installed, self._source = installed, source
+        self._causes = Causes(fleet)
 
     def check(self) -> None:
+        fleet = self._fleet
         for command in self._records.commands:
-            if (judge := getattr(self, f"_{command.kind}", None)) is not None:
-                if command.code == 0:
-                    judge(command)
-                elif not self._has_reason(command):
-                    self._fleet.violated("no-cause", f"{command} has failed without a reason")
+            if (judge := getattr(self, f"_{command.kind}", None)) is None:
+                continue
+            fleet.judged("command ran")
+            if command.code == 0:
+                fleet.judged(f"{command.kind} succeeded")
+                fleet.judged("a command outlasts an outage", self._causes.has_outlasted(command))
+                judge(command)
+            elif command.kind == "use_revoked":
+                fleet.judged("a revoked token stays revoked", self._must_be_refused(command))
+            elif self._causes.was_cut(command):
+                fleet.judged("a failure follows from a signal or a deadline")
+            elif self._has_reason(command):
+                fleet.judged("a failure follows from other commands")
+            elif self._causes.excuse(command, command.code):
+                fleet.judged("a failure follows from a fault")
+            else:
+                fleet.violated("no-cause", f"{command} has failed without a reason")
 
     def _use_revoked(self, command: Command) -> None:
+        if self._must_be_refused(command):
+            self._untrue(command, "its token was revoked")
+
+    def _must_be_refused(self, command: Command) -> bool:
         """A restored tracker must reach a node that has heard of the revocation (trackers.md)."""
         since_s = command.arguments["revoked_s"]
-        if not any(
+        return not any(
             fault.kind != "restore"
             and fault.began_s <= command.ended_s
             and since_s <= fault.ended_s + RECOVERS_S
             for fault in self._records.disturbances
-        ):
-            self._untrue(command, "its token was revoked")
+        )
 
     def _untrue(self, command: Command, text: str) -> None:
         self._fleet.violated("false-success", f"{command}, but {text}")
@@ -53,21 +76,15 @@ class Reports:
         return [other for other in others if other is not command and other.overlaps(command)]
 
     def _has_reason(self, command: Command) -> bool:
-        """A fault, a signal, a failing hook, another command, or a version that is not there."""
+        """A failing hook, another command, or a version that is not there."""
         records, shape = self._records, self._fleet.shape
-        if command.kind == "use_revoked":
-            return True
-        if command.may_be_cut or not records.is_calm(command.began_s, command.ended_s):
-            return True
-        if command.kind != "push" and records.has_happened(DESTROYING, shape.origins):
-            return True
         others = [c for c in records.of(*CHANGING, name=command.name) if c is not command]
         is_raced = any(
             other.overlaps(command, SPREADS_S * (len(shape.origins) > 1)) for other in others
         )
         contents = self._possible(command)
-        is_blind = shape.has_nat and shape.trackers != 1  # only their own tracker can ask them
-        if command.code == CONFIGURATION and is_blind:
+        is_blind = shape.trackers != 1 or self._causes.is_reconnecting(command)
+        if command.code == CONFIGURATION and shape.has_nat and is_blind:  # see releases.md
             return True
         match command.kind:
             case "push" if command.code == NOT_FOUND:
@@ -84,12 +101,14 @@ class Reports:
             case "activate" if command.code == USAGE:  # two waves have the same machines
                 return command.arguments["waves"] != "100%"
             case "activate":
-                return is_raced or None in contents
+                return command.code == NOT_FOUND and (is_raced or None in contents)
             case "rollback":  # tests.fleets.checkers.rollbacks judges its target
-                is_bad = any(c.arguments["content"].is_bad for c in others if c.kind == "push")
-                return command.code == NOT_FOUND or is_bad or is_raced
-            case "get" if command.code == USAGE and command.arguments["way"] in ("include", "open"):
-                return True
+                return command.code == PARTIAL and is_raced
+            case "get" if command.code == USAGE:  # the tag was moved from a folder to a file
+                is_file = any(content and "" in content.entries for content in contents)
+                return command.arguments["way"] == ("include" if is_file else "open") or (
+                    command.arguments["way"] == "open" and len(contents) > 1
+                )
             case "get":  # only `rm` ends a download that has begun
                 is_missing = command.code == NOT_FOUND and any(
                     content is None or self._may_lack_file(command, content) for content in contents
@@ -97,7 +116,7 @@ class Reports:
                 return is_missing or bool(self._rivals(command, "remove"))
             case "receive":
                 return False
-        return None in contents
+        return None in contents and command.code in (NOT_FOUND, DEADLINE)
 
     def _may_lack_file(self, command: Command, content: Content) -> bool:
         """`include` asks for *.bin, and `open` for a file of some push of the version."""
@@ -129,12 +148,14 @@ class Reports:
                 continue
             if machine in warnings or self._fleet.hosts[machine].machine.host in warnings:
                 continue
+            self._fleet.judged("a machine has what a command has reported")
             views = self._installed.during(machine, command.name, *times)
             if not any(content in view.present for view in views):
                 self._untrue(command, f"{machine} did not have the version")
             elif not is_staged and not any(view.active is content for view in views):
                 self._untrue(command, f"the version was not active on {machine}")
             elif self._fleet.shape.has_hooks and not is_staged:
+                self._fleet.judged("a hook has succeeded as a command has reported")
                 runs = [
                     r for r in records.hook_runs if (r.machine, r.artifact) == (machine, artifact)
                 ]
@@ -183,6 +204,7 @@ class Reports:
             return  # they have one target
         if way == "open" and self._records.has_happened(("rot",), [command.arguments["machine"]]):
             return  # it does not hash an installed file again
+        self._fleet.judged(f"a download by {way} has the right files")
         if way == "dry-run":
             if found:
                 self._fleet.violated("read", f"{command} has written {sorted(found)}")
@@ -201,6 +223,7 @@ class Reports:
         self._fleet.violated("read", f"{command} gave {sorted(found)}")
 
     def _receive(self, command: Command) -> None:
+        self._fleet.judged("a download by ticket has the right files")
         if command.found != command.arguments["content"].files:
             self._fleet.violated("read", f"{command} gave {sorted(command.found)}")
 
@@ -214,6 +237,7 @@ class Reports:
     def _wait_for(self, command: Command) -> None:
         files = frozenset(map(tuple, command.last["files"]))
         is_right = any(content and content.files == files for content in self._possible(command))
+        self._fleet.judged("wait_for gives the right files", not self._is_tampered(command))
         if not is_right and not self._is_tampered(command):
             self._fleet.violated("read", f"{command} gave other files than that version has")
         self._is_unchanged(command)
@@ -224,6 +248,8 @@ class Reports:
             self._is_unchanged(command)
 
     def _is_unchanged(self, command: Command) -> None:
+        is_judged = command.last.get("is_used", True) and not self._is_tampered(command)
+        self._fleet.judged("files in use stay", is_judged)
         if not command.last["is_same"] and not self._is_tampered(command):
             self._fleet.violated("in-use", f"the files of {command} changed while it used them")
 
@@ -232,8 +258,10 @@ class Reports:
 
     def _repair(self, command: Command) -> None:
         content = self._records.contents.get(command.last["artifact"])
-        if content and command.found != content.files and not self._rivals(command):
-            self._fleet.violated("repair", f"{command} has left {sorted(command.found)}")
+        if content and not self._rivals(command):
+            self._fleet.judged("a repair gives the right files")
+            if command.found != content.files:
+                self._fleet.violated("repair", f"{command} has left {sorted(command.found)}")
 
     def _mirror(self, command: Command) -> None:
         """A mirror gives the bytes of one version, which is at most a minute out of date."""
@@ -242,6 +270,7 @@ class Reports:
         versions = self._source.between(first_s, command.ended_s)
         skipped_bytes = 1000 * command.arguments["is_range"]
         if answer["status"] in (200, 206):
+            self._fleet.judged("a mirror gives a recent version")
             if answer["digest"] not in [digest_of(data[skipped_bytes:]) for data in versions]:
                 self._fleet.violated("mirror", f"{command} gave bytes of no recent version")
         elif is_calm and len(versions) == 1:

@@ -1,12 +1,15 @@
-"""A rollback leads to the version that was active before, and skips those that have failed or were
-removed (docs/reference/releases.md). Staging activates nothing.
+"""A rollback leads to the version that was active before, and skips those that have failed
+(docs/reference/releases.md). Staging activates nothing.
 
-Rollbacks are judged only while the commands of a name have followed each other, and no fault has
-happened. The checker does not predict the history: it demands that no good version is passed over.
+This judges a rollback that follows pushes alone, whatever faults it meets. The model in
+tests/fleets/releasing judges all others.
 """
 
+import math
+from itertools import pairwise
+
 from tests.fleets.checkers.installed import Installed
-from tests.fleets.checkers.names import CHANGING, SPREADS_S, possible
+from tests.fleets.checkers.names import CHANGING, SPREADS_S, is_ordered
 from tests.fleets.contents import Content
 from tests.fleets.fleet import Fleet
 from tests.fleets.records import Command
@@ -17,15 +20,16 @@ class Rollbacks:
         self._fleet, self._records, self._installed = fleet, fleet.records, installed
 
     def check(self) -> None:
+        fleet = self._fleet
         for (machine, name), views in self._installed.views.items():
-            for view in views if self._fleet.shape.layout == "releases" else ():
+            for view in views if fleet.hosts[machine].layout == "releases" else ():
                 if view.active and not self._may_be_active(view.active, name, view.since_s):
-                    self._fleet.violated("staged-active", f"{machine} activated {view.active}")
+                    fleet.violated("staged-active", f"{machine} activated {view.active}")
+                elif any(not self._may_be_active(c, name, view.since_s) for c in view.present):
+                    fleet.judged("staging activates nothing")
         for command in self._records.of("rollback"):
-            commands = self._records.of(*CHANGING, name=command.name)
-            earlier = [c for c in commands if c is not command and c.began_s <= command.ended_s]
-            if self._is_orderly([*earlier, command]):
-                self._judge(command, earlier)
+            fleet.judged("rollback ran")
+            self._judge(command)
 
     def _may_be_active(self, content: Content, name: str, at_s: float) -> bool:
         commands = [c for c in self._records.of("push", "activate", name=name) if c.began_s <= at_s]
@@ -33,49 +37,39 @@ class Rollbacks:
         activated = {c.version for c in commands if c.kind == "activate"}
         return any(not push.arguments.get("stages") or push.version in activated for push in pushes)
 
-    def _is_orderly(self, commands: list[Command]) -> bool:
-        slack_s = SPREADS_S * (len(self._fleet.shape.origins) > 1)
-        return (
-            self._records.is_calm(0.0, commands[-1].ended_s)
-            and not any(c.may_be_cut for c in commands)
-            and all(c.arguments.get("waits") for c in commands if c.kind == "push")
-            and not any(a.overlaps(b, slack_s) for a in commands for b in commands if a is not b)
-        )
+    def _pushed_before(self, command: Command) -> list[Content]:
+        """What the last pushes have activated in turn, while the fleet had no fault."""
+        fleet, pushes = self._fleet, []
+        for other in self._records.of(*CHANGING, name=command.name):
+            if other is command or other.began_s > command.ended_s:
+                continue
+            is_plain = other.arguments.get("waits") and not other.arguments.get("stages")
+            is_calm = self._records.is_calm(other.began_s, other.ended_s + self._spreads_s)
+            is_known = is_plain and is_calm and other.ended_s + self._spreads_s <= command.began_s
+            pushes = [*pushes, other] if is_known else []
+        contents = [push.arguments["content"] for push in pushes]
+        is_orderly = all(is_ordered(fleet, *pair) for pair in pairwise(pushes))
+        return contents if is_orderly and len({*contents}) == len(contents) else []
 
-    def _content_of(self, command: Command) -> Content | None:
-        artifacts = [event["artifact"] for event in command.events if "artifact" in event]
-        return self._records.contents.get(artifacts[0]) if artifacts else None
+    @property
+    def _spreads_s(self) -> float:
+        return SPREADS_S * (len(self._fleet.shape.origins) > 1)
 
-    def _judge(self, command: Command, earlier: list[Command]) -> None:
-        activations = [
-            c
-            for c in earlier
-            if c.kind != "remove" and not c.arguments.get("stages") and self._content_of(c)
-        ]
-        contents = [self._content_of(c) for c in activations]
-        target = self._content_of(command)
-        if target is not None and target not in contents:
-            self._fleet.violated("rollback", f"{command} led to {target}, which was never active")
-        if any(c.kind == "rollback" or not _was_for_all(c) for c in activations):
-            return
-        if any(c.kind == "remove" for c in earlier) and self._fleet.shape.layout == "flat":
-            return  # there, the removal of the active version activates another
-        if target is not None and target.is_bad:
-            self._fleet.violated("rollback", f"{command} led to {target}, which had failed")
-        for place in reversed(range(len(contents))):
-            content, version = contents[place], activations[place].version
-            is_there = possible(self._fleet, version, command.began_s, command.ended_s) == {content}
-            if content is not contents[-1] and not content.is_bad and is_there:
-                if target not in contents[place:] and not self._may_be_gone():
-                    self._fleet.violated("rollback", f"{command} has passed over {version}")
-                return
-
-    def _may_be_gone(self) -> bool:
-        """Without a tracker, `keep` of the nodes may have deleted the last copy."""
-        fleet = self._fleet
-        return not fleet.shape.trackers and any("keep" in host.settings for host in fleet.nodes)
-
-
-def _was_for_all(command: Command) -> bool:
-    is_undone = command.code != 0 and command.arguments.get("undoes")
-    return command.arguments.get("waves", "100%") == "100%" and not is_undone
+    def _judge(self, command: Command) -> None:
+        """The target is what the command names, and what machines change to before the next
+        command. A fault may end the command before there is one."""
+        fleet, contents = self._fleet, self._pushed_before(command)
+        wanted = [content for content in contents[:-1] if not content.is_bad][-1:]
+        later = [c.began_s for c in self._records.of(*CHANGING, name=command.name)]
+        until_s = min((at_s for at_s in later if at_s > command.began_s), default=math.inf)
+        targets = {
+            self._records.contents.get(e["artifact"]) for e in command.events if "artifact" in e
+        }
+        for host in fleet.nodes:  # one that has lost files installs earlier versions for a moment
+            if not self._records.has_happened(("lose_data",), [host.name]):
+                views = self._installed.during(host.name, command.name, command.began_s, until_s)
+                targets |= {view.active for view in views} - {None, *contents[-1:]}
+        if wanted and targets:
+            fleet.judged("rollback target judged")
+            if targets != {*wanted}:
+                fleet.violated("rollback", f"{command} led to {targets}, and not to {wanted}")
