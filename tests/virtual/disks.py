@@ -352,6 +352,11 @@ class Disks:
                         disks._step()
                 return super().execute(statement, values)
 
+            def executemany(self, statement: str, rows: Any) -> sqlite3.Cursor:
+                with _as_errors_of_sqlite():
+                    disks._step(1, waits=not self.in_transaction)
+                return super().executemany(statement, rows)
+
             def close(self) -> None:
                 disks.databases.pop(self, None)
                 super().close()
