@@ -1,0 +1,28 @@
+"""Seeds with long histories of releases, which a model of the manual judges."""
+
+import argparse
+import sys
+from functools import partial
+
+from tests.arguments import derive_arguments_once
+from tests.fleets.command_line import main
+from tests.fleets.releasing.plans import draw_plan
+from tests.fleets.releasing.running import Collecting, Releasing
+
+MINIMUMS: dict[str, int] = {}
+
+if __name__ == "__main__":
+    own = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    own.add_argument("--collect", action="store_true", help="report a violation of each kind")
+    own.add_argument("--untagged", action="store_true", help="let no rollback name a version")
+    given = own.parse_known_args()[0]
+    flags = [f"--{flag}" for flag, is_given in vars(given).items() if is_given]
+    derive_arguments_once("activate", "show", "forget")
+    code = main(
+        partial(draw_plan, has_tags=not given.untagged),
+        module=" ".join(["tests.fleets.releasing", *flags]),
+        minimums=MINIMUMS,
+        run_class=Collecting if given.collect else Releasing,
+        parents=[own],
+    )
+    sys.exit(code)

@@ -1,0 +1,327 @@
+"""The commands that engineers and their scripts type. Each step runs one, and has it judged.
+
+A step names no version. Its `pick` chooses among those that exist when it is taken, so most commands
+succeed, whichever steps are left out.
+"""
+
+import re
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import cache, partial
+from pathlib import Path
+from typing import Any
+
+from tests.fleets.checkers.installed import Installed
+from tests.fleets.contents import Content
+from tests.fleets.fleet import Fleet
+from tests.fleets.plans import LAPTOP
+from tests.fleets.records import Command
+from tests.fleets.releasing.hooks import Hooks
+from tests.fleets.releasing.judge import SETTLES_S, Judge, result_of, was_cut
+from tests.fleets.releasing.machines import Machines
+from tests.fleets.releasing.model import Conditions, Course, Result, State
+
+GUIDE = Path(__file__).parents[3] / "docs" / "run.md"
+
+FILE_NAME = "app"
+"""Of all builds, so that one replaces another with the layout flat."""
+
+LARGE_BYTES = 400_000
+"""A build for which a full disk has no room."""
+
+
+@cache
+def recommended_flags() -> list[str]:
+    [flags] = re.findall(r"Let scripts push with\s+`([^`]+)`", GUIDE.read_text())
+    return flags.split()
+
+
+@dataclass
+class Line:
+    """A command line, and what the model makes of it."""
+
+    kind: str
+    name: str
+    words: list[str]
+    expect: Callable[[Course], Result]
+    content: Content | None = None
+    tag: str = ""
+
+
+def _flags(**given: Any) -> list[str]:
+    flags = {f"--{name.replace('_', '-')}": value for name, value in given.items() if value}
+    return [flag if value is True else f"{flag}={value}" for flag, value in flags.items()]
+
+
+def _pick(options: list[str], pick: float) -> str:
+    """The later ones are more likely."""
+    return options[-1 - int(pick**3 * len(options))]
+
+
+class Commands:
+    def __init__(
+        self,
+        fleet: Fleet,
+        installed: Installed,
+        hooks: Hooks,
+        judge: Judge,
+        machines: Machines,
+        conditions: Conditions,
+    ) -> None:
+        self._fleet, self._installed, self._hooks = fleet, installed, hooks
+        self._judge, self._machines, self._conditions = judge, machines, conditions
+        self._rng = fleet.world.generator("builds")
+        self._builds: dict[str, Content] = {}
+        self._pushes = 0
+        self._last: dict[str, Line] = {}
+
+    def _state(self, name: str) -> State:
+        return next(iter(self._judge.states[name]), State(name))
+
+    # --- steps -----------------------------------------------------------------------------------
+
+    def push(self, name: str, how: dict[str, Any], **given: Any) -> None:
+        self._take(self._push(name, **given), **how)
+
+    def activate(self, name: str, how: dict[str, Any], pick: float, **given: Any) -> None:
+        if tags := list(self._state(name).versions):
+            self._take(self._activate(name, _pick(tags, pick), **given), **how)
+
+    def rollback(self, name: str, how: dict[str, Any], **given: Any) -> None:
+        self._take(self._rollback(name, **given), **how)
+
+    def remove(self, name: str, pick: float) -> None:
+        """Without a machine that keeps versions side by side, removing the newest is a change."""
+        state, machines = self._state(name), self._conditions.machines.values()
+        kept = {state.current} if all(machine.is_flat for machine in machines) else set()
+        if tags := [tag for tag, build in state.versions.items() if build not in kept]:
+            tag = _pick(tags, pick)
+            self._take(Line("remove", name, ["rm", f"{name}:{tag}"], lambda c: c.remove(tag)))
+
+    def repeat(self, name: str, how: dict[str, Any]) -> None:
+        """A job runs again."""
+        if name in self._last:
+            self._take(self._last[name], **how)
+
+    def rivals(self, name: str, pick: float, apart_s: float) -> None:
+        """Two pipelines activate two good versions."""
+        state, conditions = self._state(name), self._conditions
+        tags = {b: t for t, b in state.versions.items() if (name, b) not in conditions.bad}
+        tags.pop(state.current, None)
+        is_well = not any(m.is_sick or m.lacks for m in conditions.machines.values())
+        if len(tags) > 1 and is_well and not state.is_partial:
+            first = _pick(list(tags.values()), pick)
+            second = _pick([tag for tag in tags.values() if tag != first], pick)
+            lines = [self._activate(name, tag) for tag in (first, second)]
+            commands = self._at_once(lines, apart_s)
+            self._judge.follow(
+                name, lambda c: c.run_rivals(*(partial(one.expect, c) for one in lines)), commands
+            )
+
+    def history(self, name: str) -> None:
+        """`strew show --history` says where a rollback leads."""
+        line = Line("show", name, ["show", name, "--history"], Course.preview)
+        if self._state(name).history:
+            self._judge.follow(name, lambda c: c.run(c.preview), [self._type(line)])
+
+    # --- lines -----------------------------------------------------------------------------------
+
+    def _push(
+        self,
+        name: str,
+        *,
+        pick: float = 0.0,
+        reuses: str = "",
+        is_bad: bool = False,
+        stages: bool = False,
+        waits: bool = True,
+        fails_if_away: bool = False,
+        by_guide: bool = False,
+    ) -> Line:
+        """It `reuses` a tag, a build of this name, or one of the other name."""
+        self._pushes += 1
+        own, tag, build = self._state(name).versions, str(self._pushes), f"build{self._pushes}"
+        other = self._state("web" if name == "app" else "app").versions
+        builds = list({"build": own, "other": other}.get(reuses, {}).values())
+        if reuses == "tag" and own:
+            tag = _pick(list(own), pick)
+        if builds and not self._machines.full:
+            build = _pick(builds, pick)
+        else:
+            self._make(build)
+        if is_bad and not any(run.build == build for run in self._hooks.of(name)):
+            self._conditions.bad.add((name, build))
+        flags, expects = _flags(wait=waits, fail_if_away=fails_if_away and waits), 0
+        if by_guide:  # the script was written when the fleet had one machine less
+            flags, expects = recommended_flags(), max(1, len(self._fleet.nodes) - 1)
+            expects *= "--expect" in flags
+            flags = [str(expects) if flag == "N" else flag for flag in flags]
+        given = {"waits": "--wait" in flags, "fails_if_away": "--fail-if-away" in flags}
+        source = self._fleet.hosts[LAPTOP].machine.folder / build / FILE_NAME
+        words = ["push", str(source), f"{name}:{tag}", *flags, *_flags(stage=stages)]
+        expect = partial(Course.push, tag=tag, build=build, stages=stages, expects=expects, **given)
+        return Line("push", name, words, expect, self._builds[build], tag)
+
+    def _make(self, build: str) -> None:
+        data = build.encode() + self._rng.randbytes(LARGE_BYTES if self._machines.full else 8)
+        content = self._builds[build] = Content(build, {"": data})
+        content.write(self._fleet.hosts[LAPTOP].machine.folder / build / FILE_NAME)
+        if self._machines.full:
+            self._conditions.machines[self._machines.full].lacks.add(build)
+
+    def _activate(self, name: str, tag: str, *, pause_s: float = 0.0, **given: Any) -> Line:
+        """With `spare`, the quorum is one machine less than there are."""
+        if given.pop("spare", False):
+            machines = self._conditions.machines.values()
+            given["quorum"] = max(1, sum(not (m.is_flat or m.is_away) for m in machines) - 1)
+            given["quorum"] = given["quorum"] if any(not m.is_flat for m in machines) else None
+        flags = _flags(
+            waves=",".join(given.get("waves", ())),
+            pause=pause_s and f"{pause_s}s",
+            rollback_on_failure=given.get("undoes"),
+            max_failed=given.get("max_failed"),
+            quorum=given.get("quorum"),
+            fail_if_away=given.get("fails_if_away"),
+        )
+        expect = partial(Course.activate, tag=tag, **given)
+        return Line("activate", name, ["activate", f"{name}:{tag}", *flags], expect, tag=tag)
+
+    def _rollback(self, name: str, leaves: str = "", pick: float = 0.0, **given: bool) -> Line:
+        """It `leaves` the version that was activated last, or any."""
+        state = self._state(name)
+        last = state.history[-1].build if state.history else None
+        tags = [tag for tag, build in state.versions.items() if leaves == "any" or build == last]
+        tag = _pick(tags, pick) if leaves and tags else ""
+        flags = _flags(further=given.get("further"), fail_if_away=given.get("fails_if_away"))
+        words = ["rollback", f"{name}:{tag}".removesuffix(":"), *flags]
+        return Line("rollback", name, words, partial(Course.rollback, tag=tag, **given), tag=tag)
+
+    # --- ways to type one ------------------------------------------------------------------------
+
+    def _type(self, line: Line, after_s: float = 0.0, **given: Any) -> Command:
+        fleet, origins = self._fleet, self._fleet.shape.origins
+        time.sleep(after_s)
+        shown = [word for word in line.words if "/" not in word]
+        shown += [f"[{line.content.about}]"] if line.content else []
+        shown += [f"[{name}={value}]" for name, value in given.items()]
+        given |= {"name": line.name, "line": " ".join(shown), "content": line.content}
+        given |= {"version": f"{line.name}:{line.tag}", "at": self._rng.sample(origins, len(origins))}
+        if line.content:
+            self._installed.expect(line.name, line.content, FILE_NAME)
+        fleet.log(f"TYPED {given['line']}")
+        command = fleet.command(line.kind, given, line.words)
+        for event in command.events if line.content else ():
+            if event["type"] in ("published", "result"):
+                fleet.records.contents[event["artifact"]] = line.content
+        if line.kind == "rollback":
+            fleet.judged("rollbacks that were cut" if was_cut(command) else "rollbacks that ended")
+        return command
+
+    def _at_once(self, lines: list[Line], apart_s: float) -> list[Command]:
+        with ThreadPoolExecutor() as pool:
+            return list(pool.map(self._type, lines, (0.0, apart_s)))
+
+    def _take(
+        self,
+        line: Line,
+        *,
+        fails_once: str = "",
+        is_slow: str = "",
+        cut: dict[str, Any] | None = None,
+        twice_apart_s: float | None = None,
+        in_pause: str = "",
+    ) -> None:
+        """`fails_once` and `is_slow` name the machine whose next hook is like that."""
+        hooks, conditions = self._hooks, self._conditions
+        self._last[line.name] = line
+        if "--rollback-on-failure" in line.words:  # an undo may overtake the hook that is meant
+            is_bad = (line.name, self._state(line.name).tags.get(line.tag)) in conditions.bad
+            if is_bad or any(machine.is_sick for machine in conditions.machines.values()):
+                fails_once = ""
+        hooks.fails_once = conditions.fails_once = fails_once
+        hooks.is_slow_once = is_slow
+        if fails_once or is_slow:
+            self._judge.note(f"next hook fails on {fails_once}" if fails_once else "slow hook")
+        if twice_apart_s is not None:
+            self._twice(line, twice_apart_s)
+        elif in_pause:
+            self._with_pause(line, in_pause)
+        else:
+            self._once(line, cut or {})
+        hooks.fails_once = conditions.fails_once = hooks.is_slow_once = ""
+
+    def _once(self, line: Line, cut: dict[str, Any]) -> None:
+        if "--deadline" in line.words and "deadline_s" in cut:
+            cut = {}
+        command = self._type(line, **cut)
+        time.sleep(2.0 * was_cut(command))
+        runs = self._hooks.of(line.name, command.began_s)
+        how = {"is_cut": was_cut(command)}
+        how["may_have_finished"] = all(run.ended_s <= command.ended_s for run in runs)
+        within_s = SETTLES_S + self._machines.delay_s
+        self._judge.follow(
+            line.name, lambda c: c.run(partial(line.expect, c), **how), [command], within_s
+        )
+        self._check_order(line, command)
+
+    def _twice(self, line: Line, apart_s: float) -> None:
+        first, second = commands = self._at_once([line, line], apart_s)
+        is_rollback = line.kind == "rollback" and not line.tag
+
+        def step(course: Course) -> None:
+            expect = partial(line.expect, course)
+            course.run_twice(expect, is_rollback=is_rollback and first.overlaps(second))
+
+        self._judge.follow(line.name, step, commands)
+
+    def _with_pause(self, line: Line, event: str) -> None:
+        """During the first pause somebody rolls back, or the machine that `event` names retires."""
+        fleet, commands = self._fleet, []
+        rollback = self._rollback(line.name)
+        with ThreadPoolExecutor() as pool:
+            rollout = pool.submit(self._type, line)
+            time.sleep(0.01)
+            events = fleet.records.of("activate")[-1].events
+            while not (rollout.done() or any(one["type"] == "pause" for one in events)):
+                time.sleep(0.2)
+            has_paused = not rollout.done()
+            if has_paused and event == "rollback":
+                commands.append(self._type(rollback))
+            elif has_paused:
+                self._machines.take_out(event)
+            commands.append(rollout.result())
+
+        def step(course: Course) -> None:
+            def in_pause() -> None:
+                if event == "rollback":
+                    course.run(partial(rollback.expect, course))
+                else:
+                    course.retire(event)
+
+            course.run(partial(line.expect, course, in_pause=in_pause if has_paused else None))
+
+        self._judge.follow(line.name, step, commands)
+        if has_paused and event != "rollback":
+            self._machines.drop(event)
+
+    def _check_order(self, line: Line, command: Command) -> None:
+        """Other machines begin only after the canary has succeeded, and after the pause."""
+        waves = [wave["wave"] for wave in result_of(command).get("waves", ())]
+        build = self._state(line.name).tags.get(line.tag)
+        runs = [run for run in self._hooks.of(line.name, command.began_s) if run.build == build]
+        views = self._installed.views
+        switched = {
+            run.machine: since_s
+            for run in runs
+            if (since_s := views[run.machine, line.name][-1].since_s) > command.began_s
+        }
+        if waves[:1] == ["canary"] and "node1" in switched and len(switched) > 1:
+            pause = next((word for word in line.words if word.startswith("--pause=")), "=0s")
+            ended_s = next(run.ended_s for run in runs if run.machine == "node1")
+            self._fleet.judged("order of waves")
+            for machine, since_s in switched.items():
+                if machine != "node1" and since_s < ended_s + float(pause.partition("=")[2][:-1]):
+                    text = f"{machine} has changed {since_s - ended_s:.1f} s after the canary's hook"
+                    self._judge.violated("order of waves", line.name, text)

@@ -1,0 +1,170 @@
+"""What happens to the machines between the commands."""
+
+import shutil
+import threading
+import time
+
+from tests.fleets.checkers.installed import Installed
+from tests.fleets.faults import Faults, _copy
+from tests.fleets.fleet import Fleet, Host
+from tests.fleets.releasing.judge import SETTLES_S, Judge
+from tests.fleets.releasing.model import Conditions, Course, Machine
+from tests.virtual.disks import used_bytes
+
+NOTICED_S = 45.0
+"""After this time, the others know that a machine is away."""
+
+RETURNS_S = 30.0
+"""Nodes reconnect to a tracker within this time."""
+
+RETRIES_S = 330.0
+"""A node retries a failed transfer every five minutes at the latest."""
+
+ROOM_BYTES = 150_000
+"""What a full disk has left. It is enough for a node's own records."""
+
+
+def described(host: Host) -> Machine:
+    is_canary = "wave=canary" in host.settings.get("label", ())
+    return Machine(host.name, host.layout == "flat", host.settings["follow"], is_canary)
+
+
+class Machines(Faults):
+    def __init__(
+        self, fleet: Fleet, installed: Installed, judge: Judge, conditions: Conditions
+    ) -> None:
+        super().__init__(fleet, installed)
+        self._judge, self._machines = judge, conditions.machines
+        self._backup = fleet.world.folder / "backup"
+        self._restored_s = -RETURNS_S
+        self.full = ""
+        """The machine whose disk is full."""
+
+    @property
+    def away(self) -> list[str]:
+        return [name for name, machine in self._machines.items() if machine.is_away]
+
+    @property
+    def delay_s(self) -> float:
+        """How long nodes may still take to return to a restored tracker."""
+        return max(0.0, self._restored_s + RETURNS_S - self._fleet.now)
+
+    def _is_running(self, machine: str) -> bool:
+        return machine in self._machines and not self._machines[machine].is_away
+
+    def _arrive(self, machine: str) -> None:
+        time.sleep(3.0)
+        for name in self._judge.states:
+            self._judge.follow(name, lambda course: course.arrive(machine))
+
+    def sicken(self, machine: str) -> None:
+        """One machine is sick at a time. Without a `machine`, all are well again."""
+        self._judge.note(f"{machine or 'no machine'} is sick")
+        for name, one in self._machines.items():
+            one.is_sick = name == machine
+
+    def join(self, machine: str) -> None:
+        if machine not in self._fleet.hosts:
+            self._judge.note(f"{machine} joins")
+            self._machines[machine] = described(self._fleet.join(machine))
+            self._arrive(machine)
+
+    def leave(self, machine: str, is_orderly: bool) -> None:
+        if self._is_running(machine) and machine != self.full:
+            self._judge.note(f"{machine} leaves")
+            host = self._fleet.hosts[machine]
+            host.stops += 1
+            self.stop(host) if is_orderly else host.service.kill()
+            self._machines[machine].is_away = True
+            time.sleep(NOTICED_S)
+
+    def come_back(self) -> None:
+        for machine in self.away:
+            self._judge.note(f"{machine} returns")
+            host = self._fleet.hosts[machine]
+            host.stops -= 1
+            self._fleet.start_service(host)
+            self._machines[machine].is_away = False
+            self._arrive(machine)
+
+    def reboot(self, machine: str) -> None:
+        """A node or a tracker starts again, which changes nothing."""
+        if machine in self._fleet.shape.tracker_names or self._is_running(machine):
+            self._judge.note(f"{machine} restarts")
+            self.restart(machine, 0.5)
+            time.sleep(3.0)
+            for name in self._judge.states:
+                self._judge.follow(name, Course.settle)
+
+    def retire(self, machine: str) -> None:
+        self.take_out(machine)
+        self.drop(machine)
+
+    def take_out(self, machine: str) -> None:
+        """Stop a machine and forget it, as autoscaling does."""
+        if machine in self._machines and machine != self.full:
+            fleet, host = self._fleet, self._fleet.hosts[machine]
+            self._judge.note(f"{machine} retires")
+            host.stops += 1
+            self.stop(host)
+            fleet.retire(machine)
+            time.sleep(1.0)
+            command = fleet.command("forget", {}, ["forget", host.address])
+            fleet.judged("exit code of forget")
+            if command.code != 0:
+                fleet.violated("exit code of forget", str(command))
+            time.sleep(1.0)
+
+    def drop(self, machine: str) -> None:
+        if machine in self._machines and self._fleet.hosts[machine].is_retired:
+            del self._machines[machine]
+
+    def fill_disk(self, machine: str) -> None:
+        if self._is_running(machine) and not self.full:
+            self._judge.note(f"the disk of {machine} is full")
+            self.full, found = machine, self._fleet.hosts[machine].machine
+            found.disk.size_bytes = used_bytes(found) + ROOM_BYTES
+
+    def free_disk(self) -> None:
+        """It ends once the machine has all that it had no room for."""
+        if machine := self.full:
+            self._judge.note(f"{machine} has room again")
+            fleet, one = self._fleet, self._machines[machine]
+            fleet.hosts[machine].machine.disk.size_bytes, self.full = None, ""
+            end_s = fleet.now + RETRIES_S
+            while fleet.now < end_s and self._lacks(one):
+                time.sleep(1.0)
+            one.lacks = set()
+            for name in self._judge.states:
+                self._judge.follow(name, Course.settle, within_s=SETTLES_S)
+
+    def _lacks(self, machine: Machine) -> bool:
+        for name, states in self._judge.states.items():
+            present = {c.about for c in self._installed.views[machine.name, name][-1].present}
+            for state in states[:1] if self._fleet.hosts[machine.name].follows(name) else ():
+                wanted = {state.wanted(machine)} if machine.is_flat else {*state.versions.values()}
+                if (wanted & machine.lacks) - present:
+                    return True
+        return False
+
+    def back_up(self) -> None:
+        self._judge.note("backup")
+        shutil.rmtree(self._backup, ignore_errors=True)
+        with self._stopping("restart", "tracker1") as host:
+            self.stop(host)
+            _copy(host.data, self._backup)
+        time.sleep(5.0)
+
+    def restore_backup(self, nodes_take_s: float) -> None:
+        """The next step does not wait for the nodes to return."""
+        if not self._backup.exists():
+            return
+        self._judge.note(f"restore, with nodes that take {nodes_take_s:g} s")
+        with self._stopping("restore", "tracker1") as host:
+            self.stop(host)
+            shutil.rmtree(host.data)
+            _copy(self._backup, host.data)
+            for machine in filter(self._is_running, self._machines):
+                threading.Thread(target=self.pause, args=(machine, nodes_take_s)).start()
+        self._restored_s = self._fleet.now
+        time.sleep(1.0)

@@ -1,0 +1,525 @@
+"""What the manual promises of releases (docs/releases.md and docs/reference/releases.md).
+
+It imports nothing of strew. A `State` is all that matters of one name. A `Course` is one way in which
+a step can go from a state. Where a command is killed, or the manual leaves something open, a course
+calls `choose`, and `courses` tries each answer. The judge keeps those that agree with what it saw.
+
+A build is what a version contains. Two tags may name one build, and the history is about builds.
+"""
+
+import contextlib
+import copy
+import math
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import combinations
+from typing import Any
+
+NOT_FOUND, USAGE, PARTIAL, REFUSED = 3, 2, 8, 9
+
+HISTORY_LENGTH = 10
+
+
+@dataclass
+class Machine:
+    name: str
+    is_flat: bool
+    patterns: Sequence[str]
+    is_canary: bool = False
+    is_away: bool = False
+    is_sick: bool = False
+    """All its hooks fail."""
+    lacks: set[str] = field(default_factory=set)
+    """The builds for which its disk has no room."""
+
+
+@dataclass
+class Activation:
+    build: str
+    is_partial: bool
+    result: str = "unknown"
+    is_rolled_back: bool = False
+
+
+@dataclass
+class Rollback:
+    left: Activation
+    has_succeeded: bool = False
+
+
+@dataclass
+class State:
+    name: str
+    tags: dict[str, str] = field(default_factory=dict)
+    """The build of each tag, and of `current` and of the waves. The newest comes last."""
+    removed: set[str] = field(default_factory=set)
+    gone: set[str] = field(default_factory=set)
+    """Builds that have lost their tag and their files, or have left the history."""
+    waves: list[tuple[str, frozenset[str], str]] = field(default_factory=list)
+    """The word, the machines and the build of each wave in force. The newest comes last."""
+    history: list[Activation] = field(default_factory=list)
+    rollback: Rollback | None = None
+    """The last change, if that was a rollback."""
+    is_rolling_out: bool = False
+    active: dict[str, str] = field(default_factory=dict)
+    failed: set[str] = field(default_factory=set)
+    """The machines on which the hook of the active build has failed."""
+
+    @property
+    def current(self) -> str | None:
+        return self.tags.get("current")
+
+    @property
+    def versions(self) -> dict[str, str]:
+        return {tag: build for tag, build in self.tags.items() if not tag.startswith("current")}
+
+    @property
+    def is_partial(self) -> bool:
+        return bool(self.history) and self.history[-1].is_partial
+
+    def wanted(self, machine: Machine) -> str | None:
+        if machine.is_flat and f"{self.name}:*" in machine.patterns:
+            return next(reversed(self.tags.values()), None)
+        waves = (build for _, members, build in reversed(self.waves) if machine.name in members)
+        return next(waves, self.current)
+
+    def is_removed(self, build: str) -> bool:
+        return build in self.removed | self.gone and build not in self.versions.values()
+
+    def has_failed(self, entry: Activation) -> bool:
+        return entry.result == "failed" and not any(
+            other.build == entry.build and other.result == "succeeded" and not other.is_partial
+            for other in self.history
+        )
+
+    def replaced(self) -> list[Activation]:
+        """The last activation on all machines of each build but the current one, newest first."""
+        last: dict[str, Activation] = {}
+        for entry in reversed(self.history):
+            if not entry.is_partial and entry.build != self.current:
+                last.setdefault(entry.build, entry)
+        return list(last.values())
+
+
+@dataclass(frozen=True)
+class Result:
+    """How a command ends. `target` is the build that it names as its result, `left` the one before
+    it. If it waits for all machines that are `awaited`, it must name those that have `failed`. Unless
+    it `is_alone`, it may see the work of another command, so only its code and target are known."""
+
+    code: int | None
+    target: str | None = None
+    words: tuple[str, ...] = ()
+    failed: frozenset[str] | None = None
+    undone_to: str | None = None
+    left: str | None = None
+    awaited: frozenset[str] = frozenset()
+    is_alone: bool = True
+
+    @property
+    def done(self) -> int:
+        return len(self.awaited - (self.failed or set()))
+
+
+INTERRUPTED = Result(None)
+
+
+class _Interrupted(Exception):
+    pass
+
+
+@dataclass
+class Conditions:
+    """What the fleet is like during a step."""
+
+    machines: dict[str, Machine]
+    bad: set[tuple[str, str]]
+    """The names and builds whose hook fails on all machines."""
+    fails_once: str = ""
+    """The machine whose next hook fails."""
+
+
+class Course:
+    def __init__(self, state: State, conditions: Conditions, answers: list[int]) -> None:
+        self.state, self._conditions = copy.deepcopy((state, conditions))
+        self.answers, self.widths = answers, []
+        self.results: list[Result] = []
+        self.must_run: set[tuple[str, str]] = set()
+        self.may_run: set[tuple[str, str]] = set()
+        """The machines and builds whose hooks run in this step."""
+        self._may_be_cut = self._may_have_finished = False
+
+    def choose(self, options: Sequence[Any]) -> Any:
+        if len(self.widths) == len(self.answers):
+            self.answers.append(0)
+        self.widths.append(len(options))
+        return options[self.answers[len(self.widths) - 1]]
+
+    def maybe(self) -> bool:
+        return self.choose((False, True))
+
+    def run(self, command: Callable[[], Result], *, is_cut=False, may_have_finished=True) -> None:
+        """A command that `is_cut` has ended at any point. The machines go on without it."""
+        self._may_be_cut, self._may_have_finished, result = is_cut, may_have_finished, INTERRUPTED
+        with contextlib.suppress(_Interrupted):
+            self._point()
+            result = command()
+        self.results.append(INTERRUPTED if is_cut else result)
+        self.settle()
+
+    def _point(self, *, is_last: bool = False) -> None:
+        if self._may_be_cut and ((is_last and not self._may_have_finished) or self.maybe()):
+            raise _Interrupted
+
+    # --- machines --------------------------------------------------------------------------------
+
+    def _followers(self, tag: str = "current", *, away: bool = False) -> list[Machine]:
+        patterns = {f"{self.state.name}:*", f"{self.state.name}:{tag}"}
+        machines = self._conditions.machines.values()
+        return [m for m in machines if patterns & {*m.patterns} and m.is_away == away]
+
+    def settle(self, again: Sequence[Machine] = ()) -> None:
+        """Running machines change to what they should have. Those of `again` repeat a failed hook."""
+        state = self.state
+        for machine in self._followers():
+            build = state.wanted(machine)
+            if build is None or build in machine.lacks:
+                continue
+            if build != state.active.get(machine.name) or (
+                machine in again and machine.name in state.failed
+            ):
+                self._run_hook(machine, build)
+        self._note_result()
+
+    def _run_hook(self, machine: Machine, build: str) -> None:
+        state, conditions = self.state, self._conditions
+        state.active[machine.name] = build
+        self.must_run.add((machine.name, build))
+        state.failed.discard(machine.name)
+        is_unlucky = conditions.fails_once == machine.name
+        if is_unlucky or machine.is_sick or (state.name, build) in conditions.bad:
+            state.failed.add(machine.name)
+        if is_unlucky:
+            conditions.fails_once = ""
+
+    def _note_result(self) -> None:
+        """An activation has failed if its hook has on at least half of the machines on which it has
+        ended. The manual does not say whether those count that have left since."""
+        state = self.state
+        if not state.history:
+            return
+        last, results = state.history[-1], {}
+        running = {machine.name for machine in self._followers()}
+        having = {name for name, build in state.active.items() if build == last.build}
+        for counted in (having & running, having & self._conditions.machines.keys()):
+            failed = len(counted & state.failed)
+            result = "failed" if 2 * failed >= len(counted) else "succeeded"
+            results[result if counted else last.result] = None
+        if having - running:
+            results[last.result] = None
+        last.result = self.choose(list(results))
+
+    def arrive(self, machine: str) -> None:
+        """A machine has joined or returned. Nobody can tell whether a share includes it."""
+        state, new = self.state, self._conditions.machines[machine]
+        for place, (word, members, build) in enumerate(state.waves):
+            if machine not in members and word != "canary" and not new.is_flat and self.maybe():
+                state.waves[place] = word, members | {machine}, build
+        if new.is_flat:  # it may learn of a version before it learns of `current`
+            self.may_run |= {(machine, build) for build in state.tags.values()}
+        self.settle([new] if machine in state.failed and self.maybe() else [])
+
+    def retire(self, machine: str) -> None:
+        self._conditions.machines.pop(machine, None)
+
+    def _failed(self, machines: Sequence[Machine], build: str) -> frozenset[str]:
+        failed = self.state.failed
+        return frozenset(m.name for m in machines if m.name in failed or build in m.lacks)
+
+    def _code(self, has_failed: bool, fails_if_away: bool, tag: str = "current") -> int:
+        is_away = fails_if_away and self._followers(tag, away=True)
+        return PARTIAL if has_failed or is_away else 0
+
+    # --- changes ---------------------------------------------------------------------------------
+
+    def _publish(self, tag: str, build: str) -> None:
+        self.state.tags.pop(tag, None)
+        self.state.tags[tag] = build
+
+    def _record(self, build: str, *, is_partial: bool) -> None:
+        """An activation of the same build as the last one continues that."""
+        state = self.state
+        if state.history and state.history[-1].build == build:
+            state.history[-1].is_partial &= is_partial
+        else:
+            state.history.append(Activation(build, is_partial))
+            state.rollback = None
+
+    def _make_current(self, build: str) -> None:
+        state = self.state
+        state.waves = []
+        state.tags = state.versions | {"current": build}
+        self._record(build, is_partial=False)
+        self.settle(self._followers())
+
+    def push(
+        self, tag: str, build: str, *, stages=False, waits=False, fails_if_away=False, expects=0
+    ) -> Result:
+        """With `expects`, that many machines must succeed, and none may fail."""
+        state = self.state
+        followers = self._followers(tag)
+        if stages and any(m.is_flat for m in followers + self._followers(tag, away=True)):
+            return Result(REFUSED, words=("would install",))
+        self._publish(tag, build)
+        state.removed.discard(build)
+        state.gone.discard(build)
+        if stages:
+            failed = frozenset(machine.name for machine in followers if build in machine.lacks)
+        else:
+            if any(not machine.is_flat for machine in followers):
+                self._point()
+            self._make_current(build)
+            state.is_rolling_out = False
+            followers, tag = self._followers(), "current"
+            failed = self._failed(followers, build)
+            if state.rollback and not failed:
+                state.rollback.has_succeeded |= self.maybe()
+        if not waits:
+            return Result(0, build)
+        code = self._code(bool(failed) or len(followers) < expects, fails_if_away, tag)
+        return Result(code, build, failed=failed, awaited=_names(followers))
+
+    def remove(self, tag: str) -> Result:
+        if tag not in self.state.tags:
+            return Result(NOT_FOUND)
+        self.state.removed.add(self.state.tags.pop(tag))
+        return Result(0)
+
+    # --- rollouts --------------------------------------------------------------------------------
+
+    def activate(
+        self,
+        tag: str,
+        *,
+        waves: Sequence[str] = ("100%",),
+        undoes: bool = False,
+        max_failed: int = 0,
+        quorum: int | None = None,
+        fails_if_away: bool = False,
+        in_pause: Callable[[], None] | None = None,
+    ) -> Result:
+        """`in_pause` is what happens during the first pause."""
+        state, build = self.state, self.state.tags.get(tag)
+        if build is None:
+            return Result(NOT_FOUND)
+        if refusal := self._refusal(build, waves, quorum):
+            return refusal
+        left, reached = state.current, set[str]()
+        had_ended = build == state.current and not state.is_rolling_out
+        for word in waves:
+            members = self._begin_wave(word, build)
+            state.is_rolling_out = not had_ended
+            self._point()
+            members = [machine for machine in members if build not in machine.lacks]
+            failed, new = self._failed(members, build), _names(members) - reached
+            reached |= new
+            if len(failed) > max_failed or (word != "100%" and new and new <= failed):
+                return self._stop(build, word, undoes=undoes, had_ended=had_ended)
+            if in_pause and word != waves[-1]:
+                in_pause()
+                in_pause = None
+                if state.history[-1].build != build:
+                    return Result(PARTIAL, build, ("activated meanwhile",))
+        self._point(is_last=True)
+        state.is_rolling_out &= waves[-1] != "100%"
+        code = self._code(False, fails_if_away)
+        if state.rollback and code == 0:
+            state.rollback.has_succeeded = True
+        left = left if left != build else None
+        return Result(code, build, failed=failed, left=left, awaited=_names(members))
+
+    def _refusal(self, build: str, waves: Sequence[str], quorum: int | None) -> Result | None:
+        running = self._followers()
+        if list(waves) != ["100%"] and any(m.is_flat for m in running + self._followers(away=True)):
+            return Result(REFUSED, words=("would install",))
+        if "canary" in waves and not any(machine.is_canary for machine in running):
+            return Result(USAGE, words=("wave=canary",))
+        staging = [machine for machine in running if not machine.is_flat]
+        having = [machine for machine in staging if build not in machine.lacks]
+        if len(having) < (len(staging) if quorum is None else quorum):
+            return Result(PARTIAL)
+        if "canary" in waves and not any(machine.is_canary for machine in having):
+            return Result(PARTIAL, words=("no machine of wave",))
+        return None
+
+    def _begin_wave(self, word: str, build: str) -> list[Machine]:
+        """Returns its running machines."""
+        state, running = self.state, self._followers()
+        if word == "100%":
+            self._make_current(build)
+            return running
+        if word == "canary":
+            names = {m.name for m in self._conditions.machines.values() if m.is_canary}
+        else:
+            ready = [machine.name for machine in running if build not in machine.lacks]
+            count = math.ceil(len(ready) * int(word.removesuffix("%")) / 100)
+            names = set(self.choose(list(combinations(ready, count))))
+            names |= {m.name for m in running if build in m.lacks and self.maybe()}
+        members = [machine for machine in running if machine.name in names]
+        if build == state.current and not state.is_partial:
+            # the failed hooks of later waves may run again at once
+            self.settle(running if state.failed and self.maybe() else members)
+        else:
+            state.waves.append((word, frozenset(names), build))
+            self._publish(f"current.{word}", build)
+            self._record(build, is_partial=build != state.current)
+            self.settle(members)
+        return members
+
+    def _stop(self, build: str, word: str, *, undoes: bool, had_ended: bool) -> Result:
+        state = self.state
+        words = ("failed to activate", *[f"stopped at wave {word}"] * (word != "100%"))
+        target = None
+        if undoes and not had_ended:
+            target = state.current if state.is_partial else self._before_rollout()
+        if target is None:
+            # whether a rollout has ended that has reached all machines, and has failed there
+            state.is_rolling_out &= word != "100%" or self.maybe()
+            return Result(PARTIAL, build, words + ("not rolled back",) * undoes)
+        state.history[-1].result = "failed"
+        failed = self._go_back(target)
+        self._excuse_hooks()
+        self._point(is_last=True)
+        state.rollback.has_succeeded = not failed
+        return Result(PARTIAL, build, (*words, "; rolled back"), undone_to=target)
+
+    def _before_rollout(self) -> str | None:
+        before = next(iter(self.state.replaced()), None)
+        if before is None or before.is_rolled_back or self.state.is_removed(before.build):
+            return self._way_back()
+        return before.build
+
+    # --- rollbacks -------------------------------------------------------------------------------
+
+    def _way_back(self) -> str | None:
+        """The last earlier build that was on all machines, and was not removed, has not failed and
+        was not rolled back."""
+        state = self.state
+        if state.is_partial:
+            return state.current
+        for place, entry in enumerate(state.replaced()):
+            if entry.is_rolled_back or state.has_failed(entry) or state.is_removed(entry.build):
+                continue
+            if place and entry.build not in state.versions.values() and self.maybe():
+                state.gone.add(entry.build)  # its tag was pushed again, and no machine stores it
+            elif not (self._may_be_forgotten(entry) and self.maybe()):
+                return entry.build
+        return None
+
+    def _may_be_forgotten(self, entry: Activation) -> bool:
+        """Only good versions push a good one out of the history."""
+        history = self.state.history
+        later = history[next(n for n, other in enumerate(history) if other is entry) + 1 :]
+        good = {other.build for other in later if not other.is_partial and other.result != "failed"}
+        return len(later) >= HISTORY_LENGTH and len(good) > 2
+
+    def _go_back(self, target: str, *, is_return: bool = False) -> frozenset[str]:
+        """Returns the machines that fail."""
+        state, left = self.state, self.state.history[-1]
+        left.is_rolled_back = not is_return
+        self._make_current(target)
+        state.rollback, state.is_rolling_out = Rollback(left), False
+        return self._failed(self._followers(), target)
+
+    def _newer(self) -> str | None:
+        """The build to which a second rollback returns."""
+        state = self.state
+        if state.rollback is None or not (left := state.rollback.left).is_rolled_back:
+            return None
+        is_unfit = left.is_partial or state.has_failed(left) or state.is_removed(left.build)
+        return None if is_unfit else left.build
+
+    def rollback(self, tag: str = "", *, further=False, fails_if_away=False) -> Result:
+        state, words = self.state, ()
+        last, build = state.rollback, state.tags.get(tag)
+        is_active = build in {state.current, *(build for *_, build in state.waves)}
+        if tag and build is None:
+            return Result(NOT_FOUND)
+        if last and (build == last.left.build if tag else not last.has_succeeded):
+            words = () if tag else ("continuing the rollback",)
+            self._make_current(state.current)
+        elif tag and not is_active:
+            entries = [entry for entry in state.history if entry.build == build]
+            if entries and entries[-1].is_rolled_back:
+                return Result(0, words=("was rolled back already",))
+            return Result(NOT_FOUND)
+        elif not (tag or further) and (newer := self._newer()):
+            words = ("returning to", "which was rolled back")
+            self._go_back(newer, is_return=True)
+        elif target := self._way_back():
+            self._go_back(target)
+        else:
+            return Result(NOT_FOUND)
+        self._point(is_last=True)
+        failed = self._failed(self._followers(), state.current)
+        code = self._code(bool(failed), fails_if_away)
+        state.rollback.has_succeeded |= code == 0
+        left, awaited = state.rollback.left.build, _names(self._followers())
+        return Result(code, state.current, words, failed, left=left, awaited=awaited)
+
+    def preview(self) -> Result:
+        """Where a plain rollback would lead."""
+        last = self.state.rollback
+        if last and not last.has_succeeded:
+            return Result(0, self.state.current)
+        return Result(0, self._newer() or self._way_back())
+
+    # --- two commands at once --------------------------------------------------------------------
+
+    def run_twice(self, command: Callable[[], Result], *, is_rollback: bool) -> None:
+        """Two rollbacks lead to one target. Other commands act once, or one after the other."""
+        self.run(command)
+        if not is_rollback and self.maybe():
+            self.run(command)
+        else:
+            self.results.append(self.results[-1])
+        self._mix()
+
+    def run_rivals(self, first: Callable[[], Result], second: Callable[[], Result]) -> None:
+        """All machines end with the later one. The other ends with 8, unless it was done by then."""
+        is_reversed = self.maybe()
+        earlier, later = (second, first) if is_reversed else (first, second)
+        self.run(earlier)
+        if self.maybe():
+            self.results[-1] = replace(self.results[-1], code=PARTIAL)
+        self.run(later)
+        self._excuse_hooks()
+        self._mix(is_reversed)
+
+    def _mix(self, is_reversed: bool = False) -> None:
+        results = self.results[::-1] if is_reversed else self.results
+        self.results = [replace(result, is_alone=False) for result in results]
+
+    def _excuse_hooks(self) -> None:
+        """A machine may skip a version that is replaced at once."""
+        self.may_run |= self.must_run
+        self.must_run.clear()
+
+
+def _names(machines: Sequence[Machine]) -> frozenset[str]:
+    return frozenset(machine.name for machine in machines)
+
+
+def courses(state: State, conditions: Conditions, step: Callable[[Course], None]) -> Iterator[Course]:
+    """Each way in which a step can go."""
+    answers: list[int] = []
+    while True:
+        course = Course(state, conditions, answers)
+        step(course)
+        yield course
+        answers = list(course.answers)
+        while answers and answers[-1] + 1 == course.widths[len(answers) - 1]:
+            answers.pop()
+        if not answers:
+            return
+        answers[-1] += 1

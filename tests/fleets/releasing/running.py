@@ -1,0 +1,51 @@
+"""A fleet that releases, with the model beside it."""
+
+from collections.abc import Callable
+
+from tests.fleets.plans import Plan
+from tests.fleets.releasing.commands import Commands
+from tests.fleets.releasing.hooks import Hooks
+from tests.fleets.releasing.judge import Judge
+from tests.fleets.releasing.machines import Machines, described
+from tests.fleets.releasing.model import Conditions
+from tests.fleets.running import Run
+from tests.virtual.world import World
+
+
+class Releasing(Run):
+    def __init__(self, world: World, plan: Plan, log: Callable[[str], None]) -> None:
+        super().__init__(world, plan, log)
+        fleet, installed = self.fleet, self.installed
+        conditions = Conditions({host.name: described(host) for host in fleet.nodes}, set())
+        hooks = Hooks(fleet, installed, conditions)
+        judge = self._judge = Judge(fleet, installed, hooks, conditions)
+        machines = self._machines = Machines(fleet, installed, judge, conditions)
+        self.actors = [Commands(fleet, installed, hooks, judge, machines, conditions), machines, self]
+
+    def look(self) -> None:
+        """Hold what the fleet reports to its disks and hooks."""
+
+    def finish(self) -> None:
+        self._machines.free_disk()
+        self._machines.come_back()
+        self.look()
+        self.stop_services()
+
+
+class Collecting(Releasing):
+    """Goes on after a violation, and reports the first of each kind at the end."""
+
+    def __init__(self, world: World, plan: Plan, log: Callable[[str], None]) -> None:
+        super().__init__(world, plan, log)
+        self._found: dict[str, str] = {}
+        self._end, self.fleet.violated = self.fleet.violated, self._collect
+
+    def _collect(self, promise: str, text: str) -> None:
+        self.fleet.log(f"VIOLATION {promise}: {text}")
+        self.fleet.judged(f"VIOLATED: {promise}")
+        self._found.setdefault(promise, f"\n* {promise}: at {self.fleet.now:.3f} s, {text}")
+
+    def finish(self) -> None:
+        super().finish()
+        if self._found:
+            self._end("several", "".join(self._found.values()))
