@@ -15,11 +15,11 @@ from typing import Any
 
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.contents import Content
-from tests.fleets.fleet import Fleet
+from tests.fleets.fleet import COMMAND_MAX_S, Fleet
 from tests.fleets.plans import LAPTOP
 from tests.fleets.records import Command
 from tests.fleets.releasing.hooks import Hooks
-from tests.fleets.releasing.judge import SETTLES_S, Judge, result_of, was_cut
+from tests.fleets.releasing.judge import SETTLES_S, Judge, was_cut
 from tests.fleets.releasing.machines import Machines
 from tests.fleets.releasing.model import Conditions, Course, Result, State
 
@@ -28,8 +28,7 @@ GUIDE = Path(__file__).parents[3] / "docs" / "run.md"
 FILE_NAME = "app"
 """Of all builds, so that one replaces another with the layout flat."""
 
-LARGE_BYTES = 400_000
-"""A build for which a full disk has no room."""
+_ACTIVE = re.compile(r"(\S+) is active on \d+ of \d+ machines")
 
 
 @cache
@@ -58,6 +57,11 @@ def _flags(**given: Any) -> list[str]:
 def _pick(options: list[str], pick: float) -> str:
     """The later ones are more likely."""
     return options[-1 - int(pick**3 * len(options))]
+
+
+def _has_paused(command: Command) -> bool:
+    has_said = "the next one follows" in command.arguments.get("text", "")
+    return has_said or any(event["type"] == "pause" for event in command.events)
 
 
 class Commands:
@@ -165,8 +169,7 @@ class Commands:
         return Line("push", name, words, expect, self._builds[build], tag)
 
     def _make(self, build: str) -> None:
-        data = build.encode() + self._rng.randbytes(LARGE_BYTES if self._machines.full else 8)
-        content = self._builds[build] = Content(build, {"": data})
+        content = self._builds[build] = Content(build, {"": build.encode()})
         content.write(self._fleet.hosts[LAPTOP].machine.folder / build / FILE_NAME)
         if self._machines.full:
             self._conditions.machines[self._machines.full].lacks.add(build)
@@ -203,6 +206,7 @@ class Commands:
     def _type(self, line: Line, after_s: float = 0.0, **given: Any) -> Command:
         fleet, origins = self._fleet, self._fleet.shape.origins
         time.sleep(after_s)
+        is_read = not given and line.kind in ("activate", "rollback") and self._rng.random() < 0.4
         shown = [word for word in line.words if "/" not in word]
         shown += [f"[{line.content.about}]"] if line.content else []
         shown += [f"[{name}={value}]" for name, value in given.items()]
@@ -211,12 +215,47 @@ class Commands:
         if line.content:
             self._installed.expect(line.name, line.content, FILE_NAME)
         fleet.log(f"TYPED {given['line']}")
-        command = fleet.command(line.kind, given, line.words)
+        if is_read:
+            command = self._type_for_text(line, given)
+        else:
+            command = fleet.command(line.kind, given, line.words)
         for event in command.events if line.content else ():
             if event["type"] in ("published", "result"):
                 fleet.records.contents[event["artifact"]] = line.content
         if line.kind == "rollback":
             fleet.judged("rollbacks that were cut" if was_cut(command) else "rollbacks that ended")
+        return command
+
+    def _type_for_text(self, line: Line, given: dict[str, Any]) -> Command:
+        """Run it without `--json`, and take its result from what a person reads."""
+        fleet, laptop = self._fleet, self._fleet.hosts[LAPTOP]
+        fleet.records.commands.append(command := Command(line.kind, given, fleet.now))
+        given |= {"machine": LAPTOP, "text": ""}
+
+        def on_line(text: str) -> None:
+            fleet.log(f"{LAPTOP} {line.kind}: {text.strip()}")
+            given["text"] += text
+
+        env = {name: value for name, value in laptop.env.items() if value}
+        env["STREW_AT"] = fleet.addresses(given["at"])
+        process = fleet.world.start_strew(laptop.machine, line.words, env, fleet.world.folder)
+        process.command, process.stdout.on_line, process.stderr.on_line = command, on_line, on_line
+        for listener in fleet.on_start:
+            listener(laptop, process)
+        command.code, command.ended_s = process.wait(COMMAND_MAX_S), fleet.now
+        ids = {content.about: artifact for artifact, content in fleet.records.contents.items()}
+        tags = {t: b for state in self._judge.states[line.name] for t, b in state.versions.items()}
+
+        def facts(versions: list[str]) -> dict[str, Any]:
+            version = next(iter(versions), "")
+            return {"artifact": ids.get(tags.get(version.partition(":")[2]), version)}
+
+        result, undo = facts(_ACTIVE.findall(given["text"])), given["text"].partition("; rolled")[2]
+        if line.kind == "activate":
+            has_begun = re.search("is active on|failed to activate|meanwhile", given["text"])
+            result = facts([given["version"]] if has_begun else [])
+            result["rollback"] = facts(_ACTIVE.findall(undo))
+        command.events.append({"type": "result", "message": given["text"].strip(), **result})
         return command
 
     def _at_once(self, lines: list[Line], apart_s: float) -> list[Command]:
@@ -236,6 +275,8 @@ class Commands:
         """`fails_once` and `is_slow` name the machine whose next hook is like that."""
         hooks, conditions = self._hooks, self._conditions
         self._last[line.name] = line
+        if not self._judge.states[line.name]:
+            return
         if "--rollback-on-failure" in line.words:  # an undo may overtake the hook that is meant
             is_bad = (line.name, self._state(line.name).tags.get(line.tag)) in conditions.bad
             if is_bad or any(machine.is_sick for machine in conditions.machines.values()):
@@ -283,8 +324,8 @@ class Commands:
         with ThreadPoolExecutor() as pool:
             rollout = pool.submit(self._type, line)
             time.sleep(0.01)
-            events = fleet.records.of("activate")[-1].events
-            while not (rollout.done() or any(one["type"] == "pause" for one in events)):
+            command = fleet.records.of("activate")[-1]
+            while not (rollout.done() or _has_paused(command)):
                 time.sleep(0.2)
             has_paused = not rollout.done()
             if has_paused and event == "rollback":
@@ -308,7 +349,6 @@ class Commands:
 
     def _check_order(self, line: Line, command: Command) -> None:
         """Other machines begin only after the canary has succeeded, and after the pause."""
-        waves = [wave["wave"] for wave in result_of(command).get("waves", ())]
         build = self._state(line.name).tags.get(line.tag)
         runs = [run for run in self._hooks.of(line.name, command.began_s) if run.build == build]
         views = self._installed.views
@@ -317,7 +357,7 @@ class Commands:
             for run in runs
             if (since_s := views[run.machine, line.name][-1].since_s) > command.began_s
         }
-        if waves[:1] == ["canary"] and "node1" in switched and len(switched) > 1:
+        if "--waves=canary,100%" in line.words and command.code == 0 and "node1" in switched and len(switched) > 1:
             pause = next((word for word in line.words if word.startswith("--pause=")), "=0s")
             ended_s = next(run.ended_s for run in runs if run.machine == "node1")
             self._fleet.judged("order of waves")

@@ -16,7 +16,6 @@ from tests.fleets.fleet import Fleet
 from tests.fleets.records import Command
 from tests.fleets.releasing.hooks import SLOW_S, Hooks
 from tests.fleets.releasing.model import Conditions, Course, Result, State, courses
-from tests.virtual.processes import Process
 
 QUIET_S = 1.0
 """A fleet is at rest if no hook has run and no link has changed for this long."""
@@ -46,12 +45,6 @@ class Judge:
         """None is left of a name whose machines have gone another way than the model."""
         self._typed: dict[str, list[str]] = defaultdict(list)
         self._since_s = dict.fromkeys(self.states, 0.0)
-        self._said: dict[Command, str] = defaultdict(str)
-        fleet.on_line.append(self._on_line)
-
-    def _on_line(self, process: Process, line: str) -> None:
-        if command := getattr(process, "command", None):
-            self._said[command] += line
 
     def note(self, text: str) -> None:
         """Something has happened that a reader of a violation should know."""
@@ -189,24 +182,32 @@ class Judge:
         return f"ends with {command.code} and not {result.code}" * (command.code != result.code)
 
     def _wrong_words(self, command: Command, result: Result) -> str | None:
-        if not result.is_alone:
+        if not result.is_alone or (said := command.arguments.get("text")) is None:
             return None
-        said = self._said[command]
         for words in result.words:
             if words not in said:
                 return f"does not say '{words}'"
         if "returning to" in said and "returning to" not in result.words:
             return "says that it returns to a version that was rolled back"
-        return "" if result.words else None
+        if result.failed is None:
+            return "" if result.words else None
+        for machine in result.failed:
+            if self._fleet.hosts[machine].address not in said:
+                return f"does not name {machine}"
+        count = f"is active on {result.done} of {len(result.awaited)} machines"
+        return f"does not say '{count}'" * (count not in said and not self._away())
+
+    def _away(self) -> set[str]:
+        return {name for name, machine in self._conditions.machines.items() if machine.is_away}
 
     def _wrong_machines(self, command: Command, result: Result) -> str | None:
-        if result.failed is None or not result.is_alone:
+        if result.failed is None or not result.is_alone or "text" in command.arguments:
             return None
         facts, hosts = result_of(command), self._fleet.hosts
         facts = facts["waves"][-1] if command.kind == "activate" else facts
         listed = facts["missing" if command.kind == "push" else "failed"]
         by_address = {host.address: name for name, host in hosts.items()}
-        named = sorted(by_address[entry["address"]] for entry in listed)
+        named = sorted({by_address[entry["address"]] for entry in listed} - self._away())
         if named != sorted(result.failed):
             return f"names {named} as failed and not {sorted(result.failed)}"
         done = facts["nodes_done" if command.kind == "push" else "active"]
@@ -214,7 +215,7 @@ class Judge:
 
     def _wrong_names(self, command: Command, result: Result) -> str | None:
         """A version is named by one of its tags, or by its id if it has none."""
-        if result.left is None or not result.is_alone:
+        if result.left is None or not result.is_alone or "text" in command.arguments:
             return None
         facts, states = result_of(command), self.states[command.name]
         for field, build in (("reference", result.target), ("left", result.left)):

@@ -9,19 +9,15 @@ from tests.fleets.faults import Faults, _copy
 from tests.fleets.fleet import Fleet, Host
 from tests.fleets.releasing.judge import SETTLES_S, Judge
 from tests.fleets.releasing.model import Conditions, Course, Machine
-from tests.virtual.disks import used_bytes
 
-NOTICED_S = 45.0
-"""After this time, the others know that a machine is away."""
+NOTICED_S = {True: 6.0, False: 95.0}
+"""After this time the others know that a machine is away, by whether it has stopped in order."""
 
 RETURNS_S = 30.0
 """Nodes reconnect to a tracker within this time."""
 
 RETRIES_S = 330.0
 """A node retries a failed transfer every five minutes at the latest."""
-
-ROOM_BYTES = 150_000
-"""What a full disk has left. It is enough for a node's own records."""
 
 
 def described(host: Host) -> Machine:
@@ -76,7 +72,7 @@ class Machines(Faults):
             host.stops += 1
             self.stop(host) if is_orderly else host.service.kill()
             self._machines[machine].is_away = True
-            time.sleep(NOTICED_S)
+            time.sleep(NOTICED_S[is_orderly])
 
     def come_back(self) -> None:
         for machine in self.away:
@@ -122,8 +118,7 @@ class Machines(Faults):
     def fill_disk(self, machine: str) -> None:
         if self._is_running(machine) and not self.full:
             self._judge.note(f"the disk of {machine} is full")
-            self.full, found = machine, self._fleet.hosts[machine].machine
-            found.disk.size_bytes = used_bytes(found) + ROOM_BYTES
+            self.full, self._fleet.hosts[machine].machine.disk.size_bytes = machine, 1
 
     def free_disk(self) -> None:
         """It ends once the machine has all that it had no room for."""

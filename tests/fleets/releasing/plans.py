@@ -178,7 +178,7 @@ class _Author:
             if self._maybe(0.6):
                 self._add("repeat", name="app", how={})
         elif self._has("absence", 0.25):
-            self._add("leave", machine=self._spare(), is_orderly=self._maybe(0.5))
+            self._add("leave", machine=self._spare(), is_orderly=self._maybe(0.8))
             self.work(rng.randint(1, 3))
             self._add("look")
             self._add("come_back")

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from tests.fleets.checkers.views import Views
 from tests.fleets.plans import Plan
 from tests.fleets.releasing.commands import Commands
 from tests.fleets.releasing.hooks import Hooks
@@ -18,12 +19,14 @@ class Releasing(Run):
         fleet, installed = self.fleet, self.installed
         conditions = Conditions({host.name: described(host) for host in fleet.nodes}, set())
         hooks = Hooks(fleet, installed, conditions)
-        judge = self._judge = Judge(fleet, installed, hooks, conditions)
+        self._views, self._rng = Views(fleet, installed), world.generator("looks")
+        judge = Judge(fleet, installed, hooks, conditions)
         machines = self._machines = Machines(fleet, installed, judge, conditions)
         self.actors = [Commands(fleet, installed, hooks, judge, machines, conditions), machines, self]
 
     def look(self) -> None:
         """Hold what the fleet reports to its disks and hooks."""
+        self._views.check([self._rng.choice(self.fleet.shape.origins)], self._machines.away)
 
     def finish(self) -> None:
         self._machines.free_disk()
