@@ -21,7 +21,7 @@ from tests.fleets.records import Command
 from tests.fleets.releasing.hooks import Hooks
 from tests.fleets.releasing.judge import SETTLES_S, Judge, was_cut
 from tests.fleets.releasing.machines import Machines
-from tests.fleets.releasing.model import Conditions, Course, Result, State
+from tests.fleets.releasing.model import NOT_FOUND, Conditions, Course, Result, State, courses
 
 GUIDE = Path(__file__).parents[3] / "docs" / "run.md"
 
@@ -94,7 +94,18 @@ class Commands:
             self._take(self._activate(name, _pick(tags, pick), **given), **how)
 
     def rollback(self, name: str, how: dict[str, Any], **given: Any) -> None:
+        """If it would have nowhere to go, it is mostly preceded by the pushes that it needs."""
+        is_prepared = self._rng.random() < 0.85 and not self._machines.delay_s
+        for _ in range(2 * (is_prepared and given.get("leaves") != "any")):
+            if self._leads_nowhere(self._rollback(name, **given)):
+                self._take(self._push(name))
         self._take(self._rollback(name, **given), **how)
+
+    def _leads_nowhere(self, line: Line) -> bool:
+        ways = courses(
+            self._state(line.name), self._conditions, lambda c: c.run(partial(line.expect, c))
+        )
+        return next(ways).results[0].code == NOT_FOUND
 
     def remove(self, name: str, pick: float) -> None:
         """Without a machine that keeps versions side by side, removing the newest is a change."""
@@ -211,7 +222,10 @@ class Commands:
         shown += [f"[{line.content.about}]"] if line.content else []
         shown += [f"[{name}={value}]" for name, value in given.items()]
         given |= {"name": line.name, "line": " ".join(shown), "content": line.content}
-        given |= {"version": f"{line.name}:{line.tag}", "at": self._rng.sample(origins, len(origins))}
+        given |= {
+            "version": f"{line.name}:{line.tag}",
+            "at": self._rng.sample(origins, len(origins)),
+        }
         if line.content:
             self._installed.expect(line.name, line.content, FILE_NAME)
         fleet.log(f"TYPED {given['line']}")
@@ -357,11 +371,18 @@ class Commands:
             for run in runs
             if (since_s := views[run.machine, line.name][-1].since_s) > command.began_s
         }
-        if "--waves=canary,100%" in line.words and command.code == 0 and "node1" in switched and len(switched) > 1:
+        if (
+            "--waves=canary,100%" in line.words
+            and command.code == 0
+            and "node1" in switched
+            and len(switched) > 1
+        ):
             pause = next((word for word in line.words if word.startswith("--pause=")), "=0s")
             ended_s = next(run.ended_s for run in runs if run.machine == "node1")
             self._fleet.judged("order of waves")
             for machine, since_s in switched.items():
                 if machine != "node1" and since_s < ended_s + float(pause.partition("=")[2][:-1]):
-                    text = f"{machine} has changed {since_s - ended_s:.1f} s after the canary's hook"
+                    text = (
+                        f"{machine} has changed {since_s - ended_s:.1f} s after the canary's hook"
+                    )
                     self._judge.violated("order of waves", line.name, text)

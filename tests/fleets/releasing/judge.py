@@ -74,7 +74,9 @@ class Judge:
         left = self._narrow("runs of hooks", name, left, self._wrong_hooks) or left
         for place, command in enumerate(commands):
             for aspect, wrong in () if was_cut(command) else self._ASPECTS:
-                if (agreeing := self._hold(command, place, left, aspect, wrong.__get__(self))) is None:
+                if (
+                    agreeing := self._hold(command, place, left, aspect, wrong.__get__(self))
+                ) is None:
                     break
                 left = agreeing
         self._since_s[name], self.states[name] = self._fleet.now, []

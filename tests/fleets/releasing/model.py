@@ -510,7 +510,9 @@ def _names(machines: Sequence[Machine]) -> frozenset[str]:
     return frozenset(machine.name for machine in machines)
 
 
-def courses(state: State, conditions: Conditions, step: Callable[[Course], None]) -> Iterator[Course]:
+def courses(
+    state: State, conditions: Conditions, step: Callable[[Course], None]
+) -> Iterator[Course]:
     """Each way in which a step can go."""
     answers: list[int] = []
     while True:

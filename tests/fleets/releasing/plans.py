@@ -68,7 +68,9 @@ class _Author:
 
     # --- commands --------------------------------------------------------------------------------
 
-    def _command(self, kind: str, name: str, how: dict[str, Any] | None = None, **given: Any) -> None:
+    def _command(
+        self, kind: str, name: str, how: dict[str, Any] | None = None, **given: Any
+    ) -> None:
         """With the way in which it is typed, and perhaps once more."""
         rng = self._rng
         if how is None:
@@ -84,7 +86,9 @@ class _Author:
             elif self._has_slow_hook and not given.get("stages") and self._maybe(0.15):
                 how, self._has_slow_hook = {"is_slow": rng.choice(self._nodes)}, False
         self._add(kind, name=name, how=how, **given)
-        if self._maybe(0.75 if {"cut", "fails_once"} & {*how} else 0.0) or self._has("repeats", 0.3):
+        if self._maybe(0.75 if {"cut", "fails_once"} & {*how} else 0.0) or self._has(
+            "repeats", 0.3
+        ):
             hiccup = {"fails_once": rng.choice(self._nodes)} if self._has("hiccups", 0.2) else {}
             self._add("repeat", name=name, how=hiccup)
 
@@ -103,7 +107,9 @@ class _Author:
         """It is refused in a fleet with a flat follower of all tags, so it is rare there."""
         follows_all = any(FLAT.items() <= self._shape.settings[n].items() for n in self._nodes)
         stages = not follows_all or self._maybe(0.1)
-        self._command("push", name, None if self._maybe(0.2) else {}, **self._build(), stages=stages)
+        self._command(
+            "push", name, None if self._maybe(0.2) else {}, **self._build(), stages=stages
+        )
         self.activate(name, pick=0.0)
 
     def activate(self, name: str, pick: float | None = None) -> None:

@@ -22,7 +22,11 @@ class Releasing(Run):
         self._views, self._rng = Views(fleet, installed), world.generator("looks")
         judge = Judge(fleet, installed, hooks, conditions)
         machines = self._machines = Machines(fleet, installed, judge, conditions)
-        self.actors = [Commands(fleet, installed, hooks, judge, machines, conditions), machines, self]
+        self.actors = [
+            Commands(fleet, installed, hooks, judge, machines, conditions),
+            machines,
+            self,
+        ]
 
     def look(self) -> None:
         """Hold what the fleet reports to its disks and hooks."""
