@@ -9,7 +9,7 @@ from tests.fleets.command_line import main
 from tests.fleets.releasing.plans import draw_plan
 from tests.fleets.releasing.running import Collecting, Releasing
 
-MINIMUMS: dict[str, int] = {}
+MINIMUMS = {"target of rollback": 200}
 
 if __name__ == "__main__":
     own = argparse.ArgumentParser(add_help=False, allow_abbrev=False)

@@ -1,7 +1,7 @@
 """The commands that engineers and their scripts type. Each step runs one, and has it judged.
 
-A step names no version. Its `pick` chooses among those that exist when it is taken, so most commands
-succeed, whichever steps are left out.
+A step names no version. Its `pick` chooses among those that exist when it is taken, so most
+commands succeed, whichever steps are left out.
 """
 
 import re

@@ -61,7 +61,7 @@ class Judge:
         commands: Sequence[Command] = (),
         within_s: float = SETTLES_S,
     ) -> None:
-        """Wait for the fleet to rest, and judge a step. It gives a result for each of `commands`."""
+        """Wait for the fleet to rest, and judge a step, which has a result for each command."""
         self._typed[name] += [f"{c.arguments['line']} -> {c.code}" for c in commands]
         left = [c for state in self.states[name] for c in courses(state, self._conditions, step)]
         if not left:

@@ -1,8 +1,9 @@
 """What the manual promises of releases (docs/releases.md and docs/reference/releases.md).
 
-It imports nothing of strew. A `State` is all that matters of one name. A `Course` is one way in which
-a step can go from a state. Where a command is killed, or the manual leaves something open, a course
-calls `choose`, and `courses` tries each answer. The judge keeps those that agree with what it saw.
+It imports nothing of strew. A `State` is all that matters of one name. A `Course` is one way in
+which a step can go from a state. Where a command is killed, or the manual leaves something open, a
+course calls `choose`, and `courses` tries each answer. The judge keeps those that agree with what
+it saw.
 
 A build is what a version contains. Two tags may name one build, and the history is about builds.
 """
@@ -104,8 +105,8 @@ class State:
 @dataclass(frozen=True)
 class Result:
     """How a command ends. `target` is the build that it names as its result, `left` the one before
-    it. If it waits for all machines that are `awaited`, it must name those that have `failed`. Unless
-    it `is_alone`, it may see the work of another command, so only its code and target are known."""
+    it. If it waits for all machines that are `awaited`, it must name those that have `failed`.
+    Unless it `is_alone`, it may see another command's work, so only code and target are known."""
 
     code: int | None
     target: str | None = None
@@ -179,7 +180,7 @@ class Course:
         return [m for m in machines if patterns & {*m.patterns} and m.is_away == away]
 
     def settle(self, again: Sequence[Machine] = ()) -> None:
-        """Running machines change to what they should have. Those of `again` repeat a failed hook."""
+        """Running machines change to what they should have. `again` repeat a failed hook."""
         state = self.state
         for machine in self._followers():
             build = state.wanted(machine)
@@ -486,7 +487,7 @@ class Course:
         self._mix()
 
     def run_rivals(self, first: Callable[[], Result], second: Callable[[], Result]) -> None:
-        """All machines end with the later one. The other ends with 8, unless it was done by then."""
+        """All machines end with the later one. The other ends with 8, unless it was done."""
         is_reversed = self.maybe()
         earlier, later = (second, first) if is_reversed else (first, second)
         self.run(earlier)
