@@ -2,10 +2,12 @@
 import { applyTheme, ThemeButton, toggleTheme } from "./parts/theme.js";
 import { connection, onConnection } from "./live/stream.js";
 import { askTabs, forget, onSession, takeToken, token } from "./live/session.js";
-import { link, useRoute } from "./live/route.js";
+import { forward, link, route, useRoute } from "./live/route.js";
+import { useAsked } from "./live/watching.js";
 import { Help } from "./parts/help.js";
 import { html, render, useEffect, useState } from "./parts/html.js";
 import { Icon } from "./parts/icon.js";
+import { Waiting } from "./parts/pieces.js";
 import { Search } from "./parts/search.js";
 import { Artifact } from "./views/artifact.js";
 import { Machine } from "./views/machine.js";
@@ -17,7 +19,7 @@ import { Transfer } from "./views/transfer.js";
 import { Transfers } from "./views/transfers.js";
 
 const VIEWS = {
-  "": Transfers,
+  transfers: Transfers,
   transfer: Transfer,
   report: Report,
   machine: Machine,
@@ -35,6 +37,15 @@ const CONNECTION_TEXT = {
 // Time in which the second key must follow "g".
 const SECOND_KEY_MS = 1200;
 
+// The first page: Releases if the fleet has any, else Transfers, which also shows what is wrong.
+function Start() {
+  const { value, error } = useAsked("releases");
+  useEffect(() => {
+    if ((value || error) && !VIEWS[route().view]) forward(value?.length ? "releases" : "transfers");
+  }, [value, error]);
+  return html`<${Waiting} what="the fleet" />`;
+}
+
 function Connection() {
   const [state, set] = useState(connection);
   useEffect(() => onConnection(set), []);
@@ -50,7 +61,7 @@ function useKeys(openHelp) {
       if (event.ctrlKey || event.metaKey || event.altKey) return;
       const isSecond = performance.now() - wentMs < SECOND_KEY_MS;
       wentMs = -Infinity;
-      if (isSecond && event.key === "t") location.hash = link("");
+      if (isSecond && event.key === "t") location.hash = link("transfers");
       else if (isSecond && event.key === "r") location.hash = link("releases");
       else if (isSecond && event.key === "m") location.hash = link("members");
       else if (event.key === "g") wentMs = performance.now();
@@ -79,19 +90,19 @@ function App() {
     scrollTo(0, 0);
   }, [here.view, here.subject]);
   if (!ownToken) return html`<${SignIn} />`;
-  const View = VIEWS[here.view] ?? Transfers;
+  const View = VIEWS[here.view] ?? Start;
   const isMachines = here.view === "members" || here.view === "machine";
   const tab = (view, text, isHere) =>
     html`<a href=${link(view)} aria-current=${isHere ? "page" : undefined}>${text}</a>`;
   return html`
     <a class="skip" href="#main" onClick=${skip}>skip to content</a>
     <header class="top">
-      <a class="brand" href=${link("")} aria-label="strew, all transfers">
+      <a class="brand" href=${link("")} aria-label="strew, first page">
         <img src="/ui/icon.svg" alt="" width="24" height="24" /><span>strew</span>
       </a>
       <nav aria-label="views">
-        ${tab("", "Transfers", !isMachines && here.view !== "releases")}
-        ${tab("releases", "Releases", here.view === "releases")}
+        ${tab("releases", "Releases", View === Releases)}
+        ${tab("transfers", "Transfers", !isMachines && View !== Releases && View !== Start)}
         ${tab("members", "Machines", isMachines)}
       </nav>
       <${Connection} />

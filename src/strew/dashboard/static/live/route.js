@@ -28,11 +28,16 @@ export const go = (view, subject, query) => {
   location.hash = link(view, subject, query);
 };
 
-// Change options of the current view, without a new entry in the history.
+// Like `go`, without a new entry in the history.
+export function forward(view, subject, query) {
+  history.replaceState(null, "", link(view, subject, query));
+  listeners.forEach((listener) => listener());
+}
+
+// Change options of the current view.
 export function show(changes) {
   const here = route();
-  history.replaceState(null, "", link(here.view, here.subject, { ...here.query, ...changes }));
-  listeners.forEach((listener) => listener());
+  forward(here.view, here.subject, { ...here.query, ...changes });
 }
 
 window.addEventListener("hashchange", () => listeners.forEach((listener) => listener()));

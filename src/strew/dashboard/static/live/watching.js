@@ -4,6 +4,9 @@ import { artifactOf, ask } from "./api.js";
 import { Board } from "./board.js";
 import { shown, Stream } from "./stream.js";
 
+// A large fleet takes long to describe: a page keeps its process busy a fifth of the time at most.
+const pause = (everyMs, beganMs) => Math.max(everyMs, 4 * (performance.now() - beganMs));
+
 // Requests a path once, and again every `everyMs` if that is given: {value, error}.
 export function useAsked(path, everyMs = 0) {
   const [state, set] = useState({ value: null, error: null });
@@ -14,6 +17,7 @@ export function useAsked(path, everyMs = 0) {
     const look = async () => {
       await shown();
       if (stop.signal.aborted) return;
+      const beganMs = performance.now();
       try {
         const value = await ask(path, { signal: stop.signal });
         set({ value, error: null });
@@ -21,7 +25,7 @@ export function useAsked(path, everyMs = 0) {
         if (stop.signal.aborted) return;
         set((known) => ({ value: known.value, error }));
       }
-      if (everyMs && !stop.signal.aborted) timer = setTimeout(look, everyMs);
+      if (everyMs && !stop.signal.aborted) timer = setTimeout(look, pause(everyMs, beganMs));
     };
     set({ value: null, error: null });
     look();
@@ -31,6 +35,33 @@ export function useAsked(path, everyMs = 0) {
     };
   }, [path, everyMs]);
   return state;
+}
+
+// Requests several paths in turn, and again every `everyMs`: a map from each path to {value, error}.
+// When the paths change, the earlier answers stay until the new ones are there.
+export function useEach(paths, everyMs) {
+  const [answers, set] = useState(new Map());
+  useEffect(() => {
+    const stop = new AbortController();
+    let timer = 0;
+    const look = async () => {
+      await shown();
+      const beganMs = performance.now();
+      const found = [];
+      for (const path of paths) {
+        found.push([path, await ask(path, { signal: stop.signal }).then((value) => ({ value }), (error) => ({ error }))]);
+      }
+      if (stop.signal.aborted) return;
+      set((known) => new Map(found.map(([path, answer]) => [path, { value: known.get(path)?.value, ...answer }])));
+      timer = setTimeout(look, pause(everyMs, beganMs));
+    };
+    look();
+    return () => {
+      stop.abort();
+      clearTimeout(timer);
+    };
+  }, [paths.toSorted().join(" "), everyMs]);
+  return answers;
 }
 
 // Requests a path again after each event of these kinds, but at most every `apartMs`.

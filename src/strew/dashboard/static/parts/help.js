@@ -2,9 +2,9 @@
 import { html, useEffect, useRef } from "./html.js";
 
 const KEYS = [
-  ["/", "search for a transfer or a machine"],
-  ["g t", "go to the transfers"],
+  ["/", "search for a release, a transfer or a machine"],
   ["g r", "go to the releases"],
+  ["g t", "go to the transfers"],
   ["g m", "go to the machines"],
   ["t", "dark or light"],
   ["?", "this help"],

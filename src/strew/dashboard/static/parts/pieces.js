@@ -35,7 +35,8 @@ export function Version({ version }) {
   return time === undefined ? version : html`${release}.dev<wbr />${time}`;
 }
 
-const STATES = {
+// [sign, text, tone] of each state.
+export const STATES = {
   seeding: ["✓", "has it", "good"],
   done: ["✓", "done", "good"],
   succeeded: ["✓", "succeeded", "good"],
@@ -46,6 +47,15 @@ const STATES = {
   paused: ["Ⅱ", "paused", "warn"],
   failed: ["✕", "failed", "bad"],
   partial: ["!", "incomplete", "warn"],
+  rolling: ["→", "rolling out", "going"],
+  stopped: ["Ⅱ", "stopped", "warn"],
+  unused: ["–", "no machine", "idle"],
+  active: ["✓", "active", "good"],
+  inactive: ["–", "not active", "idle"],
+  undone: ["←", "rolled back", "idle"],
+  pending: ["→", "pending", "going"],
+  hook: ["…", "hook runs", "going"],
+  unheard: ["?", "away", "warn"],
   away: ["✕", "away", "bad"],
   gone: ["–", "gone", "idle"],
   alive: ["●", "alive", "good"],
@@ -88,6 +98,10 @@ export function Bar({ part, tone = "going", label }) {
   return html`<span class="bar" role="img" aria-label=${label ?? format.percent(part)}>
     <span class=${tone} style=${{ width }}></span>
   </span>`;
+}
+
+export function Filter({ what, text = "", onText }) {
+  return html`<input type="search" aria-label=${`filter ${what}`} placeholder=${`Filter ${what}`} value=${text} onInput=${(event) => onText(event.target.value)} />`;
 }
 
 export function Legend({ entries }) {

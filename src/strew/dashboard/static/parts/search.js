@@ -1,4 +1,4 @@
-// Searches transfers and machines. "/" focuses the field.
+// Searches releases, transfers and machines. "/" focuses the field.
 import { ask } from "../live/api.js";
 import { link } from "../live/route.js";
 import * as format from "./format.js";
@@ -23,8 +23,9 @@ export function Search() {
   }, []);
   const prepare = async () => {
     try {
-      const [transfers, nodes, away] = await Promise.all([ask("transfers"), ask("nodes"), ask("nodes?away=1")]);
+      const [releases, transfers, nodes, away] = await Promise.all(["releases", "transfers", "nodes", "nodes?away=1"].map((path) => ask(path)));
       learn([
+        ...releases.map(({ name }) => ({ text: name, note: "release", to: link("releases", name) })),
         ...transfers.map((transfer) => ({
           text: transfer.reference || transfer.artifact,
           note: `${transfer.name}, ${format.size(transfer.size_bytes)}`,
@@ -68,7 +69,7 @@ export function Search() {
       ref=${field}
       type="search"
       placeholder="Search"
-      aria-label="search for a transfer or a machine"
+      aria-label="search for a release, a transfer or a machine"
       aria-keyshortcuts="/"
       value=${text}
       onFocus=${prepare}

@@ -27,7 +27,7 @@ function action({ action, tag }) {
   return `activated on ${/^\d+$/.test(wave) ? `${(100 * (Number(wave) + 1)) / NUMBERS}%` : wave}`;
 }
 
-function author({ token, token_name: name, source, key }) {
+export function author({ token, token_name: name, source, key }) {
   if (!source) return key ? `signing key ${key}` : "unknown";
   if (!token) return `${name || "fleet key"} from ${source}`;
   return `${name ? `${name} (token ${token})` : `token ${token}`} from ${source}`;

@@ -1,4 +1,4 @@
-// One machine: its artifacts, neighbours and events.
+// One machine: its active versions, artifacts, neighbours and events.
 import { PieceBar } from "../drawings/piecebar.js";
 import { rateIn, rateOut } from "../live/board.js";
 import { diskTone, hostOf, machineOf, nameOf, useMachines } from "../live/machines.js";
@@ -8,8 +8,11 @@ import { Copy, curl } from "../parts/copy.js";
 import * as format from "../parts/format.js";
 import { html } from "../parts/html.js";
 import { Bar, Cause, Figure, MachineName, Panel, State, Table, Trouble, Version, Waiting } from "../parts/pieces.js";
+import { rankOf, Rows } from "../parts/release.js";
 
 const LOOK_MS = 1000;
+const ROWS_MS = 2000;
+const ROWS_SHOWN = 200;
 
 const NO_REPORTS = { node: null, swarms: [], neighbours: [], bans: [], events: [] };
 
@@ -63,6 +66,7 @@ export function Machine({ subject }) {
       <${Figure} name="Receives" value=${format.rate(total(value, rateIn))} />
       <${Figure} name="Sends" value=${format.rate(total(value, rateOut))} />
     </dl></section>
+    <${Active} id=${subject} />
     ${value.swarms.map((swarm) => html`<${Part} key=${swarm.artifact} swarm=${swarm} />`)}
     <div class="pair">
       <${Neighbours} value=${value} />
@@ -72,6 +76,17 @@ export function Machine({ subject }) {
 }
 
 const total = (value, rateOf) => value.swarms.reduce((all, swarm) => all + (rateOf(swarm) || 0), 0);
+
+function Active({ id }) {
+  const { value, error } = useAsked(`releases?rows=1&machine=${encodeURIComponent(id)}`, ROWS_MS);
+  if (!value?.total && !error) return null;
+  const rows = (value?.rows ?? []).toSorted((a, b) => rankOf(a) - rankOf(b)).slice(0, ROWS_SHOWN);
+  return html`<${Panel} title="Active versions">
+    ${error && html`<p class="partial">${error.message}</p>`}
+    <${Rows} label="active versions" rows=${rows} hasMachines=${false} />
+    ${rows.length < value?.total && html`<p class="more">${format.count(rows.length)} of ${format.plural(value.total, "name")} shown, failures first</p>`}
+  <//>`;
+}
 
 function Part({ swarm }) {
   const share = swarm.chunk_count ? swarm.have_chunks / swarm.chunk_count : 0;

@@ -4,7 +4,7 @@ import { useAsked } from "../live/watching.js";
 import { Copy, strew } from "../parts/copy.js";
 import * as format from "../parts/format.js";
 import { html, useState } from "../parts/html.js";
-import { Figure, MachineName, Panel, State, Table, Trouble, Version, Waiting } from "../parts/pieces.js";
+import { Figure, Filter, MachineName, Panel, State, Table, Trouble, Version, Waiting } from "../parts/pieces.js";
 
 const LOOK_MS = 2000;
 const NODES_MS = 5000;
@@ -71,7 +71,7 @@ function Summary({ machines }) {
     <${Figure} name="Silent" value=${format.count(silent.length)} tone=${silent.length ? "bad" : ""} note="dead or suspect" />
     <${Figure} name="With errors" value=${format.count(troubled.length)} tone=${troubled.length ? "bad" : ""} note="failed or paused" />
     ${fullest && html`<${Figure} name="Fullest disk" value=${format.percent(1 - part(fullest))} tone=${diskTone(fullest)} note=${`${format.size(fullest.free_bytes)} free`} />`}
-    ${most && html`<${Figure} name="Version" value=${html`<${Version} version=${most[0]} />`} tone=${others.length ? "long warn" : "long"} note=${others.map(([version, many]) => `${version} on ${many}`).join(", ") || "everywhere"} />`}
+    ${most && html`<${Figure} name="Version of strew" value=${html`<${Version} version=${most[0]} />`} tone=${others.length ? "long warn" : "long"} note=${others.map(([version, many]) => `${version} on ${many}`).join(", ") || "everywhere"} />`}
   </dl></section>`;
 }
 
@@ -155,7 +155,7 @@ function List({ machines, count, own }) {
       .includes(wanted.toLowerCase());
   const found = machines.filter(matches);
   const shown = found.slice(0, ROWS_SHOWN);
-  const filter = html`<input type="search" aria-label="filter machines" placeholder="Filter" value=${wanted} onInput=${(event) => want(event.target.value)} />`;
+  const filter = html`<${Filter} what="machines" text=${wanted} onText=${want} />`;
   return html`<${Panel} title=${format.plural(count, "machine")} note=${filter}>
     <${Table}
       label="machines"
@@ -169,7 +169,7 @@ function List({ machines, count, own }) {
           ? [["Errors", (machine) => machine.trouble && html`<span class="tone bad">${machine.trouble}</span>`, "text"]]
           : []),
         ["Disk free", (machine) => machine.disk_bytes > 0 && html`<span class=${`tone ${diskTone(machine)}`}>${format.size(machine.free_bytes)}</span>`, "number"],
-        ["Version", (machine) => machine.version && html`<${Version} version=${machine.version} />`, "version"],
+        ["strew", (machine) => machine.version && html`<${Version} version=${machine.version} />`, "version"],
         ["Site", (machine) => machine.site, "named"],
         ["Zone", (machine) => machine.zone, "named"],
         ["Follows", (machine) => format.follows(machine.follows), "named"],

@@ -1,129 +1,123 @@
-// Which version of each name is active: a row for each wave, and the machines of each version.
-import { machineOf, useMachines } from "../live/machines.js";
-import { link } from "../live/route.js";
+// What runs where, what is stuck, and who did it: for all names, or for the one that the address names.
+import { useMachines } from "../live/machines.js";
+import { link, show } from "../live/route.js";
 import { useAsked } from "../live/watching.js";
 import { Copy, strew } from "../parts/copy.js";
 import * as format from "../parts/format.js";
-import { html, useState } from "../parts/html.js";
-import { Bar, MachineName, Panel, State, Table, Trouble, Waiting } from "../parts/pieces.js";
-import { Changes } from "./changes.js";
+import { html, useMemo } from "../parts/html.js";
+import { Bar, Filter, Panel, State, STATES, Table, Trouble, Waiting } from "../parts/pieces.js";
+import { rankOf, ReleaseName, Rows, urgentFirst, waveCalled } from "../parts/release.js";
+import { author } from "./changes.js";
+import { History } from "./history.js";
+import { Matrix } from "./matrix.js";
 
 const LOOK_MS = 1000;
-const MACHINES_MS = 5000;
-const SHOWN_MAX = 200;
+const NAMES_SHOWN = 20;
 
-export function Releases() {
-  const { value, error } = useAsked("releases", LOOK_MS);
-  const machines = useMachines(MACHINES_MS);
+// Among several names, each gets a few lines, so that one with many failures hides no other.
+const TROUBLES_SHOWN = 20;
+const TROUBLES_OF_NAME = 4;
+
+export function Releases({ subject, query }) {
+  const { value, error } = useAsked(subject ? "releases?all=1" : "releases", LOOK_MS);
+  useMachines();
+  const all = useMemo(() => urgentFirst(value ?? []), [value]);
   if (!value) return error ? html`<${Trouble} error=${error} />` : html`<${Waiting} what="releases" />`;
+  const wanted = (query.name ?? "").toLowerCase();
+  const found = all.filter(({ name }) => (subject ? name === subject : name.toLowerCase().includes(wanted)));
+  const none = subject ? `No version of ${subject} is active.` : "No version was activated yet: strew activate NAME:TAG does.";
+  const isEmpty = subject ? !found.length : !all.length;
   return html`<main>
     <header class="page">
       <div>
-        <h1>Releases</h1>
-        <p class="sub">the versions that are active after an activation or a rollback</p>
+        <h1>${subject || "Releases"}</h1>
+        <p class="sub">${subject ? html`<a href=${link("releases")}>all releases</a>` : html`<${Summary} releases=${all} />`}</p>
+        ${error && html`<p class="partial">${error.message}: showing earlier data</p>`}
       </div>
-      <${Copy} command=${strew("status")} path="releases" />
+      <${Copy} command=${strew("status")} path=${subject ? `releases?rows=1&name=${encodeURIComponent(subject)}` : "releases"} />
     </header>
-    ${value.map((release) => html`<${Release} key=${release.name} release=${release} machines=${machines} />`)}
-    ${!value.length && html`<section class="panel"><p class="empty">No version was activated yet: strew activate NAME:TAG does.</p></section>`}
+    ${isEmpty
+      ? html`<section class="panel"><p class="empty">${none}</p></section>`
+      : html`<${Troubles} releases=${found} isWhole=${Boolean(subject)} />
+          <${Names} releases=${found} filter=${!subject && html`<${Filter} what="names" text=${query.name} onText=${(name) => show({ name })} />`} />
+          ${found.length > 0 && html`<${Matrix} names=${found.map(({ name }) => name)} wanted=${query.machine} />`}
+          ${subject && html`<${History} name=${subject} />`}`}
   </main>`;
 }
 
-const stateOf = (wave) =>
-  wave.failed ? "failed" : wave.done < wave.machines ? "running" : "done";
+function Summary({ releases }) {
+  const parts = ["failed", "stopped", "partial", "rolling"]
+    .map((state) => [STATES[state], releases.filter((release) => release.state === state).length])
+    .filter(([, many]) => many > 0);
+  if (!releases.length) return "the active version of each name, on each machine";
+  return html`${format.plural(releases.length, "name")}${parts.map(
+    ([[, text, tone], many], at) => html`${at ? ", " : ": "}<strong class=${`tone ${tone}`}>${format.count(many)} ${text}</strong>`,
+  )}`;
+}
 
-function Release({ release, machines }) {
-  const last = release.waves.at(-1);
-  const called = (wave) =>
-    wave !== last || wave.wave !== "100%" ? wave.wave : release.waves.length > 1 ? "all others" : "all machines";
-  return html`<${Panel} title=${release.name}>
-    <${Table}
-      label=${`waves of ${release.name}`}
-      rows=${release.waves}
-      keyOf=${(wave) => wave.reference}
-      columns=${[
-        ["Wave", (wave) => html`<strong class="name">${called(wave)}</strong>`],
-        ["Version", (wave) => html`<a href=${link("transfer", wave.artifact)}>${wave.version || format.shortId(wave.artifact)}</a>`, "named"],
-        ["State", (wave) => wave.machines > 0 && html`<${State} state=${stateOf(wave)} />`],
-        [
-          "Active on",
-          (wave) => {
-            const text = `${format.count(wave.done)} of ${format.plural(wave.machines, "machine")}`;
-            const tone = wave.failed ? "bad" : wave.done < wave.machines ? "going" : "good";
-            return html`<span class="with-bar"><${Bar} part=${wave.done / Math.max(1, wave.machines)} tone=${tone} label=${text} /><span>${text}</span></span>`;
-          },
-          "wide",
-        ],
-        ["Failed", (wave) => wave.failures.length > 0 && html`<${Failures} wave=${wave} machines=${machines} />`, "text"],
-        ["Activated", (wave) => format.ago(wave.published_s), "number"],
-      ]}
-    />
-    <${Versions} name=${release.name} machines=${machines} />
-    <${History} name=${release.name} />
+function Troubles({ releases, isWhole }) {
+  const troubled = releases.filter((release) => release.troubles?.length);
+  if (!troubled.length) return null;
+  const byRank = (a, b) => rankOf(a) - rankOf(b);
+  const rows = troubled
+    .flatMap(({ troubles }) => troubles.toSorted(byRank).slice(0, isWhole ? TROUBLES_SHOWN : TROUBLES_OF_NAME))
+    .sort(byRank)
+    .slice(0, TROUBLES_SHOWN);
+  const isCut = rows.length === TROUBLES_SHOWN || troubled.some(({ troubles }) => troubles.some((row) => !rows.includes(row)));
+  const where = isWhole ? "the table of machines lists" : "the page of each name lists";
+  return html`<${Panel} title="Needs attention" note="failures first">
+    <${Rows} label="troubles" rows=${rows} />
+    ${isCut && html`<p class="more">these are the first ones: ${where} more</p>`}
   <//>`;
 }
 
-// It is asked for only while it is open: a fleet may have thousands of names.
-function History({ name }) {
-  const [isOpen, setOpen] = useState(false);
-  const { value, error } = useAsked(isOpen ? `histories/${name}?held=1` : "", MACHINES_MS);
-  return html`<details class="on" onToggle=${(event) => setOpen(event.currentTarget.open)}>
-    <summary>History</summary>
-    ${value ? html`<${Activations} name=${name} report=${value} /><${Changes} name=${name} changes=${value.changes} />` : error && html`<p class="empty">${error.message}</p>`}
-  </details>`;
+function Names({ releases, filter }) {
+  const shown = releases.slice(0, NAMES_SHOWN);
+  return html`<${Panel} title="Wanted versions" note=${filter}>
+    <${Table}
+      label="releases"
+      rows=${shown}
+      keyOf=${(release) => release.name}
+      empty="No name matches."
+      columns=${[
+        ["Name", (release) => html`<${ReleaseName} name=${release.name} />`, "whole"],
+        ["State", (release) => html`<${State} state=${release.state} />`],
+        ["Version, and where it is active", (release) => html`<${Waves} release=${release} />`, "wide"],
+        ["Last change", (release) => html`<${Change} release=${release} />`, "text"],
+      ]}
+    />
+    ${shown.length < releases.length && html`<p class="more">${format.count(shown.length)} of ${format.count(releases.length)} shown: filter to see others</p>`}
+  <//>`;
 }
 
-function Activations({ name, report }) {
-  const rows = report.history.activations.map((entry, place) => ({ ...entry, place })).reverse();
-  const active = rows.find((entry) => !entry.partial);
-  const way = rows.find((entry) => !entry.partial && entry.artifact === report.rollback);
-  const remarks = (entry) =>
-    [
-      (entry === active || entry === rows[0]) && "active",
-      entry.partial && "some waves only",
-      entry.rolled_back && "rolled back",
-      entry.removed && "removed",
-      entry === way && "rollback leads here",
-    ].filter(Boolean);
-  const version = (entry) => entry.tag || format.shortId(entry.artifact);
-  return html`<${Table}
-    label=${`history of ${name}`}
-    rows=${rows}
-    keyOf=${(entry) => entry.place}
-    columns=${[
-      ["Version", (entry) => (entry.removed ? version(entry) : html`<a href=${link("transfer", entry.artifact)}>${version(entry)}</a>`), "named"],
-      ["Result", (entry) => (entry.result === "unknown" ? "unknown" : html`<${State} state=${entry.result} />`)],
-      ["Note", (entry) => remarks(entry).join(", "), "text"],
-      ["Activated", (entry) => format.ago(entry.activated_s), "number"],
-    ]}
-  />`;
+// A wave is green only if the whole release is done.
+function toneOf(release, wave) {
+  if (wave.failed) return "bad";
+  if (release.state === "done") return "good";
+  return wave.done === wave.machines ? "idle" : STATES[release.state][2];
 }
 
-function Failures({ wave, machines }) {
-  return html`<ul>
-    ${wave.failures.map(
-      (failure) => html`<li><${MachineName} machine=${machineOf(failure.id) ?? { id: failure.id }} /> <span class="why">${failure.why}</span></li>`,
-    )}
-    ${wave.failed > wave.failures.length && html`<li class="more">and ${format.count(wave.failed - wave.failures.length)} more</li>`}
+function Waves({ release }) {
+  return html`<ul class="waves">
+    ${release.waves.map((wave) => {
+      const text = `${format.count(wave.done)} of ${format.count(wave.machines)}`;
+      return html`<li key=${wave.reference}>
+        <span class="whole">
+          <a class="name" href=${link("transfer", wave.artifact)}>${wave.version || format.shortId(wave.artifact)}</a>
+          ${" "}<small>${waveCalled(release, wave)}</small>
+        </span>
+        <${Bar} part=${wave.done / Math.max(1, wave.machines)} tone=${toneOf(release, wave)} label=${text} />
+        <span>
+          ${text}${wave.failed > 0 && html`, <strong class="tone bad">${format.count(wave.failed)} failed</strong>`}
+          ${wave.away > 0 && html`, <strong class="tone warn">${format.count(wave.away)} away</strong>`}
+        </span>
+      </li>`;
+    })}
   </ul>`;
 }
 
-// The versions that machines report, which can differ from those that they should have.
-function Versions({ name, machines }) {
-  const versions = new Map();
-  for (const machine of machines.values()) {
-    const active = machine.deployment?.releases?.find((release) => release.name === name);
-    if (active) versions.set(active.tag, [...(versions.get(active.tag) ?? []), machine]);
-  }
-  return [...versions]
-    .sort((a, b) => b[1].length - a[1].length)
-    .map(
-      ([tag, on]) => html`<details class="on">
-        <summary><strong>${tag}</strong> on ${format.plural(on.length, "machine")}</summary>
-        <ul class="machines">
-          ${on.slice(0, SHOWN_MAX).map((machine) => html`<li><${MachineName} machine=${machine} zone=${machine.zone} /></li>`)}
-          ${on.length > SHOWN_MAX && html`<li class="more">and ${format.count(on.length - SHOWN_MAX)} more</li>`}
-        </ul>
-      </details>`,
-    );
+function Change({ release }) {
+  const atS = release.changed_s || Math.max(...release.waves.map((wave) => wave.published_s));
+  return html`<span title=${format.clock(atS)}>${[release.changed, format.ago(atS)].filter(Boolean).join(" ")}</span>
+    ${" "}<small class="by">by ${author(release.changed_by ?? {})}</small>`;
 }

@@ -25,9 +25,13 @@ export function Transfer({ subject, query }) {
   const before = board.previous ? ` and of ${board.previous.reference || "the one before"}` : "";
   // machines report only which share of an image they have
   const isImage = format.isImage(board.references);
+  // the cause of a failure is wanted before any chart
+  const isUrgent = board.progress.failed > 0 || board.progress.paused > 0;
+  const stragglers = html`<${Stragglers} board=${board} />`;
   return html`<main>
     <${Head} board=${board} reference=${reference} isImage=${isImage} />
     <${Figures} board=${board} isImage=${isImage} />
+    ${isUrgent && stragglers}
     ${!isImage && html`<${MapPanel} board=${board} version=${version} query=${query} />`}
     <div class=${isImage ? "stacked" : "pair"}>
       <${Panel} title="Machines done" note=${`over time, with the bound${before}`}>
@@ -40,7 +44,7 @@ export function Transfer({ subject, query }) {
     </div>
     <div class=${isImage ? "stacked" : "pair uneven"}>
       <div class="stacked">
-        <${Stragglers} board=${board} />
+        ${!isUrgent && stragglers}
         <${Notes} board=${board} />
         <${Sites} board=${board} />
         <${Zones} board=${board} />

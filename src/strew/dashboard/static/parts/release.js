@@ -1,0 +1,88 @@
+// The state of a release and of its rows: what they are called and how they are shown, on every page.
+// The fields are those of strew/api/formats/releases.py and rows.py. Machines are counted only there.
+import { link } from "../live/route.js";
+import * as format from "./format.js";
+import { html } from "./html.js";
+import { MachineName, State, Table } from "./pieces.js";
+
+// States of a release, the most urgent first.
+const STATES = ["failed", "stopped", "partial", "rolling", "done", "unused"];
+
+export const isEverywhere = ({ waves }) =>
+  waves.at(-1).wave === "100%" && waves.every((wave) => wave.artifact === waves[0].artifact);
+
+// A release is only done if one version is active on all its machines, also on those that are away.
+export function stateOfRelease(release) {
+  const { waves, troubles = [] } = release;
+  if (waves.some((wave) => wave.failed)) return "failed";
+  if (release.is_stopped) return "stopped";
+  if (troubles.some((row) => row.state !== "done")) return "partial";
+  if (!waves.some((wave) => wave.machines)) return "unused";
+  return isEverywhere(release) && waves.every((wave) => wave.done === wave.machines) ? "done" : "rolling";
+}
+
+// Releases with their `state`, the most urgent first, and else in the order of the API.
+export const urgentFirst = (releases) =>
+  releases
+    .map((release) => ({ ...release, state: stateOfRelease(release) }))
+    .sort((a, b) => STATES.indexOf(a.state) - STATES.indexOf(b.state));
+
+export function waveCalled(release, wave) {
+  if (wave.wave !== "100%") return wave.wave;
+  return release.waves.length > 1 ? "all others" : "all machines";
+}
+
+// The lower, the sooner somebody must look at a row.
+export function rankOf(row) {
+  if (row.state === "failed") return 0;
+  if (row.state === "done") return row.is_away ? 3 : 4;
+  return row.is_away || row.reason ? 1 : 2;
+}
+
+// The machine of a row, as MachineName takes it.
+export function machineIn({ id, address, host_name: name }) {
+  const [, host = "", port] = /^\[?(.*?)\]?:(\d+)$/.exec(address) ?? [];
+  return { id, name, host, port };
+}
+
+// A tag that was pushed again names two artifacts, so their ids tell them apart.
+function versionIn(row, tag, artifact) {
+  if (!tag) return format.shortId(artifact);
+  const isAmbiguous = row.active_tag === row.wanted_tag && row.active !== row.wanted;
+  return isAmbiguous ? `${tag} (${format.shortId(artifact)})` : tag;
+}
+
+export const activeIn = (row) => versionIn(row, row.active_tag, row.active) || (row.is_away ? "unknown" : "none");
+
+// The version that a machine should have, if it has another one.
+export const wantedIn = (row) => (row.wanted === row.active ? "" : versionIn(row, row.wanted_tag, row.wanted));
+
+// The state of a row, as State takes it.
+export function stateOfRow(row) {
+  if (row.state === "failed") return "failed";
+  if (row.is_away) return row.state === "done" ? "unheard" : "away";
+  return row.state === "running" ? "hook" : row.state;
+}
+
+export const heard = (row) => (row.is_away && Number.isFinite(row.heard_s) ? `${format.seconds(row.heard_s)} ago` : "");
+
+export const ReleaseName = ({ name }) => html`<a class="name" href=${link("releases", name)}>${name}</a>`;
+
+// Rows with all that they say. On the page of one machine, its name is left out.
+export function Rows({ rows, label, empty, hasMachines = true }) {
+  return html`<${Table}
+    label=${label}
+    rows=${rows}
+    keyOf=${(row) => `${row.id} ${row.name}`}
+    empty=${empty}
+    columns=${[
+      ["Name", (row) => html`<${ReleaseName} name=${row.name} />`, "whole"],
+      ["Machine", (row) => hasMachines && html`<${MachineName} machine=${machineIn(row)} />`, "label"],
+      ["State", (row) => html`<${State} state=${stateOfRow(row)} />`],
+      ["Active", (row) => html`<strong class="name">${activeIn(row)}</strong>`, "named"],
+      ["Wanted", wantedIn, "named"],
+      ["Reason", (row) => row.reason, "text"],
+      ["Last heard", heard, "number"],
+    ]}
+  />`;
+}
