@@ -24,6 +24,10 @@ WITHIN_MS = 90_000.0
 WIDE = (1280, 800)
 PHONE = (390, 844)
 
+CUT = """[document.documentElement, ...document.querySelectorAll(".table")]
+  .filter((of) => of.scrollWidth > of.clientWidth).length"""
+"""Counts the page and the tables that are wider than their place."""
+
 OUR_OWN_LOOKING = "willReadFrequently"
 """In what the browser says of a canvas that a test reads again and again."""
 
@@ -122,6 +126,12 @@ class Look:
         found = self.page.get_by_text(text).first
         found.wait_for()
         return found
+
+    def rows(self, table: str) -> list[str]:
+        """The words of each row of a table, once it has one."""
+        rows = self.page.get_by_role("table", name=table, exact=True).locator("tbody tr")
+        rows.first.wait_for()
+        return [" ".join(text.split()) for text in rows.all_inner_texts()]
 
     def chunks(self) -> dict[str, int]:
         """How much of the map has which colour."""

@@ -447,42 +447,6 @@ def test_machines_are_known_by_name_with_version_and_disk(done: Shown, chromium:
         until(lambda: socket.gethostname() in look.text("h1"), "its page")
 
 
-def test_a_rollout_has_a_row_for_each_wave(tmp_path: Path, chromium: Browser) -> None:
-    """A fleet of its own, whose first wave fails."""
-    with Fleet(tmp_path) as fleet:
-        fails = "test $STREW_TAG = 1 || { echo bad config; false; }"
-        fleet.node("one", "--layout", "releases", "--label", "wave=canary", "--run", fails)
-        fleet.node("two", "--layout", "releases")
-        fleet.knows("one", "two")
-        path = tmp_path / "app.bin"
-        for tag, more in (("1", ()), ("2", ("--stage",))):
-            path.write_bytes(tag.encode() * 1000)
-            fleet.result("push", str(path), f"app:{tag}", "--wait", *more)
-        assert fleet.run("activate", "app:2", "--waves", "canary,100%").code == 8
-        shown = Shown(fleet)
-        with looking(chromium, shown.root) as look:
-            look.go("/releases", shown.token)
-            rows = look.page.get_by_role("table", name="waves of app").locator("tbody tr")
-            rows.first.wait_for()
-            canary, others = (" ".join(text.split()) for text in rows.all_inner_texts())
-            assert canary.startswith("canary 2 ✕ failed 0 of 1 machine")
-            assert "bad config" in canary
-            assert others.startswith("all others 1 ✓ done 1 of 1 machine")
-            look.has("on 1 machine")
-            look.page.get_by_text("History", exact=True).click()
-            rows = look.page.get_by_role("table", name="history of app").locator("tbody tr")
-            rows.first.wait_for()
-            last, before = (" ".join(text.split()) for text in rows.all_inner_texts())
-            assert last.startswith("2 ✕ failed active, some waves only")
-            assert before.startswith("1 ✓ succeeded active, rollback leads here")
-            rows = look.page.get_by_role("table", name="changes of app").locator("tbody tr")
-            change = " ".join(rows.first.inner_text().split())
-            assert change.startswith("2 activated on canary fleet key from 127.0.0.1")
-            look.picture("releases")
-            look.go("/artifact/app:2")
-            look.has("Who changed app")
-
-
 def test_the_limit_of_a_site_is_shown_with_its_machine(tmp_path: Path, chromium: Browser) -> None:
     """A fleet of its own, with two sites."""
     with Fleet(tmp_path, "--zone", "hq/dc") as fleet:

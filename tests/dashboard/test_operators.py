@@ -1,28 +1,15 @@
 """What operators look at: a fleet in which one machine has failed and one is away."""
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.cli.processes import until
-from tests.dashboard.browser import PHONE, WIDE, Look, Theme, browser, looking
+from tests.dashboard.browser import CUT, PHONE, WIDE, Theme, browser, looking
+from tests.dashboard.fleets import DOMAIN, named, opened, root_of
 from tests.machines import Fleet
 from tests.packing.contents import program
-
-DOMAIN = ".rack-12.compute.eu-central.example.internal"
-
-CUT = """[document.documentElement, ...document.querySelectorAll(".table")]
-  .filter((of) => of.scrollWidth > of.clientWidth).length"""
-
-
-def named(name: str) -> tuple[str, ...]:
-    """Start a process on a machine of that name, if this user may."""
-    if os.geteuid() != 0:
-        return ()
-    script = f'echo {name}{DOMAIN} > /proc/sys/kernel/hostname; exec "$@"'
-    return ("unshare", "--uts", "sh", "-c", script, "sh")
 
 
 @pytest.fixture(scope="module")
@@ -41,21 +28,13 @@ def troubled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
         yield fleet
 
 
-def opened(fleet: Fleet, look: Look, view: str = "/") -> None:
-    printed = str(fleet.serve.event("listening")["dashboard"])
-    look.go(view, printed.partition("#token=")[2])
-
-
-def root_of(fleet: Fleet) -> str:
-    return str(fleet.serve.event("listening")["dashboard"]).partition("#token=")[0]
-
-
 def test_failed_and_away_machines_are_on_the_first_page(troubled: Fleet) -> None:
     with browser() as chromium, looking(chromium, root_of(troubled)) as look:
         opened(troubled, look)
         row = look.page.get_by_role("table", name="transfers").locator("tbody tr").first
         row.wait_for()
         look.has("1 machine away")
+        assert look.view == "/transfers", "the first page of a fleet without releases"
         text = " ".join(row.inner_text().split())
         assert "✕ failed 1 of 2 1 failed, 1 away" in text
         assert "under way" not in look.text("main")

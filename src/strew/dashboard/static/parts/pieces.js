@@ -48,6 +48,7 @@ export const STATES = {
   failed: ["✕", "failed", "bad"],
   partial: ["!", "incomplete", "warn"],
   rolling: ["→", "rolling out", "going"],
+  mixed: ["≠", "mixed", "going"],
   stopped: ["Ⅱ", "stopped", "warn"],
   unused: ["–", "no machine", "idle"],
   active: ["✓", "active", "good"],

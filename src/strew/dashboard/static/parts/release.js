@@ -6,10 +6,12 @@ import { html } from "./html.js";
 import { MachineName, State, Table } from "./pieces.js";
 
 // States of a release, the most urgent first.
-const STATES = ["failed", "stopped", "partial", "rolling", "done", "unused"];
+const STATES = ["failed", "stopped", "partial", "rolling", "mixed", "done", "unused"];
 
-export const isEverywhere = ({ waves }) =>
-  waves.at(-1).wave === "100%" && waves.every((wave) => wave.artifact === waves[0].artifact);
+// The wave of machines with the layout flat, which install the newest version, also a staged one.
+const FLAT = "flat";
+
+const isOneVersion = (waves) => waves.every((wave) => wave.artifact === waves[0].artifact);
 
 // A release is only done if one version is active on all its machines, also on those that are away.
 export function stateOfRelease(release) {
@@ -18,7 +20,10 @@ export function stateOfRelease(release) {
   if (release.is_stopped) return "stopped";
   if (troubles.some((row) => row.state !== "done")) return "partial";
   if (!waves.some((wave) => wave.machines)) return "unused";
-  return isEverywhere(release) && waves.every((wave) => wave.done === wave.machines) ? "done" : "rolling";
+  const decided = waves.filter((wave) => wave.wave !== FLAT);
+  const isPartial = decided.length > 0 && (decided.at(-1).wave !== "100%" || !isOneVersion(decided));
+  if (isPartial || waves.some((wave) => wave.done < wave.machines)) return "rolling";
+  return isOneVersion(waves) ? "done" : "mixed";
 }
 
 // Releases with their `state`, the most urgent first, and else in the order of the API.
@@ -28,6 +33,7 @@ export const urgentFirst = (releases) =>
     .sort((a, b) => STATES.indexOf(a.state) - STATES.indexOf(b.state));
 
 export function waveCalled(release, wave) {
+  if (wave.wave === FLAT) return "flat machines";
   if (wave.wave !== "100%") return wave.wave;
   return release.waves.length > 1 ? "all others" : "all machines";
 }

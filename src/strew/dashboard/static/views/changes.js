@@ -27,8 +27,9 @@ function action({ action, tag }) {
   return `activated on ${/^\d+$/.test(wave) ? `${(100 * (Number(wave) + 1)) / NUMBERS}%` : wave}`;
 }
 
-export function author({ token, token_name: name, source, key }) {
+// The short form leaves out the id of a token that has a name.
+export function author({ token, token_name: name, source, key }, { isShort = false } = {}) {
   if (!source) return key ? `signing key ${key}` : "unknown";
-  if (!token) return `${name || "fleet key"} from ${source}`;
+  if (!token || (name && isShort)) return `${name || "fleet key"} from ${source}`;
   return `${name ? `${name} (token ${token})` : `token ${token}`} from ${source}`;
 }

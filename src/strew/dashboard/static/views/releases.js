@@ -46,7 +46,7 @@ export function Releases({ subject, query }) {
 }
 
 function Summary({ releases }) {
-  const parts = ["failed", "stopped", "partial", "rolling"]
+  const parts = ["failed", "stopped", "partial", "rolling", "mixed"]
     .map((state) => [STATES[state], releases.filter((release) => release.state === state).length])
     .filter(([, many]) => many > 0);
   if (!releases.length) return "the active version of each name, on each machine";
@@ -119,5 +119,5 @@ function Waves({ release }) {
 function Change({ release }) {
   const atS = release.changed_s || Math.max(...release.waves.map((wave) => wave.published_s));
   return html`<span title=${format.clock(atS)}>${[release.changed, format.ago(atS)].filter(Boolean).join(" ")}</span>
-    ${" "}<small class="by">by ${author(release.changed_by ?? {})}</small>`;
+    ${" "}<small class="by">by ${author(release.changed_by ?? {}, { isShort: true })}</small>`;
 }
