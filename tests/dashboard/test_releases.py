@@ -62,11 +62,11 @@ def test_each_name_says_how_far_it_is_and_who_changed_it(look: Look) -> None:
     rows = {row.split()[0]: row for row in look.rows("releases")}
     assert list(rows)[::3] == ["site", "config"], "the failed one first, the healthy one last"
     assert "✕ failed 2.4 canary 0 of 1, 1 failed 2.3 all others 1 of 1" in rows["site"]
-    assert "v13 canary 1 of 1 v12 all others 1 of 1" in rows["model"]
-    assert "7 all machines 2 of 3, 1 away" in rows["api"]
+    assert "stopped v13 canary 1 of 1 v12 all others 1 of 1" in rows["model"]
+    assert "! incomplete 7 all machines 2 of 3, 1 away" in rows["api"]
     assert "✓ done 41 all machines 2 of 2" in rows["config"]
-    assert re.search(r"ago by alice from 127\.0\.0\.1$", rows["api"])
-    assert re.search(r"ago by ci from 127\.0\.0\.1$", rows["site"])
+    assert re.search(r"rollback .* ago by alice from 127\.0\.0\.1$", rows["api"])
+    assert re.search(r"activation .* ago by ci from 127\.0\.0\.1$", rows["site"])
 
 
 def test_a_name_is_not_green_while_a_machine_runs_something_else(look: Look) -> None:

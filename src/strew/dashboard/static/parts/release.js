@@ -15,7 +15,7 @@ const isOneVersion = (waves) => waves.every((wave) => wave.artifact === waves[0]
 
 // A release is only done if one version is active on all its machines, also on those that are away.
 export function stateOfRelease(release) {
-  const { waves, troubles = [] } = release;
+  const { waves, troubles } = release;
   if (waves.some((wave) => wave.failed)) return "failed";
   if (release.is_stopped) return "stopped";
   if (troubles.some((row) => row.state !== "done")) return "partial";
@@ -38,7 +38,7 @@ export function waveCalled(release, wave) {
   return release.waves.length > 1 ? "all others" : "all machines";
 }
 
-// The lower, the sooner somebody must look at a row.
+// The lower, the sooner somebody must look at a row: as urgency in rows.py, for rows of several answers.
 export function rankOf(row) {
   if (row.state === "failed") return 0;
   if (row.state === "done") return row.is_away ? 3 : 4;

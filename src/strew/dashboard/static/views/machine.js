@@ -8,7 +8,7 @@ import { Copy, curl } from "../parts/copy.js";
 import * as format from "../parts/format.js";
 import { html } from "../parts/html.js";
 import { Bar, Cause, Figure, MachineName, Panel, State, Table, Trouble, Version, Waiting } from "../parts/pieces.js";
-import { rankOf, Rows } from "../parts/release.js";
+import { Rows } from "../parts/release.js";
 
 const LOOK_MS = 1000;
 const ROWS_MS = 2000;
@@ -80,7 +80,7 @@ const total = (value, rateOf) => value.swarms.reduce((all, swarm) => all + (rate
 function Active({ id }) {
   const { value, error } = useAsked(`releases?rows=1&machine=${encodeURIComponent(id)}`, ROWS_MS);
   if (!value?.total && !error) return null;
-  const rows = (value?.rows ?? []).toSorted((a, b) => rankOf(a) - rankOf(b)).slice(0, ROWS_SHOWN);
+  const rows = (value?.rows ?? []).slice(0, ROWS_SHOWN);
   return html`<${Panel} title="Active versions">
     ${error && html`<p class="partial">${error.message}</p>`}
     <${Rows} label="active versions" rows=${rows} hasMachines=${false} />

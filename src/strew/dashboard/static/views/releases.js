@@ -56,18 +56,17 @@ function Summary({ releases }) {
 }
 
 function Troubles({ releases, isWhole }) {
-  const troubled = releases.filter((release) => release.troubles?.length);
+  const troubled = releases.filter((release) => release.troubles.length);
   if (!troubled.length) return null;
-  const byRank = (a, b) => rankOf(a) - rankOf(b);
   const rows = troubled
-    .flatMap(({ troubles }) => troubles.toSorted(byRank).slice(0, isWhole ? TROUBLES_SHOWN : TROUBLES_OF_NAME))
-    .sort(byRank)
+    .flatMap(({ troubles }) => troubles.slice(0, isWhole ? TROUBLES_SHOWN : TROUBLES_OF_NAME))
+    .sort((a, b) => rankOf(a) - rankOf(b))
     .slice(0, TROUBLES_SHOWN);
-  const isCut = rows.length === TROUBLES_SHOWN || troubled.some(({ troubles }) => troubles.some((row) => !rows.includes(row)));
+  const total = troubled.reduce((sum, release) => sum + release.trouble_count, 0);
   const where = isWhole ? "the table of machines lists" : "the page of each name lists";
   return html`<${Panel} title="Needs attention" note="failures first">
     <${Rows} label="troubles" rows=${rows} />
-    ${isCut && html`<p class="more">these are the first ones: ${where} more</p>`}
+    ${rows.length < total && html`<p class="more">${format.count(rows.length)} of ${format.count(total)} shown: ${where} more</p>`}
   <//>`;
 }
 
@@ -116,8 +115,10 @@ function Waves({ release }) {
   </ul>`;
 }
 
+// Nouns, because "rolled back" would be read of the version beside it.
+const CHANGES = { published: "push", activated: "activation", "rolled back": "rollback" };
+
 function Change({ release }) {
-  const atS = release.changed_s || Math.max(...release.waves.map((wave) => wave.published_s));
-  return html`<span title=${format.clock(atS)}>${[release.changed, format.ago(atS)].filter(Boolean).join(" ")}</span>
-    ${" "}<small class="by">by ${author(release.changed_by ?? {}, { isShort: true })}</small>`;
+  return html`<span title=${format.clock(release.changed_s)}>${CHANGES[release.changed]} ${format.ago(release.changed_s)}</span>
+    ${" "}<small class="by">by ${author(release.changed_by, { isShort: true })}</small>`;
 }
