@@ -71,6 +71,18 @@ def test_a_rollback_continues_one_that_has_not_succeeded(fleet: Fleet, flags: tu
     assert second.code == 0 and "returning to app:3, which was rolled back" in second.err
 
 
+def test_a_continued_rollback_runs_the_failed_hook_of_a_flat_machine_again(fleet: Fleet) -> None:
+    sick, runs = fleet.folder / "sick", fleet.folder / "runs"
+    fleet.node("flat", "--run", f"echo $STREW_TAG >> {runs}; test ! -e {sick}")
+    fleet.knows("flat")
+    release(fleet, "1", "2")
+    sick.touch()
+    assert wait_for(fleet, "rollback", "app:2")[0] == 8
+    sick.unlink()
+    assert wait_for(fleet, "rollback", "app:2")[0] == 0
+    assert runs.read_text().split() == ["1", "2", "1", "1"]
+
+
 @pytest.mark.parametrize("after_s", [0.0, 0.005, 0.015, 2.0])
 def test_two_rollbacks_at_once_go_one_step(fleet: Fleet, after_s: float) -> None:
     machine = node(fleet, "one")

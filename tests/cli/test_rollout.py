@@ -95,7 +95,7 @@ class Tracker(NodeClient):
     async def nodes(self, *, deployments: bool = False) -> list[NodeReport]:
         return [machine(1)]
 
-    async def publish(self, name: Name, artifact: ArtifactId) -> Publication:
+    async def publish(self, name: Name, artifact: ArtifactId, *_: object) -> Publication:
         return Publication(
             reference=str(name),
             artifact=artifact,

@@ -126,7 +126,7 @@ def test_transfers_tell_the_active_version_from_the_others(look: Look) -> None:
     look.has("rolled back")
     rows = {row.split()[0]: row for row in look.rows("transfers")}
     assert "← rolled back" in rows["api:8"] and "wanted on all machines" in rows["api:7"]
-    assert "✓ active" in rows["config:41"] and "wanted on canary" in rows["model:v13"]
+    assert "✓ active" in rows["config:41"] and "active on canary" in rows["model:v13"]
     green = look.page.get_by_role("table", name="transfers").locator("tr:has(.good)")
     assert [text.split()[0] for text in green.all_inner_texts()] == ["config:41"]
 

@@ -45,7 +45,7 @@ from strew.node import Obtain
 from strew.protocol.messages import StateChanged
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Publication, is_withdrawn
-from strew.protocol.releases import is_pointer
+from strew.protocol.releases import is_active_name, is_pointer
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.values import StoredArtifact
@@ -171,6 +171,8 @@ class Follower:
         if self._activator is None:
             if not is_pointer(record.reference):
                 self._hooks.pushed(record.name, record)
+            elif is_active_name(record.reference):
+                self._hooks.activated(record.name, record)
         elif is_pointer(record.reference):
             self._activator.on_name(record, self._followed())
             if record.artifact in self._swarms:

@@ -279,6 +279,15 @@ class Hooks:
                 name = parse_name(record.reference)
             self.installed(place, name, newest, installed.path, pushed=record)
 
+    def activated(self, place: str, pointer: Publication) -> None:
+        """A pointer was published, on a machine with the layout `flat`. The first one after a push
+        belongs to that push. A further one counts as `pushed`."""
+        installed = self._installed.get(place)
+        before = installed.record if installed is not None else pointer
+        is_later = before.version < pointer.version and before.published_s != pointer.published_s
+        if is_later and before.reference == pointer.reference:
+            self.pushed(place, pointer)
+
     def correct_reports(self) -> None:
         """Report again each hook that has failed or not ended, if its version counts as done. That
         happens when the version's swarm is opened anew, as after a restart or a repair."""

@@ -15,7 +15,7 @@ from strew.client.connection import Found, connected, resolve
 from strew.client.fleet.addresses import with_addresses
 from strew.client.fleet.away import away_facts, away_from
 from strew.client.fleet.board_stream import fetch_board
-from strew.client.fleet.of_name import report_for
+from strew.client.fleet.of_name import is_in_hook, report_for
 from strew.client.fleet.sites import ASKED_MAX, Site, ask_for_sites, sites_of, with_sites
 from strew.content.image import Image, parse_image
 from strew.content.reference import Link, Name, Reference, parse_name, parse_reference
@@ -185,12 +185,11 @@ def _with_hooks(report: SwarmReport, rows: Iterable[ReleaseRow]) -> SwarmReport:
 
 def _with_hook(node: SwarmNode, row: ReleaseRow) -> SwarmNode:
     """What a machine reports of its files, such as a repair, comes before its hook."""
-    is_in_hook = node.reason == HOOK_RUNS or node.reason.startswith(HOOK_FAILED)
-    if row.is_away or not (is_in_hook or node.state == "seeding"):
+    if row.is_away or not (is_in_hook(node) or node.state == "seeding"):
         return node
     if row.state == "done":
         done = replace(node, state="seeding", reason="", cause="", why="", remedy="")
-        return done if is_in_hook else node
+        return done if is_in_hook(node) else node
     if row.state == "failed":
         reason = row.reason.replace(reworded(HOOK_FAILED), HOOK_FAILED, 1)
         return replace(node, state="failed", reason=reason, done_s=None)

@@ -4,6 +4,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -164,6 +165,14 @@ class Pushing:
                 tracker, self.name, artifact, raw, self.signatory, self.out, begun_s
             )
             self.published, self.new_bytes, self.saved_bytes = published, new_bytes, saved_bytes
+        # machines have heard of the version, so the push must not end half-way
+        await waiting.retrying(partial(self._conclude, tracker, notice, artifact), (NoAnswerError,))
+        return self.published
+
+    async def _conclude(
+        self, tracker: NodeClient, notice: UploadNotice, artifact: ArtifactId
+    ) -> None:
+        """The steps after the publication, which can be repeated."""
         await notice.give_priority(artifact)  # it may have been pushed in the background before
         # asked again: a machine that came during the upload would activate no version by itself
         checked = await check(tracker, self.name, Path(self.name.name), 0, self.signatory)
@@ -179,7 +188,6 @@ class Pushing:
             if self.activation is not None:
                 self.activation.rollout.pointing.client = self.tracker
             self.activates = False
-        return self.published
 
 
 async def until_answered(work: Callable[[], Awaitable[_T]], out: Listener) -> _T:

@@ -1,6 +1,7 @@
 """Makes a version that is already on the machines the active one, wave by wave."""
 
 import asyncio
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 
 from strew import clocks
 from strew.api.client.client import NodeClient
+from strew.api.formats.values import NodeReport
 from strew.client.connection import Deadline, Reached, connected
 from strew.client.fleet import waiting
 from strew.client.fleet.away import away_from, away_text, finish
@@ -139,7 +141,7 @@ class _Waves:
             if progress.has_failed:
                 self._rollout.warn_of_unknown(out)
                 facts |= {"waves": reports, "complete": False}
-                raise await self._stop(wave, progress, len(readiness.nodes), facts)
+                raise await self._stop(wave, progress, self._count(readiness.nodes), facts)
         self._rollout.warn_of_unknown(out)
         self._note_left_behind(present, waves)
         known = {node.id for node in readiness.nodes}
@@ -147,6 +149,10 @@ class _Waves:
         await pointing.save_result(out, has_succeeded=not (away and request.fail_if_away))
         facts |= {"waves": reports, "complete": waves[-1].tag == CURRENT}
         return finish(out, facts, away, str(name), fails_if_away=request.fail_if_away)
+
+    def _count(self, nodes: Iterable[NodeReport]) -> int:
+        """The number of these machines, without those that were forgotten meanwhile."""
+        return sum(node.id not in self._rollout.forgotten for node in nodes)
 
     def _left(self) -> str:
         """The version that this rollout replaces; empty if there is none."""
@@ -280,7 +286,8 @@ class _Waves:
         self._limit.reached = partial(rollout.reached, "" if is_only else wave.rule.text)
         progress = await rollout.wait(record, awaited, tolerance, tag=wave.tag, out=self._out)
         if not progress.has_failed:
-            self._out.line(_summary(self._name, wave, progress, is_only=is_only))
+            members = self._count(wave.members)
+            self._out.line(_summary(self._name, wave, members, progress, is_only=is_only))
             if following is None:
                 return progress, present
             was_done = not rollout.pointing.has_published(record) and done >= progress.done
@@ -366,9 +373,9 @@ class _Waves:
         return f"; rolled back: {back.summary}"
 
 
-def _summary(name: Name, wave: Wave, progress: WaveProgress, *, is_only: bool) -> str:
-    if not wave.members and not progress.total:
+def _summary(name: Name, wave: Wave, members: int, progress: WaveProgress, *, is_only: bool) -> str:
+    if not members and not progress.total:
         return f"{name} is the current version; no machine follows it with --layout releases"
     where = "" if is_only else f"wave {wave.rule.text}: "
-    total = max(progress.total, len(wave.members))
+    total = max(progress.total, members)
     return f"{where}{name} is active on {progress.done} of {total} machines"

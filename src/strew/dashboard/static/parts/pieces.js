@@ -39,6 +39,7 @@ export function Version({ version }) {
 export const STATES = {
   seeding: ["✓", "has it", "good"],
   done: ["✓", "done", "good"],
+  partly: ["✓", "active", "idle"],
   succeeded: ["✓", "succeeded", "good"],
   fetching: ["↓", "fetching", "going"],
   running: ["↓", "under way", "going"],

@@ -39,7 +39,9 @@ function roleOf(artifact, release, report) {
   if (waves.length) {
     const state = stateOfRelease(release);
     if (state === "done") return { state: "active" };
-    return { state, name: release.name, note: `wanted on ${waves.map((wave) => waveCalled(release, wave)).join(", ")}` };
+    const where = waves.map((wave) => waveCalled(release, wave)).join(", ");
+    const isActive = waves.every((wave) => wave.done === wave.machines);
+    return { state: isActive ? "partly" : state, name: release.name, note: `${isActive ? "on" : "wanted on"} ${where}` };
   }
   const last = report?.history.activations.findLast((entry) => artifact.startsWith(entry.artifact));
   return { state: last?.rolled_back ? "undone" : "inactive" };
