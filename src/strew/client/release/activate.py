@@ -27,7 +27,7 @@ from strew.client.release.wave_progress import (
     overtaken_error,
     releases_of,
 )
-from strew.client.release.waves import Share, WaveRule, is_in_wave
+from strew.client.release.waves import Share, WaveRule, is_in_wave, keeps_versions
 from strew.client.release.way_back import Rollback
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
@@ -251,6 +251,7 @@ class _Waves:
         pointing, artifact, out = self._rollout.pointing, self._artifact, self._out
         members = [node for node in present.nodes if is_in_wave(node, wave.tag)]
         failed, done = hook_results(members, self._name.name, artifact)
+        await self._repeat_flat_hooks(members)
         while True:
             state = await pointing.state(out)
             known, before = await pointing.pointers(), state.history
@@ -267,6 +268,16 @@ class _Waves:
         if is_trial or before.active is not before.last:
             await pointing.save_activation(replace(before, trial=is_trial), out)
         return _Begun(record, before, done)
+
+    async def _repeat_flat_hooks(self, members: list[NodeReport]) -> None:
+        """A machine with the layout flat takes the first `current` of a version for a part of its
+        push. So a hook that has failed there runs again only if the version is published again."""
+        name, pointing = self._name, self._rollout.pointing
+        flat = (node for node in members if not keeps_versions(node))
+        if is_pointer(str(name)) or not hook_results(flat, name.name, self._artifact)[0]:
+            return
+        if in_force(await pointing.pointers(), CURRENT, self._artifact) is None:
+            await pointing.publish(name.tag)
 
     async def _follow(
         self,
