@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
 from strew.discovery.announce.patterns import follower_of, name_of
-from strew.protocol.releases import HOOK_FAILED, HOOK_RUNS
+from strew.protocol.releases import HOOK_FAILED, HOOK_RUNS, reworded
 
 
 async def report_for(
@@ -32,9 +32,44 @@ async def report_for(
     for node in report.nodes:
         machine = followers.get(node.id)
         if machine and is_in_hook(node) and _is_for_others(machine, name, report.summary.artifact):
-            node = replace(node, state="seeding", reason="", cause="", why="", remedy="")
+            node = seeding(node)
         nodes.append(replace(node, follows=machine is not None))
     return replace(report, nodes=tuple(nodes))
+
+
+async def with_failed_hooks(report: SwarmReport, client: NodeClient) -> SwarmReport:
+    """The report with the reasons of failed hooks. Gossip does not carry them, so the machines are
+    asked if one has failed without a reason."""
+    unexplained = {node.id for node in report.nodes if node.state == "failed" and not node.reason}
+    if not unexplained:
+        return report
+    reasons = {
+        machine.id: as_reported(release.line)
+        for machine in await client.nodes(deployments=True)
+        if machine.id in unexplained and machine.deployment is not None
+        for release in (*machine.deployment.failures, *machine.deployment.releases)
+        if release.artifact == report.summary.artifact and release.state == "failed"
+    }
+    nodes = (
+        replace(node, reason=reasons[node.id], why="", remedy="") if node.id in reasons else node
+        for node in report.nodes
+    )
+    return replace(report, nodes=tuple(nodes))
+
+
+def without_hooks(report: SwarmReport) -> SwarmReport:
+    """The report of the files alone: a machine has them, whatever becomes of their hook."""
+    return replace(report, nodes=tuple(seeding(n) if is_in_hook(n) else n for n in report.nodes))
+
+
+def seeding(node: SwarmNode) -> SwarmNode:
+    """A machine as one that has the files, and nothing to report."""
+    return replace(node, state="seeding", reason="", cause="", why="", remedy="")
+
+
+def as_reported(reason: str) -> str:
+    """The reason of a row in the words of a transfer's report."""
+    return reason.replace(reworded(HOOK_FAILED), HOOK_FAILED, 1)
 
 
 def is_in_hook(node: SwarmNode) -> bool:

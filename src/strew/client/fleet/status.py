@@ -15,7 +15,13 @@ from strew.client.connection import Found, connected, resolve
 from strew.client.fleet.addresses import with_addresses
 from strew.client.fleet.away import away_facts, away_from
 from strew.client.fleet.board_stream import fetch_board
-from strew.client.fleet.of_name import is_in_hook, report_for
+from strew.client.fleet.of_name import (
+    as_reported,
+    is_in_hook,
+    report_for,
+    seeding,
+    with_failed_hooks,
+)
 from strew.client.fleet.sites import ASKED_MAX, Site, ask_for_sites, sites_of, with_sites
 from strew.content.image import Image, parse_image
 from strew.content.reference import Link, Name, Reference, parse_name, parse_reference
@@ -25,7 +31,7 @@ from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, 
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_address, is_image_name, is_name_of
 from strew.protocol.publication import Publication
-from strew.protocol.releases import HOOK_FAILED, HOOK_RUNS, Release, reworded
+from strew.protocol.releases import HOOK_RUNS, Release
 from strew.settings.settings import Settings
 from strew.telemetry.places import Place
 from strew.telemetry.view import MachineRow, TransferSummary
@@ -132,6 +138,9 @@ async def transfer_status(
     rows = {row.id: row for row in watched.machines}
     is_shared = _is_shared(found.reference, report)
     whole = {node.id: (node.state, node.reason) for node in report.nodes}
+    if not trackerless:
+        with suppress(DeniedError):  # a token that may not list the machines
+            report = await with_failed_hooks(report, client)
     if is_shared:
         report = await _only_of(found.reference, report, client, trackerless=trackerless)
     of_name = [] if trackerless else await _rows(client, found.reference)
@@ -188,11 +197,9 @@ def _with_hook(node: SwarmNode, row: ReleaseRow) -> SwarmNode:
     if row.is_away or not (is_in_hook(node) or node.state == "seeding"):
         return node
     if row.state == "done":
-        done = replace(node, state="seeding", reason="", cause="", why="", remedy="")
-        return done if is_in_hook(node) else node
+        return seeding(node) if is_in_hook(node) else node
     if row.state == "failed":
-        reason = row.reason.replace(reworded(HOOK_FAILED), HOOK_FAILED, 1)
-        return replace(node, state="failed", reason=reason, done_s=None)
+        return replace(node, state="failed", reason=as_reported(row.reason), done_s=None)
     return replace(node, state="fetching", reason=HOOK_RUNS, done_s=None)
 
 
