@@ -83,6 +83,27 @@ def test_a_continued_rollback_runs_the_failed_hook_of_a_flat_machine_again(fleet
     assert runs.read_text().split() == ["1", "2", "1", "1"]
 
 
+def test_a_job_can_stage_a_version_again_whose_hook_has_failed(fleet: Fleet) -> None:
+    node(fleet, "one")
+    (fleet.folder / "one.sick").touch()
+    assert push(fleet, "1", "1", "--stage") == 0
+    assert wait_for(fleet, "activate", "app:1")[0] == 8
+    (fleet.folder / "one.sick").unlink()
+    assert push(fleet, "1", "1", "--stage") == 0
+    assert wait_for(fleet, "activate", "app:1")[0] == 0
+
+
+def test_the_first_activation_runs_the_failed_hook_of_a_flat_machine_again(fleet: Fleet) -> None:
+    sick, runs = fleet.folder / "sick", fleet.folder / "runs"
+    fleet.node("flat", "--run", f"echo $STREW_TAG >> {runs}; test ! -e {sick}")
+    fleet.knows("flat")
+    sick.touch()
+    assert push(fleet, "1", "1") == 8
+    sick.unlink()
+    assert wait_for(fleet, "activate", "app:1")[0] == 0
+    assert runs.read_text().split() == ["1", "1"]
+
+
 @pytest.mark.parametrize("after_s", [0.0, 0.005, 0.015, 2.0])
 def test_two_rollbacks_at_once_go_one_step(fleet: Fleet, after_s: float) -> None:
     machine = node(fleet, "one")

@@ -16,7 +16,7 @@ from strew.client.connection import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
 from strew.client.fleet.away import Retirements, away_from, finish
-from strew.client.fleet.of_name import report_for
+from strew.client.fleet.of_name import report_for, with_failed_hooks, without_hooks
 from strew.client.fleet.sites import limit_lines
 from strew.client.fleet.status import limited_sites
 from strew.client.naming import PublishedName
@@ -301,6 +301,8 @@ class FleetWait:
         """Ask for a report of the swarm, and apply it as of the time of the request."""
         nodes, asked_s = self._nodes, self._now()
         report = await client.swarm(self._artifact)
+        if self._pushing.stages:  # the files may be active already, by an earlier activation
+            report = without_hooks(await with_failed_hooks(report, client))
         report = await report_for(str(self._name), report, client, pointer=self._pointer)
         listed = [node for node in report.nodes if node.follows or node.id in nodes.machines]
         await self._retirements.update(client, listed)
