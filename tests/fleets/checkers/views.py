@@ -188,7 +188,11 @@ class _Look:
     def _table(self, releases: list[Json], text: str) -> None:
         shown = {(row["RELEASE"], row.get("WAVE")): row for row in table_in(text, "RELEASE")}
         waves = {(r["name"], wave["wave"]): wave for r in releases for wave in r["waves"]}
-        self.expect("view-text", shown.keys() == waves.keys(), f"{[*waves]} are shown as {shown}")
+        pushed = [name for name in self._records if not self._pointers(name)]
+        holds = {key for key in shown if key[0] not in pushed} == waves.keys()
+        self.expect("view-text", holds, f"{[*waves]} are shown as {shown}")
+        for name in (name for name in pushed if name in self._facts):
+            self._pushed_only(name, any(key[0] == name for key in shown))
         for key in (key for key in waves if key in shown):
             row, wave = shown[key], waves[key]
             holds = (
@@ -198,6 +202,15 @@ class _Look:
                 and row.get("AWAY", "-") == str(wave.get("away") or "-")
             )
             self.expect("view-text", holds, f"status shows {wave} as {row}")
+
+    def _pushed_only(self, name: str, is_shown: bool) -> None:
+        """Such a name is listed while a machine has failed or is stuck, and never in the JSON."""
+        facts = self._wanting(name)
+        states = [(fact, fact.states(fact.wanted.files)) for fact in facts]
+        must = any(own == {"failed"} or fact.is_blocked for fact, own in states)
+        may = any("failed" in own or ("pending" in own and not f.is_away) for f, own in states)
+        text = f"{_told(facts)}; but status {'lists' if is_shown else 'does not list'} {name}"
+        self.expect("view-text", may if is_shown else not must, text)
 
     # --- releases --------------------------------------------------------------------------------
 

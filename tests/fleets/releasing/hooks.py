@@ -45,7 +45,7 @@ class Hooks:
         content = fleet.records.contents.setdefault(artifact, self._installed.active(machine, name))
         self.runs.append(run := Run(machine, name, content.about, fleet.now))
         run.has_failed = conditions.machines[machine].is_sick or (name, run.build) in conditions.bad
-        takes_s = self._rng.choice((0.3, 0.3, 0.6, 1.5))
+        takes_s = self._rng.choice((0.1, 0.1, 0.1, 0.3, 0.3, 1.0))
         if self.fails_once == machine:
             run.has_failed, self.fails_once = True, ""
         if self.is_slow_once == machine:

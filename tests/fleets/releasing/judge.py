@@ -17,7 +17,7 @@ from tests.fleets.records import Command
 from tests.fleets.releasing.hooks import SLOW_S, Hooks
 from tests.fleets.releasing.model import Conditions, Course, Result, State, courses
 
-QUIET_S = 1.0
+QUIET_S = 0.5
 """A fleet is at rest if no hook has run and no link has changed for this long."""
 
 SETTLES_S = 20.0
@@ -28,7 +28,7 @@ CUT_CODES = (10, 130, -2, -9)
 
 
 def was_cut(command: Command) -> bool:
-    return command.may_be_cut and command.code in CUT_CODES
+    return bool({"signal", "deadline_s"} & {*command.arguments}) and command.code in CUT_CODES
 
 
 def result_of(command: Command) -> dict[str, Any]:
@@ -125,7 +125,7 @@ class Judge:
                 is_right = any(not (self._wrong_disks(c) or self._wrong_hooks(c)) for c in left)
                 if is_right or fleet.now >= max(began_s, last_s) + within_s:
                     return
-            time.sleep(0.25)
+            time.sleep(0.1)
 
     def _active(self, machine: str, name: str) -> str | None:
         content = self._installed.active(machine, name)
@@ -196,7 +196,7 @@ class Judge:
         for machine in result.failed:
             if self._fleet.hosts[machine].address not in said:
                 return f"does not name {machine}"
-        count = f"is active on {result.done} of {len(result.awaited)} machines"
+        count = f"is active on {result.done} of {len(result.awaited) + result.excused} machines"
         return f"does not say '{count}'" * (count not in said and not self._away())
 
     def _away(self) -> set[str]:

@@ -31,7 +31,8 @@ class Machines(Faults):
     ) -> None:
         super().__init__(fleet, installed)
         self._judge, self._machines = judge, conditions.machines
-        self._backup = fleet.world.folder / "backup"
+        self._unsaved = conditions.unsaved
+        self._backup, self._backed_up = fleet.world.folder / "backup", set[str]()
         self._restored_s = -RETURNS_S
         self.full = ""
         """The machine whose disk is full."""
@@ -142,8 +143,12 @@ class Machines(Faults):
                     return True
         return False
 
+    def _pushed(self) -> set[str]:
+        return {content.about for content in self._fleet.records.contents.values() if content}
+
     def back_up(self) -> None:
         self._judge.note("backup")
+        self._backed_up = self._pushed()
         shutil.rmtree(self._backup, ignore_errors=True)
         with self._stopping("restart", "tracker1") as host:
             self.stop(host)
@@ -162,4 +167,5 @@ class Machines(Faults):
             for machine in filter(self._is_running, self._machines):
                 threading.Thread(target=self.pause, args=(machine, nodes_take_s)).start()
         self._restored_s = self._fleet.now
+        self._unsaved |= self._pushed() - self._backed_up
         time.sleep(1.0)

@@ -116,6 +116,8 @@ class Result:
     left: str | None = None
     awaited: frozenset[str] = frozenset()
     is_alone: bool = True
+    excused: int = 0
+    """So many other machines lack the version, which a quorum allows."""
 
     @property
     def done(self) -> int:
@@ -138,6 +140,8 @@ class Conditions:
     """The names and builds whose hook fails on all machines."""
     fails_once: str = ""
     """The machine whose next hook fails."""
+    unsaved: set[str] = field(default_factory=set)
+    """The builds whose files a restored tracker has not found in its backup."""
 
 
 class Course:
@@ -313,15 +317,17 @@ class Course:
         state, build = self.state, self.state.tags.get(tag)
         if build is None:
             return Result(NOT_FOUND)
+        if self._are_files_gone(build):
+            return Result(NOT_FOUND)
         if refusal := self._refusal(build, waves, quorum):
             return refusal
         left, reached = state.current, set[str]()
         had_ended = build == state.current and not state.is_rolling_out
         for word in waves:
-            members = self._begin_wave(word, build)
+            meant = self._begin_wave(word, build)
             state.is_rolling_out = not had_ended
             self._point()
-            members = [machine for machine in members if build not in machine.lacks]
+            members = [machine for machine in meant if build not in machine.lacks]
             failed, new = self._failed(members, build), _names(members) - reached
             reached |= new
             if len(failed) > max_failed or (word != "100%" and new and new <= failed):
@@ -337,7 +343,8 @@ class Course:
         if state.rollback and code == 0:
             state.rollback.has_succeeded = True
         left = left if left != build else None
-        return Result(code, build, failed=failed, left=left, awaited=_names(members))
+        result = Result(code, build, failed=failed, left=left, awaited=_names(members))
+        return replace(result, excused=len(meant) - len(members))
 
     def _refusal(self, build: str, waves: Sequence[str], quorum: int | None) -> Result | None:
         running = self._followers()
@@ -383,7 +390,7 @@ class Course:
         target = None
         if undoes and not had_ended:
             target = state.current if state.is_partial else self._before_rollout()
-        if target is None:
+        if target is None or self._are_files_gone(target):
             # whether a rollout has ended that has reached all machines, and has failed there
             state.is_rolling_out &= word != "100%" or self.maybe()
             return Result(PARTIAL, build, words + ("not rolled back",) * undoes)
@@ -416,6 +423,13 @@ class Course:
             elif not (self._may_be_forgotten(entry) and self.maybe()):
                 return entry.build
         return None
+
+    def _are_files_gone(self, build: str) -> bool:
+        """A machine with the layout flat has only its active version."""
+        stores = (
+            not m.is_flat or self.state.active.get(m.name) == build for m in self._followers()
+        )
+        return build in self._conditions.unsaved and not any(stores) and self.maybe()
 
     def _may_be_forgotten(self, entry: Activation) -> bool:
         """Only good versions push a good one out of the history."""
@@ -454,13 +468,12 @@ class Course:
             if entries and entries[-1].is_rolled_back:
                 return Result(0, words=("was rolled back already",))
             return Result(NOT_FOUND)
-        elif not (tag or further) and (newer := self._newer()):
-            words = ("returning to", "which was rolled back")
-            self._go_back(newer, is_return=True)
-        elif target := self._way_back():
-            self._go_back(target)
         else:
-            return Result(NOT_FOUND)
+            newer = None if tag or further else self._newer()
+            if not (target := newer or self._way_back()) or self._are_files_gone(target):
+                return Result(NOT_FOUND)
+            words = ("returning to", "which was rolled back") * bool(newer)
+            self._go_back(target, is_return=bool(newer))
         self._point(is_last=True)
         failed = self._failed(self._followers(), state.current)
         code = self._code(bool(failed), fails_if_away)

@@ -41,7 +41,6 @@ class _Author:
         self._traits = rng.sample(TRAITS, rng.randint(3, 6))
         self._nodes, self._joiners = shape.node_names, list(JOINERS)
         self._has_two_names = "two names" in self._traits and not self._is_flat("node1")
-        self._has_slow_hook = rng.random() < 0.12
         self._is_steady = False
         """No machine comes or goes, because a backup would not know of it."""
         self.steps: list[Step] = []
@@ -83,8 +82,6 @@ class _Author:
                 how = {"cut": rng.choice((signal, signal, {"deadline_s": after_s}))}
             elif self._has("hiccups", 0.3):
                 how = {"fails_once": rng.choice(self._nodes)}
-            elif self._has_slow_hook and not given.get("stages") and self._maybe(0.15):
-                how, self._has_slow_hook = {"is_slow": rng.choice(self._nodes)}, False
         self._add(kind, name=name, how=how, **given)
         if self._maybe(0.75 if {"cut", "fails_once"} & {*how} else 0.0) or self._has(
             "repeats", 0.3
@@ -141,6 +138,16 @@ class _Author:
         else:
             given["further"] = further
         self._command("rollback", name, how, **given)
+        if self._maybe(0.5):  # where one leads depends on the one before it
+            self.roll_back(name)
+
+    def begin(self) -> None:
+        """A slow hook comes early, when the minutes that it takes cost least."""
+        for _ in range(self._rng.randint(2, 3)):
+            self._add("push", name="app", how={})
+        if self._maybe(0.04):
+            slow = {"is_slow": self._rng.choice(self._nodes)}
+            self._command(self._rng.choice(("push", "push", "rollback")), "app", slow)
 
     # --- machines --------------------------------------------------------------------------------
 
@@ -184,7 +191,7 @@ class _Author:
             if self._maybe(0.6):
                 self._add("repeat", name="app", how={})
         elif self._has("absence", 0.25):
-            self._add("leave", machine=self._spare(), is_orderly=self._maybe(0.8))
+            self._add("leave", machine=self._spare(), is_orderly=self._maybe(0.9))
             self.work(rng.randint(1, 3))
             self._add("look")
             self._add("come_back")
@@ -224,7 +231,7 @@ def draw_plan(seed: int, *, has_tags: bool = True) -> Plan:
     rng = random.Random(f"releasing {seed}")
     shape = draw_shape(rng)
     author, length = _Author(rng, shape, has_tags=has_tags), rng.randint(24, 40)
-    author.steps += [Step("push", {"name": "app", "how": {}})] * rng.randint(1, 3)
+    author.begin()
     while len(author.steps) < length:
         author.episode()
     return Plan(seed, shape, dict(enumerate(author.steps)))
