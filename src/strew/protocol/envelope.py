@@ -58,7 +58,7 @@ DECODED_MAX: Final = 1024
 _FORGOTTEN_NAME: Final = "strew.forgotten"
 _OWN_NAMES: Final = tuple(f"{name}:" for name in (*RECORD_NAMES, _FORGOTTEN_NAME))
 
-_REFERENCES: Final[dict[type[FleetRecord], str]] = {
+_REFERENCES: Final[dict[type, str]] = {
     SavedHistory: "{}:strew.history",
     Page: "{}:strew.history.",
     Revocation: REVOKED_NAME + ":{}",
@@ -107,7 +107,7 @@ _CHANGE: Final = re.compile(
 """Action, unix seconds, artifact, tag, token, its name, and source. The longest one fits a page."""
 
 
-def reference_for(kind: type[FleetRecord], subject: str = "") -> str:
+def reference_for(kind: type, subject: str = "") -> str:
     """Where the record about a token, a peer, a key or a NAME is. A page adds its number."""
     return _REFERENCES[kind].format(subject)
 

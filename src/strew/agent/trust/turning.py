@@ -108,7 +108,8 @@ class Turning:
 
     def _reasons(self) -> tuple[Publication, ...]:
         names = self._names.by_gossip()
-        found = [signed.envelope for signed in (*names.of_kind(Eviction), *names.of_kind(Lock))]
+        found = [eviction.envelope for eviction in names.of_kind(Eviction)]
+        found += [lock.envelope for lock in names.of_kind(Lock)]
         return tuple(sorted(found, key=lambda record: record.published_s)[-REASONS_MAX:])
 
     async def ask(self, known: KnownTokens, trackers: list[NodeClient]) -> None:
