@@ -153,6 +153,15 @@ FOUND: dict[str, list[Plan]] = {
         Step("kill", {"machine": "tracker2", "for_s": 12.0, "disk_calls": 0}, 0.0, True),
         Step("lose_data", {"machine": "node1"}),
     ),
+    "a push outlasts an outage that begins with its publication": [
+        plan
+        for kind in ("pause", "kill")
+        for plan in plans(
+            Shape(nodes=1),
+            Step("outage", {"kind": kind, "machine": "tracker1", "for_s": 15.0}, overlaps=True),
+            push(1, SMALL, by_python=False),
+        )
+    ],
     "two stop signals at once": plans(Shape(disk_call_s=0.005), _RESTART, _RESTART),
 }
 

@@ -3,10 +3,11 @@ result."""
 
 import asyncio
 import math
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from functools import partial
 from statistics import median
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -37,6 +38,8 @@ from strew.protocol.prefetches import is_image_name
 from strew.protocol.releases import CURRENT, is_active_name
 from strew.settings.quantity import format_duration
 from strew.tasks import Tasks
+
+_T = TypeVar("_T")
 
 POLL_S: Final = 1.0
 POLL_S_PER_NODE: Final = 0.005
@@ -164,8 +167,14 @@ class FleetWait:
     async def _away(self) -> list[NodeReport]:
         """The followers that are away, and not among the expected nodes."""
         name, known = str(self._name), self._nodes.machines
-        return await self._pushing.at_tracker(
+        return await self._ask(
             lambda tracker: away_from(tracker, name, known, pointer=self._pointer)
+        )
+
+    async def _ask(self, request: Callable[[NodeClient], Awaitable[_T]]) -> _T:
+        """A request before or after the transfer, which outlasts an outage as its reports do."""
+        return await self._pushing.at_tracker(
+            lambda tracker: waiting.retrying(partial(request, tracker))
         )
 
     async def _save_failure(self) -> None:
@@ -192,7 +201,7 @@ class FleetWait:
         """Show the transfer until it is over. Returns its last report, and how many times its size
         the origin has sent."""
         pushing, nodes, artifact, out = self._pushing, self._nodes, self._artifact, self._out
-        first = await pushing.at_tracker(self._update)
+        first = await self._ask(self._update)
         if first.returning_s:
             out.note(returning_note(first))
         try:
