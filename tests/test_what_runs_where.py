@@ -131,6 +131,16 @@ def test_equal_files_have_the_hook_of_each_name(fleet: Fleet, layout: str) -> No
     assert counts("trial:1") == (0, 1)
 
 
+def test_a_version_without_a_tag_does_not_take_that_of_another_name(fleet: Fleet) -> None:
+    runs = fleet.folder / "runs"
+    fleet.node("one", *SIDE_BY_SIDE, "--run", f"echo $STREW_NAME:$STREW_TAG >> {runs}", follow="*")
+    fleet.knows("one")
+    assert [push(fleet, name, "equal") for name in ("trial:7", "app:1")] == [0, 0]
+    assert push(fleet, "app:1", "other") == 0
+    assert wait_for(fleet, "rollback", "app")[0] == 0
+    assert runs.read_text().split() == ["trial:7", "app:1", "app:1", "app:current"]
+
+
 def test_a_read_token_for_one_name_learns_nothing_of_others(fleet: Fleet) -> None:
     machine = fleet.node("one", *SIDE_BY_SIDE, "--run", "false", follow="*")
     fleet.knows("one")

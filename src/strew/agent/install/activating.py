@@ -182,7 +182,7 @@ class Activator:
                     await in_thread(self._flush, name)
                     _log.info("activated", reference=record.reference, artifact=artifact)
                 self._tags.pop((name, self._linked.get(name, artifact)), None)
-                self._tags[name, artifact] = installed_tag(path, self._into, artifact)
+                self._tags[name, artifact] = self._installed_tag(name, path, artifact)
                 self._linked[name] = artifact
                 self._refused.pop(name, None)
             except StrewError as error:
@@ -241,6 +241,11 @@ class Activator:
         if version is None and tag:
             return Name(name, tag)
         return parse_name((version or record).reference)
+
+    def _installed_tag(self, name: str, path: Path, artifact: ArtifactId) -> str:
+        """Equal files may be in the folder of another NAME, whose tag means nothing for this."""
+        is_own = Path(self._link_to(name, path)[1]).parts[0] != os.pardir
+        return installed_tag(path, self._into, artifact) if is_own else ""
 
     def _look(self, name: str, artifact: ArtifactId) -> tuple[Path | None, bool]:
         """Where a version is installed, None while it is not, and whether the link of a NAME leads
