@@ -314,7 +314,7 @@ def _swarm(
 def _row(node: SwarmNode, chunk_count: int, machine: MachineRow | None) -> tuple[str, ...]:
     share = node.have_chunks / chunk_count if chunk_count else float(node.state == "seeding")
     why = reworded(node.reason)
-    state: str = "origin" if node.origin else node.state
+    state: str = "origin" if node.origin and node.state != "failed" else node.state
     if machine is not None and machine.cause:
         why = f"{word_of(machine)}: {reason_of(machine)}"
     elif machine is not None and state == "fetching":
