@@ -83,6 +83,18 @@ def test_a_continued_rollback_runs_the_failed_hook_of_a_flat_machine_again(fleet
     assert runs.read_text().split() == ["1", "2", "1", "1"]
 
 
+def test_a_return_that_has_failed_is_continued_as_its_message_says(fleet: Fleet) -> None:
+    machines, sick = [node(fleet, name) for name in ("one", "two")], fleet.folder / "two.sick"
+    release(fleet, "1", "2")
+    assert wait_for(fleet, "rollback", "app")[0] == 0
+    sick.touch()
+    code, error = wait_for(fleet, "rollback", "app")
+    assert code == 8 and "strew rollback app:1" in error["message"], error
+    sick.unlink()
+    assert wait_for(fleet, "rollback", "app:1")[0] == 0
+    assert [active(machine) for machine in machines] == ["2", "2"]
+
+
 def test_a_job_can_stage_a_version_again_whose_hook_has_failed(fleet: Fleet) -> None:
     node(fleet, "one")
     (fleet.folder / "one.sick").touch()

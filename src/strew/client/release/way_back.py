@@ -52,7 +52,7 @@ def way_back(request: Rollback, state: NameState, chosen: WayBack | None = None)
         return WayBack(chosen.left, last, has_begun=True)
     if request.artifact and not last.is_of(request.artifact):
         own = next((e for e in reversed(history.activations) if e.is_of(request.artifact)), None)
-        if own is None or not own.rolled_back:
+        if own is None or not (own.rolled_back or (own is left and own.leaving)):
             raise _not_active(name, request.version, last)
         return WayBack(own, last, has_begun=True) if own is left else None
     if chosen is not None and not last.is_of(chosen.left.artifact):
