@@ -70,6 +70,9 @@ class Judge:
         for place, command in enumerate(commands):
             if not was_cut(command):
                 left = self._hold(command, place, left, "target", self._wrong_target) or []
+            elif left and command.kind == "rollback":  # it has told nothing, but the disks do
+                promise = "target of a rollback that was cut"
+                left = self._narrow(promise, name, left, self._wrong_disks) or []
         left = self._narrow("active version", name, left, self._wrong_disks) or []
         left = self._narrow("runs of hooks", name, left, self._wrong_hooks) or left
         for place, command in enumerate(commands):

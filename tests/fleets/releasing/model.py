@@ -460,7 +460,10 @@ class Course:
         is_active = build in {state.current, *(build for *_, build in state.waves)}
         if tag and build is None:
             return Result(NOT_FOUND)
-        if last and (build == last.left.build if tag else not last.has_succeeded):
+        # a return to the newer version that has succeeded has not rolled anything back
+        is_from_tag = last and build == last.left.build
+        is_from_tag = is_from_tag and (last.left.is_rolled_back or not last.has_succeeded)
+        if last and (is_from_tag if tag else not last.has_succeeded):
             words = () if tag else ("continuing the rollback",)
             self._make_current(state.current)
         elif tag and not is_active:

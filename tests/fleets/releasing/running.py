@@ -12,6 +12,9 @@ from tests.fleets.releasing.model import Conditions
 from tests.fleets.running import Run
 from tests.virtual.world import World
 
+JUDGED_SHARE = 0.9
+"""Of the rollbacks that run, so many must have their target judged."""
+
 
 class Releasing(Run):
     def __init__(self, world: World, plan: Plan, log: Callable[[str], None]) -> None:
@@ -37,6 +40,15 @@ class Releasing(Run):
         self._machines.come_back()
         self.look()
         self.stop_services()
+        self._check_share()
+
+    def _check_share(self) -> None:
+        """Each seed must judge its share, so every range of seeds does."""
+        counts = self.fleet.judgements
+        judged = counts["target of rollback"] + counts["target of a rollback that was cut"]
+        ran = counts["rollbacks that ended"] + counts["rollbacks that were cut"]
+        if judged < JUDGED_SHARE * ran:
+            self.fleet.violated("hardly judged", f"{judged} of {ran} rollbacks were judged")
 
 
 class Collecting(Releasing):
