@@ -22,6 +22,7 @@ from tests.fleets.records import Command, Disturbance, HookRun
 from tests.fleets.source import Source
 
 SHARES_S = 15.0
+WAITS_S = 30.0
 
 
 class Operations:
@@ -190,10 +191,10 @@ class Operations:
 
     def wait_for(self, **given: Any) -> None:
         """A program asks for a version, and uses its files for a while."""
-        fleet, given = self._fleet, self._with_existing(given)
+        fleet, given = self._fleet, self._with_existing(given) | {"timeout_s": WAITS_S}
 
         def work() -> dict[str, Any]:
-            with strew.wait_for(given["version"], timeout=30) as path:
+            with strew.wait_for(given["version"], timeout=WAITS_S) as path:
                 first = fleet.reader.files(str(path))
                 time.sleep(given["for_s"])
                 is_same = fleet.reader.files(str(path)) == first
@@ -241,7 +242,8 @@ class Operations:
         def receive(machine: str) -> None:
             target = fleet.hosts[machine].machine.folder / source.name
             words = ["get", sharing.last["ticket"], "-o", str(target), f"--deadline={SHARES_S}s"]
-            got = fleet.command("receive", {"content": content}, words, machine=machine, env=alone)
+            wanted = {"content": content, "timeout_s": SHARES_S}
+            got = fleet.command("receive", wanted, words, machine=machine, env=alone)
             got.found = fleet.reader.files(str(target))
 
         with ThreadPoolExecutor() as pool:

@@ -31,11 +31,15 @@ GIVEN_UP_S = 20.0
 RETRIES_S, FIRST_ANSWER_S = 60.0, 10.0
 """A command waits for its tracker, and for one that has never answered it (reference/python.md)."""
 
+HOLDS_UP_S = 10.0
+"""The timeouts that steps give to downloads leave more time than this to spare."""
+
 
 class At(Enum):
     OWN = "the machine on which the command runs"
     ORIGIN = "a machine that it talks to"
     FOLLOWER = "a machine that it reports as failed"
+    UNASKED = "a machine whose layout it could not find out"
 
 
 @dataclass(frozen=True)
@@ -56,6 +60,8 @@ CAUSES = (
     Cause(("switch_off",), At.OWN, (-signal.SIGKILL,)),
     Cause(DISKS, At.OWN, (DISK, ERROR)),
     Cause(OUTAGES, At.ORIGIN, (UNAVAILABLE,), STARTS_S, longer_s=None),
+    Cause(OUTAGES, At.ORIGIN, (DEADLINE,), longer_s=HOLDS_UP_S),
+    Cause(OUTAGES, At.UNASKED, (CONFIGURATION,), STARTS_S),  # see reference/releases.md
     Cause(DISKS, At.ORIGIN, (DISK, UNAVAILABLE), RESTART_S + STARTS_S),
     Cause(OUTAGES, At.FOLLOWER, (PARTIAL,), RECONNECTS_S, longer_s=GIVEN_UP_S),
     Cause(("full_disk",), At.FOLLOWER, (PARTIAL,), longer_s=GIVEN_UP_S),
@@ -83,6 +89,9 @@ class Causes:
 
     def excuse(self, command: Command, code: int) -> bool:
         """Whether faults can have ended the command with this exit code."""
+        took_s = command.ended_s - command.began_s + 1e-6
+        if code == DEADLINE and took_s < command.arguments.get("timeout_s", math.inf):
+            return False
         causes = [cause for cause in CAUSES if code in cause.codes]
         if command.kind == "push" and command.arguments["source"] != "id":  # it brings its files
             causes = [
@@ -90,7 +99,8 @@ class Causes:
                 for cause in causes
             ]
         own, origins = command.arguments["machine"], self._origins_of(command)
-        for at, machines in ((At.OWN, [own]), (At.ORIGIN, origins)):
+        unasked = self._reported_as_unasked(command)
+        for at, machines in ((At.OWN, [own]), (At.ORIGIN, origins), (At.UNASKED, unasked)):
             if any(self._is_felt(c, command, m) for c in causes if c.at is at for m in machines):
                 return True
         if command.kind not in ("push", "activate", "rollback"):
@@ -135,6 +145,11 @@ class Causes:
         failed += [one for wave in result.get("waves", ()) for one in wave["failed"]]
         addresses = {one["address"] for one in failed}
         return [host.name for host in self._fleet.nodes if host.address in addresses]
+
+    def _reported_as_unasked(self, command: Command) -> list[str]:
+        message = command.last.get("message", "")
+        named = [host.name for host in self._fleet.nodes if host.address in message]
+        return named if message.count("cannot be asked") == len(named) else []
 
     def _is_felt(self, cause: Cause, command: Command, machine: str) -> bool:
         for began_s, ended_s in self._spans(cause, command, machine):
