@@ -162,6 +162,12 @@ FOUND: dict[str, list[Plan]] = {
             push(1, SMALL, by_python=False),
         )
     ],
+    "a download ends if every copy has rotted": plans(
+        Shape(nodes=1),
+        push(1, SMALL),
+        *(Step("rot", {"machine": machine}, 1.0) for machine in ("node1", "tracker1")),
+        Step("get", {"version": "app:1", "machine": "laptop", "way": "key", "rate": None}),
+    ),
     "two stop signals at once": plans(Shape(disk_call_s=0.005), _RESTART, _RESTART),
 }
 

@@ -271,7 +271,7 @@ async def _repair(
     access = Access(msgspec.structs.replace(settings, at=trackers), fleet_key(settings, *trackers))
     shown = Found(subject.manifest.id, str(subject.path), None)
     job = Job(
-        way=Way(access=access, found=shown, manifest=subject.manifest),
+        way=Way(access=access, found=shown, manifest=subject.manifest, awaits_intact_copy=True),
         target=subject.path,
         rules=MergeRules(deletes="none", reads_all=True, replaces=True, only_over=inode),
     )

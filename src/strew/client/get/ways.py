@@ -17,7 +17,7 @@ from msgspec import structs
 
 from strew.api.client.client import NodeClient
 from strew.client.access import Access
-from strew.client.chunks.reader import NO_PEER_S, Supply
+from strew.client.chunks.reader import FETCHING_S, NO_PEER_S, Supply
 from strew.client.connection import Found, listen_towards, warn_of_node_certificate
 from strew.client.keyring import keyring_for
 from strew.client.loading import without_collection
@@ -80,6 +80,8 @@ class Way:
     """Gives the chunks that no peer brings."""
     idle_s: float | None = None
     """It fails after this time without a chunk, even if it has peers."""
+    awaits_intact_copy: bool = False
+    """It goes on for as long as it has peers, even if these have sent only damaged chunks."""
 
     def for_excerpt(self, manifest: Manifest, supply: Supply) -> Way:
         """The way of some of its files."""
@@ -157,15 +159,20 @@ class Way:
 
         if self.supply is not None:
             await _feed(self.supply, agent, transfer)
-        had_chunks, since_s = -1, agent.now()
+        had_chunks, since_s, moved_s = -1, agent.now(), agent.now()
         undialled = [] if self.access.sources else list(self.access.settings.at)
         while True:
             await asyncio.sleep(POLL_S)
             traffic = agent.swarms.traffic(transfer.artifact)
             have_chunks = traffic.get("have_chunks", 0)
             has_hope = traffic.get("neighbours") and self.idle_s is None
-            if transfer.stage != "fetching" or has_hope or have_chunks != had_chunks:
-                had_chunks, since_s = have_chunks, agent.now()
+            if transfer.stage != "fetching" or have_chunks != had_chunks:
+                had_chunks, since_s, moved_s = have_chunks, agent.now(), agent.now()
+            elif has_hope:  # neighbours with damaged copies stay, and may never repair them
+                since_s = agent.now()
+                is_late = since_s - moved_s > FETCHING_S and not self.awaits_intact_copy
+                if is_late and (refused := self._refused(agent.metrics.refused_chunks)):
+                    raise refused
             elif agent.now() - since_s > (self.idle_s or NO_PEER_S):
                 raise self._refused(agent.metrics.refused_chunks) or self._unreached()
             elif undialled and agent.now() - since_s > ALONE_S:
