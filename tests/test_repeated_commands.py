@@ -88,8 +88,8 @@ def test_a_return_that_has_failed_is_continued_as_its_message_says(fleet: Fleet)
     release(fleet, "1", "2")
     assert wait_for(fleet, "rollback", "app")[0] == 0
     sick.touch()
-    code, error = wait_for(fleet, "rollback", "app")
-    assert code == 8 and "strew rollback app:1" in error["message"], error
+    failed = call("rollback", "app", env=fleet.env, cwd=fleet.folder)
+    assert failed.code == 8 and "'strew rollback app:1' tries them again" in failed.err
     sick.unlink()
     assert wait_for(fleet, "rollback", "app:1")[0] == 0
     assert [active(machine) for machine in machines] == ["2", "2"]
