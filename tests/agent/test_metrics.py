@@ -8,7 +8,7 @@ import re
 import shutil
 import subprocess
 import threading
-from collections.abc import Container, Iterator
+from collections.abc import Container
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -133,14 +133,17 @@ class Scrapes(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def scrapes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scrapes]:
-    folder = tmp_path_factory.mktemp("fleet")
+def scrapes(tmp_path_factory: pytest.TempPathFactory) -> Scrapes:
+    return after_a_transfer(tmp_path_factory.mktemp("fleet"))
+
+
+def after_a_transfer(folder: Path) -> Scrapes:
     with Fleet(folder) as fleet:
         node = fleet.node("node", "--rate", "6M")
         fleet.knows("node")
         manifest = fleet.push(make_file(folder / "source/file", SIZE_BYTES), "app:1")
         node.done(manifest.id, within_s=90.0)
-        yield Scrapes(*(api.bytes("/metrics").decode() for api in (fleet.api, node.api)))
+        return Scrapes(*(api.bytes("/metrics").decode() for api in (fleet.api, node.api)))
 
 
 def own(text: str) -> dict[str, Metric]:
@@ -178,7 +181,10 @@ def test_labels_have_values_of_known_sets_all_from_the_start(scrapes: Scrapes, w
             assert {sample.labels[label] for sample in family.samples} == allowed[label], name
 
 
-def test_a_transfer_is_counted_at_both_ends(scrapes: Scrapes) -> None:
+@pytest.mark.virtual
+def test_a_transfer_is_counted_at_both_ends(tmp_path: Path) -> None:
+    """On the real clock of a busy machine, a chunk that is late is sent twice."""
+    scrapes = after_a_transfer(tmp_path)
     node, serve = own(scrapes.node), own(scrapes.serve)
 
     def value(families: dict[str, Metric], sample: str, **labels: str) -> float:

@@ -27,6 +27,7 @@ from typing import Any
 
 import aiohttp.web_app
 import pytest
+from prometheus_client import ProcessCollector
 
 import strew
 from strew.cli.main import main
@@ -172,6 +173,7 @@ class World:
             raise NotImplementedError("a virtual process cannot fork, or replace its program")
 
         return {
+            (ProcessCollector, "collect"): lambda _: [],  # it reads the real process in /proc
             (gc, "isenabled"): lambda: True,  # else a command would freeze all, and enable it
             (gc, "callbacks"): [],  # those of killed processes would slow down all later tests
             (gc, "set_threshold"): lambda *_: None,

@@ -31,12 +31,14 @@ def history_lines(name: str, history: History, now_s: float) -> list[str]:
 
 
 def _remarks(entry: Activation, history: History) -> list[str]:
-    way, further = history.next_rollback(), history.next_rollback(further=True)
+    way, further = history.way_back(), history.way_back(further=True)
+    if history.is_rolling_back:
+        way = further = None
     remarks = {
         "active": entry is history.active or entry is history.activations[-1],
         "some waves only": entry.partial,
         "rolled back": entry.rolled_back,
-        "rollback unfinished": entry is history.left and history.is_rolling_back,
+        "the next rollback continues this one": entry is history.left and history.is_rolling_back,
         "removed": entry.removed,
         "rollback leads here": entry is way,
         "rollback --further leads here": entry is further and entry is not way,

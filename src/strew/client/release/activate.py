@@ -351,6 +351,8 @@ class _Waves:
             hint += f", or leave it: strew rollback {name}"
         else:
             message += await self._undo(progress, facts)
+            if facts.get("rollback", {}).get("failed"):
+                hint = f"'strew rollback {name}' tries the failed machines again; then {hint}"
         out.result(**facts)
         return PartialError(message, hint=hint)
 
