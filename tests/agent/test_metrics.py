@@ -181,21 +181,28 @@ def test_labels_have_values_of_known_sets_all_from_the_start(scrapes: Scrapes, w
             assert {sample.labels[label] for sample in family.samples} == allowed[label], name
 
 
+def value(families: dict[str, Metric], sample: str, **labels: str) -> float:
+    [found] = [
+        read.value
+        for family in families.values()
+        for read in family.samples
+        if read.name == sample and read.labels == labels
+    ]
+    return float(found)
+
+
+@pytest.mark.parametrize("folder", ["data", "into"])
+def test_the_disk_of_each_folder_is_measured(scrapes: Scrapes, folder: str) -> None:
+    node = own(scrapes.node)
+    free_bytes = value(node, "strew_disk_free_bytes", folder=folder)
+    assert value(node, "strew_disk_size_bytes", folder=folder) > free_bytes > 0
+
+
 @pytest.mark.virtual
 def test_a_transfer_is_counted_at_both_ends(tmp_path: Path) -> None:
     """On the real clock of a busy machine, a chunk that is late is sent twice."""
     scrapes = after_a_transfer(tmp_path)
     node, serve = own(scrapes.node), own(scrapes.serve)
-
-    def value(families: dict[str, Metric], sample: str, **labels: str) -> float:
-        [found] = [
-            read.value
-            for family in families.values()
-            for read in family.samples
-            if read.name == sample and read.labels == labels
-        ]
-        return float(found)
-
     received = {
         source: value(node, "strew_chunk_bytes_received_total", source=source)
         for source in ("origin", "near", "far", "local")
@@ -206,9 +213,6 @@ def test_a_transfer_is_counted_at_both_ends(tmp_path: Path) -> None:
     assert value(node, "strew_transfers_ended_total", result="done") == 1
     assert value(node, "strew_transfer_duration_seconds_count") == 1
     assert value(node, "strew_store_bytes", state="complete") == SIZE_BYTES
-    for folder in ("data", "into"):
-        free_bytes = value(node, "strew_disk_free_bytes", folder=folder)
-        assert value(node, "strew_disk_size_bytes", folder=folder) > free_bytes > 0
     assert value(node, "strew_rate_limit_wait_seconds_total") > 0
     assert value(serve, "strew_tracker_nodes") == 2
 
