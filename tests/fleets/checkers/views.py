@@ -487,7 +487,8 @@ class _Look:
     def _paused(self, host: Host, facts: list[Fact], metrics: Metrics) -> None:
         """An alert only fires if its condition holds in each scrape."""
         alert, disk = "StrewTransferPaused", host.machine.disk
-        if host.name in self._said_paused or any(fact.is_blocked for fact in facts):
+        is_blocked = any(fact.is_blocked or self._lacks_room_to_stage(fact) for fact in facts)
+        if host.name in self._said_paused or is_blocked:
             fired = [metrics.fires(alert)]
             for _ in range(3):
                 time.sleep(1.7)
@@ -495,6 +496,12 @@ class _Look:
             self.expect("view-paused", all(fired), f"a version lacks room, but {alert} is {fired}")
         elif disk.size_bytes is None and not disk.failing:
             self.expect("view-alerts", not metrics.fires(alert), f"{alert} holds with a good disk")
+
+    def _lacks_room_to_stage(self, fact: Fact) -> bool:
+        versions = [r for r in self._records[fact.name] if r.is_version]
+        is_full = fact.host.machine.disk.size_bytes is not None and not fact.is_flat
+        lacking = [r for r in versions[-1:] if r.files not in fact.present]
+        return is_full and any(fact.host.follows(record.reference) for record in lacking)
 
     def _hooks_failed(self, facts: list[Fact], metrics: Metrics) -> None:
         if any(fact.possible is None for fact in facts):

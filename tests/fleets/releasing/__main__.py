@@ -9,7 +9,16 @@ from tests.fleets.command_line import main
 from tests.fleets.releasing.plans import draw_plan
 from tests.fleets.releasing.running import Collecting, Releasing
 
-MINIMUMS = {"target of rollback": 200}
+MINIMUMS = {
+    "target of rollback": 200,
+    "target of activate": 80,
+    "order of waves": 1,
+    "view-away": 100,
+    "view-flat": 20,
+    "view-paused": 1,
+    "view-replaced": 10,
+    "view-rows": 300,
+}
 
 if __name__ == "__main__":
     own = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
