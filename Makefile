@@ -7,7 +7,7 @@
 #   make test-free-threaded  the tests of what threads share, in a Python without its lock
 #   make test-compiled  the tests of the compiled modules, and the simulations, in compiled form
 #   make test-guards  the long tests that guard users' files or SECURITY.md (Debian, root)
-#   make test-seeds   190 seeded fleets with faults and releases, and a week of one, on a virtual clock
+#   make test-seeds   167 seeded fleets with faults and releases, and a week of one, on a virtual clock
 #   make soak         12,000 further seeds: some seconds of processor time each
 #   make test-faults  what breaks real processes, sockets or disks, the long tests too
 #   make test-cluster the Helm chart in a real Kubernetes cluster (Debian, root, micromamba)
@@ -61,9 +61,9 @@ SIMULATIONS := $(filter-out %/test_sites.py,$(wildcard tests/experiments/sim/tes
 # What make compiles besides compiled-modules.txt.
 SIMULATOR := $(patsubst %,strew_experiments/sim/%.py,world network peers)
 SEEDS ?= 1-150
-RELEASE_SEEDS ?= 1-40
+RELEASE_SEEDS ?= 1-17
 SOAK_SEEDS ?= 151-10150
-SOAK_RELEASE_SEEDS ?= 41-2040
+SOAK_RELEASE_SEEDS ?= 18-2017
 # Leave it empty to run fewer seeds.
 MINIMUMS ?= --minimums
 FLEETS = $(BIN)/python -m tests.fleets --jobs $$(getconf _NPROCESSORS_ONLN)
