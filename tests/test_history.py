@@ -127,7 +127,7 @@ def test_the_publisher_signs_the_history_and_a_limited_token_does_not(tmp_path: 
         until(lambda: machine.api.json("histories/app")["record"] == record, "the node's copy")
         token = wait_for(fleet, "token", "new", "--role", "publish", "--scope", "app:v*")[1]
         words = ("push", str(write(tmp_path / "3", "3")), "app:v3", "--token", token["token"])
-        done = call(*words, env=fleet.env, cwd=fleet.folder)
+        done = call(*words, "--stage", env=fleet.env, cwd=fleet.folder)
         assert done.code == 0 and "the history of app is not saved" in done.err
         assert fleet.api.json("histories/app")["record"] == record
         assert push(fleet, "strew.history", "4") == 2
@@ -161,15 +161,15 @@ def test_a_push_of_an_id_warns_if_only_nodes_have_the_files(tmp_path: Path) -> N
 
 
 def test_a_rollback_reaches_a_machine_that_follows_only_the_tag_current(tmp_path: Path) -> None:
-    """The name was only ever pushed, so the machine has had no version before."""
+    """The name was pushed before the machine came, so it has had no version."""
     with Members(tmp_path) as fleet:
         serve = fleet.tracker("serve")
         fleet.env["STREW_AT"] = serve.at
-        machine = fleet.member("one", by=[serve.at], follow="app:current")
-        until(lambda: machine.port in serve.nodes(), "the node to join")
         for text in "12":
             path = str(write(tmp_path / "input", text))
             assert wait_for(fleet, "push", path, f"app:{text}")[0] == 0
+        machine = fleet.member("one", by=[serve.at], follow="app:current")
+        until(lambda: machine.port in serve.nodes(), "the node to join")
         assert not (machine.into / "app.txt").exists()
         assert roll_back(fleet) == "app:1"
         assert (machine.into / "app.txt").read_text() == "1"

@@ -114,6 +114,8 @@ class Reports:
                     content is None or self._may_lack_file(command, content) for content in contents
                 )
                 return is_missing or bool(self._rivals(command, "remove"))
+            case "repair" if command.last.get("code") == "changed":  # the next version has come
+                return any(other.overlaps(command, SPREADS_S) for other in others)
             case "receive":
                 return False
         return None in contents and command.code in (NOT_FOUND, DEADLINE)
