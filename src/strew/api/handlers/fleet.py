@@ -91,6 +91,10 @@ class Fleet(Protocol):
         """The machines that follow names and are away. With `returning`, also those that have not
         reconnected to a tracker that has just started."""
 
+    def returning_s(self, reference: str) -> float:
+        """For how long followers of a name may still reconnect to a tracker that has just
+        started."""
+
     def targets(self, caller: Caller) -> Steps[list[TargetGroup]]:
         """Addresses for Prometheus to scrape."""
 

@@ -36,8 +36,8 @@ from strew.protocol.releases import CURRENT
 
 if TYPE_CHECKING:
     from strew.api.client.client import Clients
+    from strew.api.handlers.fleet import Fleet
     from strew.api.handlers.names import Publisher
-    from strew.tracker.view.fleet import FleetView
 
 CATCHES_UP_S: Final = 50.0
 """Time after its start in which a process gets from the machines what its data folder lacks: they
@@ -64,7 +64,7 @@ class HistoryHandlers:
     """Without `clients` no node is asked what is active on it."""
 
     def __init__(
-        self, fleet: FleetView, publisher: Publisher, gate: Gate, clients: Clients | None
+        self, fleet: Fleet, publisher: Publisher, gate: Gate, clients: Clients | None
     ) -> None:
         self._fleet = fleet
         self._publisher = publisher
@@ -110,7 +110,7 @@ class HistoryHandlers:
             )
 
     def _returning_s(self, name: str) -> float:
-        return self._fleet.followers.returning_s([f"{name}:{CURRENT}"])
+        return self._fleet.returning_s(f"{name}:{CURRENT}")
 
     def _is_behind(self, name: str) -> bool:
         """See HistoryReport.is_behind. A data folder does not tell whether it is a backup."""

@@ -273,6 +273,9 @@ class FleetView:
         self.update_followers()  # one that left just now is not in `nodes`
         return self.followers.away(returning=returning)
 
+    def returning_s(self, reference: str) -> float:
+        return self.followers.returning_s([reference])
+
     def targets(self, caller: Caller) -> Steps[list[TargetGroup]]:
         members = self.gossip.members() if self.gossip is not None else []
         members = without_forgotten(members, self.index)
