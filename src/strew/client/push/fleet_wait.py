@@ -25,8 +25,8 @@ from strew.client.output.listener import TransferListener, TransferState
 from strew.client.output.text import counted, travelled
 from strew.client.push.expected_nodes import SILENT, ExpectedNode, ExpectedNodes
 from strew.client.push.tracker_steps import Pushing
-from strew.client.release.history import save_result
-from strew.client.release.rollout import pauses_for, returning_note
+from strew.client.release.history import returning_text, save_result
+from strew.client.release.rollout import pauses_for
 from strew.client.release.wave_progress import WAIT_FOR_ALL, WaveProgress, overtaken_error
 from strew.client.release.waves import keeps_versions
 from strew.content.digest import ArtifactId
@@ -203,7 +203,7 @@ class FleetWait:
         pushing, nodes, artifact, out = self._pushing, self._nodes, self._artifact, self._out
         first = await self._ask(self._update)
         if first.returning_s:
-            out.note(returning_note(first))
+            out.note(returning_text(first.returning_s))
         try:
             async with out.watch(
                 pushing.tracker, artifact, str(self._name), self._expected

@@ -274,7 +274,7 @@ class _Waves:
         push. So a hook that has failed there runs again only if the version is published again."""
         name, pointing = self._name, self._rollout.pointing
         flat = (node for node in members if not keeps_versions(node))
-        if is_pointer(str(name)) or not hook_results(flat, name.name, self._artifact)[0]:
+        if not hook_results(flat, name.name, self._artifact)[0]:
             return
         if in_force(await pointing.pointers(), CURRENT, self._artifact) is None:
             await pointing.publish(name.tag)

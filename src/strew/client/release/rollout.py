@@ -20,6 +20,7 @@ from strew.client.fleet.addresses import label_of
 from strew.client.fleet.away import Retirements, away_from
 from strew.client.output.listener import Listener
 from strew.client.output.text import first_few
+from strew.client.release.history import returning_text
 from strew.client.release.pointing import Pointing
 from strew.client.release.wave_progress import WAIT_FOR_ALL, Tolerance, WaveProgress
 from strew.client.release.waves import keeps_versions
@@ -31,7 +32,6 @@ from strew.limits.backoff import Backoff
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, PREVIOUS, is_pointer
-from strew.settings.quantity import format_duration
 from strew.settings.settings import Settings
 
 POLL_FIRST_S: Final = 0.01
@@ -108,7 +108,7 @@ class Rollout:
         reports = waiting.poll(self._swarm, lambda last: pauses_for(last.nodes), waiting.FAILOVER)
         report = await anext(reports)
         if report.returning_s:
-            out.note(returning_note(report))
+            out.note(returning_text(report.returning_s))
         while report.returning_s:
             report = await anext(reports)
         return report
@@ -174,14 +174,6 @@ class Rollout:
 def pauses_for(reports: Collection[object]) -> Backoff:
     """The pauses between two lists of these machines."""
     return Backoff(POLL_FIRST_S, max(POLL_S, POLL_S_PER_NODE * len(reports)))
-
-
-def returning_note(report: SwarmReport) -> str:
-    """Why a command waits after the start of a tracker."""
-    return (
-        f"the tracker has just started: waiting {format_duration(report.returning_s)} for its "
-        "machines to reconnect"
-    )
 
 
 class PushActivation(msgspec.Struct, frozen=True):
