@@ -1,6 +1,6 @@
 """A tracker's memory, descriptors and threads over hours of releases, while its nodes restart.
 
-    python -m bench.tracker.level [--minutes 120] [--share 0.15] [--json]
+    python -m bench.tracker.level [--minutes 120] [--share 0.2] [--json]
 
 One tracker and three nodes with hooks run on loopback, and keep three versions. The tracker stays
 up. Each round pushes, stages, rolls out and rolls back, reads what monitoring reads, and restarts
@@ -199,7 +199,7 @@ def measure(
 def main() -> int:
     parser = argparse.ArgumentParser("python -m bench.tracker.level", description=__doc__)
     parser.add_argument("--minutes", type=float, default=120, help="of the run (default: 120)")
-    parser.add_argument("--share", type=float, default=0.15, help="of a core (default: 0.15)")
+    parser.add_argument("--share", type=float, default=0.2, help="of a core (default: 0.2)")
     parser.add_argument("--json", action="store_true", help="print JSON lines")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))

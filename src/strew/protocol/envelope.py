@@ -140,10 +140,23 @@ def takes_access(publication: Publication) -> bool:
 
 def decode(publication: Publication) -> FleetRecord | None:
     """The record in a publication; None if that gives a name. This checks no signature."""
-    return _decoded(publication) if is_withdrawn(publication) else None
+    if not is_withdrawn(publication):
+        return None
+    kept = _last_decoded(publication.reference)
+    for envelope, record in kept[:]:
+        if envelope is publication or envelope == publication:
+            return record
+    record = _decoded(publication)
+    kept[:] = [(publication, record)]
+    return record
 
 
 @lru_cache(DECODED_MAX)
+def _last_decoded(_reference: str) -> list[tuple[Publication, FleetRecord]]:
+    """The place for one record of this reference, so that no record stays which was replaced."""
+    return []
+
+
 def _decoded(envelope: Publication) -> FleetRecord:
     reference, text = envelope.reference, envelope.name
     if is_name(envelope):

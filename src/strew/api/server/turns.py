@@ -40,6 +40,11 @@ FULL_COLLECTION_GROWTH: Final = 2
 search. Each connection that has ended leaves 2 kB of garbage, and each closed swarm 20 kB or more.
 Lower: more searches while a fleet grows; higher: more garbage."""
 
+SMALL_BLOCKS: Final = 600_000
+"""A process with fewer blocks of memory searches as often as Python does by default. Two thirds of
+them are code, which is not searched, so a search is short. Garbage also holds memory that no block
+counts, about 40 kB for each TLS connection, so waiting for growth would double the process."""
+
 _encoder = msgspec.json.Encoder(enc_hook=str)
 
 
@@ -79,7 +84,7 @@ class Turns:
 @contextmanager
 def rare_full_collections() -> Iterator[None]:
     """Have Python search all objects for garbage rarely while the context lasts, unless its memory
-    has grown."""
+    is small or has grown."""
     thresholds, blocks_after_search = gc.get_threshold(), sys.getallocatedblocks()
 
     def on_collection(phase: str, info: dict[str, int]) -> None:
@@ -89,7 +94,8 @@ def rare_full_collections() -> Iterator[None]:
             if info["generation"] == 2:
                 blocks_after_search = blocks
             has_grown = blocks > FULL_COLLECTION_GROWTH * blocks_after_search
-            gc.set_threshold(*thresholds[:2], 0 if has_grown else FULL_COLLECTION_AFTER)
+            after = thresholds[2] if blocks_after_search < SMALL_BLOCKS else FULL_COLLECTION_AFTER
+            gc.set_threshold(*thresholds[:2], 0 if has_grown else after)
 
     gc.set_threshold(*thresholds[:2], FULL_COLLECTION_AFTER)
     (callbacks := gc.callbacks).append(on_collection)
