@@ -97,7 +97,7 @@ class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
     """The last hook that ended at a place. `problem` is empty if it succeeded, `line` is the
     gist of its output. `version`, `published_s` and `name` are those of the record for which it
     ran; empty if an earlier release saved this. `is_outdated`: the hook of another version has
-    begun since."""
+    begun since. `previous` is the other version that ran its hook there last."""
 
     artifact: ArtifactText
     problem: str = ""
@@ -106,6 +106,7 @@ class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
     published_s: float = 0.0
     is_outdated: bool = False
     name: str = ""
+    previous: str = ""
 
     def is_over(self, record: Publication) -> bool:
         """Whether no hook has to run for this record: it succeeded for the artifact, or failed
@@ -350,10 +351,18 @@ class Hooks:
             f"was cut short {STARTS_MAX} times because the node stopped; a hook must not "
             "restart its own node"
         )
-        result = _for_record(Ended(installed.artifact, problem), installed.pushed)
+        result = Ended(installed.artifact, problem, previous=self._previous(place, installed))
+        result = _for_record(result, installed.pushed)
         self._started[place] = Started(result, times + 1)
         await in_thread(self._starts_file.save, self._started)
         return None
+
+    def _previous(self, place: str, installed: Installed) -> str:
+        """The version that was at a place before this one, also if its hook runs again."""
+        ended = self._ended.get(place)
+        if ended is None:
+            return ""
+        return ended.previous if ended.artifact == installed.artifact else ended.artifact
 
     def _save_end(self) -> None:
         """Save that a hook has ended. Its starts count until that is on disk."""
@@ -486,16 +495,19 @@ class Hooks:
         """Run one hook to its end, or end it after the timeout. When this is cancelled, the
         hook is ended too."""
         hook = hook_for(self._hooks, str(installed.name))
-        before = self._ended.get(place)
+        before, previous = self._ended.get(place), self._previous(place, installed)
         if before is not None and before.artifact != installed.artifact:
-            self._ended[place] = msgspec.structs.replace(before, is_outdated=True)
+            outdated = msgspec.structs.replace(
+                before, is_outdated=True, previous=installed.artifact
+            )
+            self._ended[place] = outdated
             await in_thread(self._file.save, self._ended)
         environ = os.environ | {
             "STREW_NAME": installed.name.name,
             "STREW_TAG": installed.name.tag,
             "STREW_PATH": str(installed.path),
             "STREW_ARTIFACT": installed.artifact,
-            "STREW_PREVIOUS": before.artifact if before is not None else "",
+            "STREW_PREVIOUS": previous,
         }
         environ.pop("STREW_JOIN_TOKEN", None)  # it may let further machines in
         fields = {"reference": str(installed.name), "command": hook}
@@ -521,12 +533,12 @@ class Hooks:
         for line in lines:
             _log.info("output", **fields, line=line)
         line = _gist(lines, has_failed=bool(problem))[:LINE_CHARS_MAX]
-        ended = _for_record(Ended(installed.artifact, problem, line), installed.pushed)
+        ended = Ended(installed.artifact, problem, line, previous=previous)
         if problem:
             _log.warning("command failed", **fields, reason=problem)
         else:
             _log.info("command ended", **fields)
-        return ended
+        return _for_record(ended, installed.pushed)
 
     async def _wait(self, process: asyncio.subprocess.Process) -> str:
         """Wait for a hook, and return its problem, if it has one. After a timeout or a
