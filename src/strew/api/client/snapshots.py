@@ -11,9 +11,11 @@ import msgspec
 
 from strew.api.client.client import Clients
 from strew.api.client.connection import ANSWER_WITHIN_S
+from strew.api.formats.rows import troubles_of
 from strew.api.formats.values import NodeReport, NodeSnapshot
 from strew.content.reference import Address
 from strew.errors import StrewError
+from strew.node.participation import REASON_CHARS_MAX
 from strew.protocol.messages import PeerId
 from strew.tasks import together
 from strew.telemetry.site_map import SiteLinks
@@ -38,10 +40,25 @@ async def snapshot_of(address: Address, clients: Clients) -> NodeSnapshot | None
         return None
 
 
+def _completed(node: NodeReport, snapshot: NodeSnapshot) -> NodeReport:
+    """A report with what gossip does not carry."""
+    troubles = troubles_of(
+        (artifact, str(own.get("state")), str(own.get("reason", ""))[:REASON_CHARS_MAX])
+        for artifact, own in (snapshot.inactive | snapshot.swarms).items()
+    )
+    return msgspec.structs.replace(
+        node,
+        deployment=snapshot.deployment,
+        machine=snapshot.machine,
+        trouble=next(iter(troubles.values()), ""),
+        troubles=troubles,
+    )
+
+
 async def with_snapshots(
     nodes: Iterable[NodeReport], clients: Clients, silent_s: MutableMapping[PeerId, float]
 ) -> list[tuple[NodeReport, SiteLinks | None]]:
-    """The reports, with the active versions, the machine and the links of each node that answers.
+    """The reports, completed by each node that answers, and with its links.
 
     This updates `silent_s`, which says when each node last gave no answer. Those that have answered
     are asked first, then new ones, so that silent ones do not keep the others from their turn."""
@@ -55,9 +72,7 @@ async def with_snapshots(
             snapshot = await snapshot_of(Address(node.host, node.port), clients)
             silent_s[node.id] = now() if snapshot is None else -math.inf
             if snapshot is not None:
-                deployment, machine = snapshot.deployment, snapshot.machine
-                report = msgspec.structs.replace(node, deployment=deployment, machine=machine)
-                answers[place] = report, snapshot.site_links
+                answers[place] = _completed(node, snapshot), snapshot.site_links
             elif now() - began_s >= SILENT_FOR_S:
                 return
 

@@ -20,6 +20,7 @@ from strew.api.formats.values import NodeReport
 from strew.content.reference import Address
 from strew.discovery.announce.patterns import follows, name_of
 from strew.protocol.name_index import rank
+from strew.protocol.prefetches import DELETED
 from strew.protocol.publication import PeerText, Publication, ReferenceText, is_withdrawn
 from strew.protocol.releases import (
     CURRENT,
@@ -292,6 +293,15 @@ class _Machine:
         if reason.startswith(reworded(HOOK_FAILED)):
             return ""  # the hook of another version or NAME
         return reason or ("" if node.deployment is not None else NOT_REPORTED)
+
+
+def troubles_of(downloads: Iterable[tuple[str, str, str]]) -> dict[str, str]:
+    """NodeReport.troubles, from the artifact, the state and the reason of each download."""
+    return {
+        artifact: reworded(reason) or state
+        for artifact, state, reason in downloads
+        if state in ("failed", "paused") and reason != DELETED
+    }
 
 
 def records_by_name(names: Iterable[Publication]) -> Steps[dict[str, NameRecords]]:

@@ -255,7 +255,7 @@ def _refuse_second_address(
     """Reject an announce from another address until the announce from the known one is overdue. If
     the known address has announced since the first attempt, both machines exist, and the rejection
     is final."""
-    overdue_s = known.heard_s + _interval_of_lease(known) * OVERDUE_RATIO
+    overdue_s = known.heard_s + interval_of_lease(known) * OVERDUE_RATIO
     if now >= overdue_s:
         return None
     rival = known.rival
@@ -274,7 +274,7 @@ def _refuse_second_address(
     return Decision(refused, (NoteRival(known.peer.id, rival),))
 
 
-def _interval_of_lease(known: NodeRecord) -> float:
+def interval_of_lease(known: NodeRecord) -> float:
     """The interval that the node was given."""
     return (known.lease_until_s - known.heard_s) / LEASE_INTERVALS
 

@@ -460,8 +460,9 @@ class Observer:
             await self._diagnose(board)
         references = tuple(name.reference for name in self._fleet.index.of_artifact(artifact))
         is_replaced = self._fleet.replaced(board.facts.reported_as, references)
+        has_deleted = partial(self._fleet.has_deleted, board.facts)
         report = await self._turns.take(
-            report_of_board(board, self._clock(), is_replaced, lists=lists)
+            report_of_board(board, self._clock(), is_replaced, has_deleted, lists=lists)
         )
         is_dated = references or self._fleet.is_catalogued(artifact)
         return msgspec.structs.replace(

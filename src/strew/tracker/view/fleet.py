@@ -28,6 +28,7 @@ from strew.discovery.announce.address import is_behind_nat
 from strew.discovery.announce.naming import newest_version
 from strew.discovery.announce.patterns import follower_of, name_of
 from strew.discovery.announce.records import ArtifactFacts, NodeRecord
+from strew.discovery.announce.registry import interval_of_lease
 from strew.discovery.gossip.membership import GONE, MEMBERS_MAX
 from strew.discovery.gossip.protocol import Held, Member
 from strew.errors import NotFoundError
@@ -65,6 +66,9 @@ whenever it announces."""
 OVERDUE_S: Final = 15.0
 """A node that has not announced for this time after a publication may have lost its way to the
 tracker, though its lease goes on. The nodes of the largest tracker announce within 14 s."""
+
+LATE_S: Final = 3.0
+"""A node has missed an announce if it is this much later than its interval."""
 
 MS_PER_S: Final = 1000.0
 
@@ -246,8 +250,8 @@ class FleetView:
             nodes[node.id] = node
             await pace.step()
         self.update_followers()
-        by_gossip = [node for peer, node in nodes.items() if self._state.node(peer) is None]
-        answers = await with_snapshots(by_gossip, clients, self._silent_s)
+        unheard = [node for node in nodes.values() if self._must_be_asked(node.id)]
+        answers = await with_snapshots(unheard, clients, self._silent_s)
         for node, _ in answers:
             nodes[node.id] = node
             if node.deployment is not None:
@@ -261,6 +265,15 @@ class FleetView:
         for _ in self.sites.update(self._clock()):
             await pace.step()
         return list(map(self._with_site, nodes.values()))
+
+    def _must_be_asked(self, peer: PeerId) -> bool:
+        """Whether no announce says what a node runs now. One that has missed its announce, and
+        lives by gossip, may have moved to another tracker: its lease here goes on."""
+        record = self._state.node(peer)
+        if record is None:
+            return True
+        is_late = self._clock() > record.heard_s + interval_of_lease(record) + LATE_S
+        return is_late and self.member(peer) is not None
 
     async def followers_of_names(self, clients: Clients | None) -> list[NodeReport]:
         living = await self.deployments(clients) if clients is not None else self.nodes()

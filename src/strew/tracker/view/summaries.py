@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from statistics import median
 from typing import Final
 
+from strew.api.formats.rows import troubles_of
 from strew.api.formats.values import (
     ArtifactReport,
     NodeReport,
@@ -20,7 +21,6 @@ from strew.discovery.announce.records import ArtifactFacts, NodeRecord
 from strew.discovery.gossip.protocol import Held, Member
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import (
-    DELETED,
     STEPS,
     is_image_name,
     is_mirror_pattern,
@@ -29,7 +29,7 @@ from strew.protocol.prefetches import (
     layers_key,
 )
 from strew.protocol.publication import Publication, named_s
-from strew.protocol.releases import Deployment, is_pointer, reworded
+from strew.protocol.releases import Deployment, is_pointer
 from strew.telemetry.board import Board
 from strew.telemetry.progress import Facts, superseded_in
 from strew.telemetry.rows import CountedState, MachineAnnounce, Row, rounded
@@ -62,9 +62,6 @@ def artifact_report(
     )
 
 
-_TROUBLE = ("failed", "paused")
-
-
 def node_report(record: NodeRecord, now: float) -> NodeReport:
     """The report of a node that announces."""
     holdings = [tracked.holding for tracked in record.holdings.values()]
@@ -74,11 +71,7 @@ def node_report(record: NodeRecord, now: float) -> NodeReport:
             for held in holdings
             if held.chunk_count != 1 or layers_id(held.artifact) not in record.holdings
         ]
-    troubles: dict[str, str] = {
-        held.artifact: reworded(held.reason) or held.state
-        for held in holdings
-        if held.state in _TROUBLE and held.reason != DELETED
-    }
+    troubles = troubles_of((held.artifact, held.state, held.reason) for held in holdings)
     return NodeReport(
         id=record.peer.id,
         host=record.peer.host,
@@ -307,11 +300,16 @@ def member_machine(
 
 
 def report_of_board(
-    board: Board, now: float, replaced: Callable[[PeerId], bool], *, lists: bool
+    board: Board,
+    now: float,
+    replaced: Callable[[PeerId], bool],
+    deleted: Callable[[PeerId], bool] = lambda _: False,
+    *,
+    lists: bool,
 ) -> Steps[SwarmReport]:
     """The report of a swarm. All are made of boards, so that both show the same. `replaced`:
-    whether a node announced that it has a newer version in its place. Without `lists` the nodes are
-    only counted."""
+    whether a node announced that it has a newer version in its place. `deleted`: whether a member
+    has answered that it does not keep the artifact. Without `lists` the nodes are only counted."""
     facts, tally, missing = board.facts, Tally(), 0
     lists_chunks = lists and len(board.rows) <= HAVE_NODES_MAX
     nodes: list[SwarmNode] = []
@@ -324,7 +322,9 @@ def report_of_board(
             continue
         missing += state == "failed" and not (row.is_live or row.is_source_only)
         have_chunks = row.have_chunks
-        if state == "seeding" and row.is_live:
+        if state == "seeding" and not row.is_live and deleted(row.id):
+            state, have_chunks = "waiting", 0
+        elif state == "seeding" and row.is_live:
             has_newer = row.by_gossip.state == "waiting" if row.by_gossip else replaced(row.id)
             state, have_chunks = ("waiting", 0) if has_newer else (state, facts.chunk_count)
         have = board.have_of(row.id) if lists_chunks else None
