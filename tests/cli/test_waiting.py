@@ -300,6 +300,13 @@ def test_a_deleted_version_is_downloaded_again_before_it_is_activated(
     assert (tracker.records["app:current"].artifact == NEW) is (code == 0)
 
 
+@pytest.mark.parametrize(("done_s", "code"), [(2.0, 0), (20.0, 8)])
+def test_an_activation_gives_gossip_the_time_to_tell_of_a_staged_version(done_s, code) -> None:
+    tracker = with_releases({"done_s": done_s})
+    assert tracker.run("activate", "app:2").code == code
+    assert tracker.now_s < 10.0
+
+
 # --- waves and quorum ----------------------------------------------------------------------------
 
 CANARY_FIRST = ("activate", "app:2", "--waves", "canary,100%")

@@ -42,6 +42,9 @@ STAGED_WITHIN_S = 60.0
 """Machines that lack a version for longer after it was published do not fetch it by themselves.
 Lower: a version that is just being staged is published again."""
 
+GOSSIP_WITHIN_S = 5.0
+"""Lower: an activation that follows its push at once may be refused; higher: a refusal is late."""
+
 REFETCH_PAUSE_S = 0.5
 
 
@@ -194,8 +197,11 @@ class _Waves:
             await require_staging(self._process, current, self._out, "activate without --waves")
         await self._require_labels(readiness)
         is_old = now_s - named_s(published.published_s, published.version, now_s) > STAGED_WITHIN_S
-        if readiness.lacking and self._refusal(readiness) and (readiness.has_deleted or is_old):
+        is_gone = is_old or readiness.has_deleted(published)
+        if readiness.lacking and self._refusal(readiness) and is_gone:
             readiness = await self._download(readiness)
+        elif any(not node.lease_s for node in readiness.lacking):
+            readiness = await self._heard_again(readiness)
         if (refusal := self._refusal(readiness)) is not None:
             raise refusal
         if readiness.lacking:
@@ -203,6 +209,16 @@ class _Waves:
                 f"these machines do not have {self._name} yet, and activate it when they do: "
                 f"{waiting.listed(readiness.lacking)}"
             )
+        return readiness
+
+    async def _heard_again(self, readiness: Readiness) -> Readiness:
+        """Give gossip the time to say that enough machines have the version. The push may have
+        seen that at another tracker."""
+        now = asyncio.get_running_loop().time
+        until_s = now() + GOSSIP_WITHIN_S
+        while self._refusal(readiness) and now() < until_s:
+            await asyncio.sleep(REFETCH_PAUSE_S)
+            readiness = await self._readiness()
         return readiness
 
     async def _require_labels(self, readiness: Readiness) -> None:

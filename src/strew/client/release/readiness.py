@@ -13,6 +13,7 @@ from strew.client.release.wave_progress import Tolerance
 from strew.client.release.waves import Share, WaveRule, is_in_wave, keeps_versions, require_growth
 from strew.errors import PartialError
 from strew.protocol.messages import PeerId
+from strew.protocol.publication import Publication
 
 
 class Wave(NamedTuple):
@@ -49,9 +50,11 @@ class Readiness:
         found = (self._in_swarm.get(node.id) for node in self.lacking)
         return [node for node in found if node is not None and node.state == "fetching"]
 
-    @property
-    def has_deleted(self) -> bool:
+    def has_deleted(self, version: Publication) -> bool:
         """Whether a lacking machine has had the version, or does not want it by its settings."""
+        deployments = filter(None, (node.deployment for node in self.lacking))
+        if any(own.has_deleted(version.reference, version.version) for own in deployments):
+            return True
         found = (self._in_swarm.get(node.id) for node in self.lacking)
         return any(
             node is None or (node.state == "waiting" and node.done_s is not None) for node in found

@@ -23,7 +23,7 @@ from strew.client.output.text import first_few
 from strew.client.release.history import returning_text
 from strew.client.release.pointing import Pointing
 from strew.client.release.wave_progress import WAIT_FOR_ALL, Tolerance, WaveProgress
-from strew.client.release.waves import keeps_versions
+from strew.client.release.waves import is_in_wave, keeps_versions
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.discovery.announce.patterns import follower_of, follows
@@ -134,6 +134,9 @@ class Rollout:
         progress.is_proven = self._progress is not None and self._progress.is_proven
         self._progress = progress
         async for reports in waiting.poll(self._reports, pauses_for, waiting.FAILOVER):
+            for node in self._answering(reports):
+                if node.id not in progress.machines and is_in_wave(node, tag):
+                    progress.add(node, now())
             is_slow = now() - began_s >= waiting.QUIET_S and any(node.fetching for node in reports)
             needs_downloads = is_slow and any(machine.row is None for machine in progress.awaited)
             progress.update(reports, await self._downloads() if needs_downloads else (), now())
@@ -148,6 +151,13 @@ class Rollout:
                 out.note(progress.waiting_note)
                 out = None
         return progress
+
+    def _answering(self, reports: Iterable[NodeReport]) -> list[NodeReport]:
+        """The followers whose layout was unknown, and that have reported it since."""
+        unknown = {node.id: node for node in self._unknown}
+        found = [node for node in reports if node.deployment and unknown.pop(node.id, None)]
+        self._unknown = list(unknown.values())
+        return found
 
     def reached(self, wave: str = "") -> Reached:
         """How far the last wait has come, which was for this `wave` if there are several."""
