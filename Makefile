@@ -61,9 +61,9 @@ SIMULATIONS := $(filter-out %/test_sites.py,$(wildcard tests/experiments/sim/tes
 # What make compiles besides compiled-modules.txt.
 SIMULATOR := $(patsubst %,strew_experiments/sim/%.py,world network peers)
 SEEDS ?= 1-150
-RELEASE_SEEDS ?= 1-17
+RELEASE_SEEDS ?= 1-21
 SOAK_SEEDS ?= 151-10150
-SOAK_RELEASE_SEEDS ?= 18-2017
+SOAK_RELEASE_SEEDS ?= 22-2021
 # Leave it empty to run fewer seeds.
 MINIMUMS ?= --minimums
 FLEETS = $(BIN)/python -m tests.fleets --jobs $$(getconf _NPROCESSORS_ONLN)

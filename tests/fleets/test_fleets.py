@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.fleets.found import FOUND
+from tests.fleets.releasing.found import FOUND as FOUND_IN_RELEASES
 from tests.fleets.ways import RULES
 
 ROOT = Path(__file__).parents[2]
@@ -53,9 +54,10 @@ def test_a_failure_prints_its_seed_its_shortest_history_and_a_command_that_repea
     assert failed.stdout.partition("\nrepeat it")[0] in again.stdout
 
 
-@pytest.mark.parametrize("name", FOUND)
+@pytest.mark.parametrize("name", [*FOUND, *FOUND_IN_RELEASES])
 def test_what_seeds_have_found_stays_mended(name: str) -> None:
-    done = python("-m", "tests.fleets.found", name)
+    family = "tests.fleets" if name in FOUND else "tests.fleets.releasing"
+    done = python("-m", f"{family}.found", name)
     assert done.returncode == 0, done.stdout + done.stderr
 
 

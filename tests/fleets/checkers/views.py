@@ -57,15 +57,17 @@ class Views:
         if command := getattr(process, "command", None):
             self.tokens[command] = process.env.get("STREW_TOKEN", "")
 
-    def check(self, at: Sequence[str], away: Collection[str] = ()) -> None:
-        """Ask these origins. A node that is off and not in `away` must have been forgotten."""
+    def check(self, at: Sequence[str], away: Collection[str] = (), *, is_brief=False) -> None:
+        """Ask these origins. A node that is off and not in `away` must have been forgotten. A look
+        that `is_brief` runs no command, and asks no node."""
         for pause_s in (0.0, *PAUSES_S):
             time.sleep(pause_s)
             look = _Look(self, away)
             try:
                 for origin in at:
-                    look.at_origin(self.fleet.hosts[origin])
-                look.at_nodes()
+                    (look.at_api if is_brief else look.at_origin)(self.fleet.hosts[origin])
+                if not is_brief:
+                    look.at_nodes()
             except NoAnswer as error:
                 look.expect("view-answer", False, str(error))
             if not look.wrong:
@@ -126,7 +128,7 @@ class _Look:
 
     def at_origin(self, origin: Host) -> None:
         self._where = f"at {origin.name}, "
-        self._read_names(origin)
+        self._read_names(origin, self._ask.result(origin, "ls")["names"])
         status = self._ask.result(origin, "status")
         self._machines(status, text := self._ask.text(origin, "status"))
         self._releases(status["releases"])
@@ -141,9 +143,16 @@ class _Look:
         if not self._views.is_unmended:
             self._rows(origin)
 
-    def _read_names(self, origin: Host) -> None:
+    def at_api(self, origin: Host) -> None:
+        self._where = f"at {origin.name}, "
+        names = self._ask.api(origin, "names")
+        self._read_names(origin, [r | {"published_unix_s": r["published_s"]} for r in names])
+        self._releases(self._ask.api(origin, "releases"))
+        self._rows(origin, is_brief=True)
+
+    def _read_names(self, origin: Host, listing: list[Json]) -> None:
         facts, records = self._views.facts, []
-        for listed in self._ask.result(origin, "ls")["names"]:
+        for listed in listing:
             name, _, tag = listed["reference"].partition(":")
             artifact, at_s = listed["artifact"], listed["published_unix_s"]
             records.append(
@@ -333,7 +342,7 @@ class _Look:
 
     # --- rows ------------------------------------------------------------------------------------
 
-    def _rows(self, origin: Host) -> None:
+    def _rows(self, origin: Host, *, is_brief: bool = False) -> None:
         answer = self._ask.api(origin, "releases?rows=1")
         if not isinstance(answer, dict):
             self.expect("view-rows", False, "there are no rows")
@@ -347,7 +356,7 @@ class _Look:
             self.expect("view-rows", len(own) == len(facts), f"{_told(facts)}; but it has {own}")
             for fact in facts:
                 self._row(fact, _find(own, fact.host))
-        for row in rows[-1:]:
+        for row in () if is_brief else rows[-1:]:
             for key, parameter in (("name", "name"), ("id", "machine")):
                 some = self._ask.api(origin, f"releases?rows=1&{parameter}={row[key]}")["rows"]
                 holds = [(r["name"], r["id"]) for r in some] == [

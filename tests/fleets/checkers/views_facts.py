@@ -151,21 +151,19 @@ class Facts:
             p.version.partition(":")[2] for p in pushes if p.arguments["content"].files == files
         }
 
-    def has_run_since(self, host: Host, since_s: float) -> bool:
-        return is_running(host) and self._started_s[host.service.pid] <= since_s
-
-    def has_heard(self, origin: Host, host: Host) -> bool:
-        """Whether an origin has got the last reports of a machine that is away. Only a single
-        tracker gets them unasked."""
+    def heard_until_s(self, origin: Host, host: Host) -> float:
+        """Until when an origin has surely got the reports of a machine that is away. Only a single
+        tracker gets them unasked, and it saves them when it stops in order."""
         fleet, left_s = self._fleet, self._ended_s[host.service.pid]
-        is_disturbed = any(
-            {host.name, origin.name} & {*fault.machines}
-            and fault.began_s < left_s - REPORTS_S < fault.ended_s + RECOVERS_S
-            for fault in fleet.records.disturbances
-        )
-        is_settled = self._started_s[host.service.pid] < left_s - REPORTS_S
-        is_there = fleet.shape.trackers == 1 and self.has_run_since(origin, left_s - REPORTS_S)
-        return is_there and is_settled and not is_disturbed
+        faults = [f for f in fleet.records.disturbances if {host.name, origin.name} & {*f.machines}]
+        ends = [f.began_s for f in faults if f.began_s <= left_s <= f.ended_s]
+        until_s = min([left_s, *ends]) - REPORTS_S
+        for fault in faults:
+            is_recent = fault.began_s < until_s < fault.ended_s + RECOVERS_S
+            if is_recent or (fault.ended_s > until_s and fault.kind != "restart"):
+                return 0.0
+        is_settled = self._started_s[host.service.pid] < until_s
+        return until_s if fleet.shape.trackers == 1 and is_settled else 0.0
 
     def of(self, host: Host, name: str, records: list[Record], origin: Host) -> Fact:
         """`records` are those of all names, the oldest first."""
@@ -205,11 +203,7 @@ class Facts:
         fleet, possible = self._fleet, {}
         if fleet.records.has_happened(TAMPERING, [host.name]):
             return None
-        since_s = fleet.now
-        if not is_running(host):
-            since_s = self._ended_s[host.service.pid] - REPORTS_S
-            if not self.has_heard(origin, host):
-                since_s = 0.0
+        since_s = fleet.now if is_running(host) else self.heard_until_s(origin, host)
         for view in self._installed.during(host.name, name, since_s, fleet.now):
             files = view.active and view.active.files
             own = [run for run in runs if run.files == files]

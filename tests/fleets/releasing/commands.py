@@ -20,7 +20,7 @@ from tests.fleets.plans import LAPTOP
 from tests.fleets.records import Command
 from tests.fleets.releasing.hooks import Hooks
 from tests.fleets.releasing.judge import SETTLES_S, Judge, was_cut
-from tests.fleets.releasing.machines import Machines
+from tests.fleets.releasing.machines import NOTICED_S, Machines
 from tests.fleets.releasing.model import NOT_FOUND, Conditions, Course, Result, State, courses
 
 GUIDE = Path(__file__).parents[3] / "docs" / "run.md"
@@ -80,6 +80,8 @@ class Commands:
         self._builds: dict[str, Content] = {}
         self._pushes = 0
         self._last: dict[str, Line] = {}
+        self._cut: tuple[Line, Command] | None = None
+        """The last command, if it was interrupted."""
 
     def _state(self, name: str) -> State:
         return next(iter(self._judge.states[name]), State(name))
@@ -118,6 +120,8 @@ class Commands:
     def repeat(self, name: str, how: dict[str, Any]) -> None:
         """A job runs again."""
         if name in self._last:
+            if self._last[name].kind == "remove":  # an origin that lags would remove it again
+                self._machines.let_origins_agree()
             self._take(self._last[name], **how)
 
     def rivals(self, name: str, pick: float, apart_s: float) -> None:
@@ -134,6 +138,36 @@ class Commands:
             self._judge.follow(
                 name, lambda c: c.run_rivals(*(partial(one.expect, c) for one in lines)), commands
             )
+
+    def crash_in_hook(self, machine: str, times: int, is_orderly: bool) -> None:
+        """A node stops during the hook of a new version, and starts again so many `times`. Without
+        any, it stays away."""
+        conditions, hooks, machines = self._conditions, self._hooks, self._machines
+        if not (machines.may_stop(machine) and self._judge.states["app"]):
+            return
+        self._judge.note(f"{machine} stops in its hook, and starts {times} times")
+        line, hooks.is_slow_once = self._push("app", waits=False), machine
+        self._last["app"], command = line, self._type(line)
+        for left in reversed(range(max(1, times))):
+            end_s = self._fleet.now + SETTLES_S
+            while not hooks.running_on(machine) and self._fleet.now < end_s:
+                time.sleep(0.1)
+            time.sleep(0.5)
+            hooks.is_slow_once = machine * bool(left)
+            if not times:
+                machines.go_away(machine, is_orderly=True)
+            elif is_orderly:
+                machines.restart(machine, 0.5)
+            else:
+                machines.switch_off(machine, 0.5)
+        time.sleep(NOTICED_S[True])
+        conditions.stops_in_hook, conditions.fails_once = (
+            machine * (not times),
+            machine * (times > 1),
+        )
+        self._judge.follow("app", lambda c: c.run(partial(line.expect, c)), [command])
+        conditions.stops_in_hook = conditions.fails_once = ""
+        conditions.machines[machine].is_away = not times
 
     def history(self, name: str) -> None:
         """`strew show --history` says where a rollback leads."""
@@ -188,7 +222,8 @@ class Commands:
     def _activate(self, name: str, tag: str, *, pause_s: float = 0.0, **given: Any) -> Line:
         """With `spare`, the quorum is one machine less than there are."""
         if given.pop("spare", False):
-            machines = self._conditions.machines.values()
+            hosts, known = self._fleet.hosts, self._conditions.machines.values()
+            machines = [machine for machine in known if hosts[machine.name].follows(name)]
             given["quorum"] = max(1, sum(not (m.is_flat or m.is_away) for m in machines) - 1)
             given["quorum"] = given["quorum"] if any(not m.is_flat for m in machines) else None
         flags = _flags(
@@ -224,7 +259,7 @@ class Commands:
         given |= {"name": line.name, "line": " ".join(shown), "content": line.content}
         given |= {
             "version": f"{line.name}:{line.tag}",
-            "at": self._rng.sample(origins, len(origins)),
+            "at": given.get("at") or self._rng.sample(origins, len(origins)),
         }
         if line.content:
             self._installed.expect(line.name, line.content, FILE_NAME)
@@ -285,6 +320,7 @@ class Commands:
         cut: dict[str, Any] | None = None,
         twice_apart_s: float | None = None,
         in_pause: str = "",
+        at: str = "",
     ) -> None:
         """`fails_once` and `is_slow` name the machine whose next hook is like that."""
         hooks, conditions = self._hooks, self._conditions
@@ -304,7 +340,7 @@ class Commands:
         elif in_pause:
             self._with_pause(line, in_pause)
         else:
-            self._once(line, cut or {})
+            self._once(line, cut or ({"at": [at]} if at else {}))
         hooks.fails_once = conditions.fails_once = hooks.is_slow_once = ""
 
     def _once(self, line: Line, cut: dict[str, Any]) -> None:
@@ -319,7 +355,9 @@ class Commands:
         self._judge.follow(
             line.name, lambda c: c.run(partial(line.expect, c), **how), [command], within_s
         )
-        self._check_order(line, command)
+        is_continued = self._cut is not None and self._cut[0] is line
+        self._check_order(line, command, self._cut[1] if is_continued else command)
+        self._cut = (line, command) if was_cut(command) else None
 
     def _twice(self, line: Line, apart_s: float) -> None:
         first, second = commands = self._at_once([line, line], apart_s)
@@ -361,28 +399,25 @@ class Commands:
         if has_paused and event != "rollback":
             self._machines.drop(event)
 
-    def _check_order(self, line: Line, command: Command) -> None:
-        """Other machines begin only after the canary has succeeded, and after the pause."""
+    def _check_order(self, line: Line, command: Command, first: Command) -> None:
+        """Other machines begin only after the canary has succeeded, and after the pause. The pause
+        begins anew if the canary has succeeded after the `first` command was interrupted."""
         build = self._state(line.name).tags.get(line.tag)
-        runs = [run for run in self._hooks.of(line.name, command.began_s) if run.build == build]
+        runs = [run for run in self._hooks.of(line.name, first.began_s) if run.build == build]
         views = self._installed.views
         switched = {
             run.machine: since_s
             for run in runs
-            if (since_s := views[run.machine, line.name][-1].since_s) > command.began_s
+            if (since_s := views[run.machine, line.name][-1].since_s) > first.began_s
         }
-        if (
-            "--waves=canary,100%" in line.words
-            and command.code == 0
-            and "node1" in switched
-            and len(switched) > 1
-        ):
-            pause = next((word for word in line.words if word.startswith("--pause=")), "=0s")
-            ended_s = next(run.ended_s for run in runs if run.machine == "node1")
-            self._fleet.judged("order of waves")
-            for machine, since_s in switched.items():
-                if machine != "node1" and since_s < ended_s + float(pause.partition("=")[2][:-1]):
-                    text = (
-                        f"{machine} has changed {since_s - ended_s:.1f} s after the canary's hook"
-                    )
-                    self._judge.violated("order of waves", line.name, text)
+        if "--waves=canary,100%" not in line.words or command.code or "node1" not in switched:
+            return
+        pause = next((word for word in line.words if word.startswith("--pause=")), "=0s")
+        began_s = next(run.ended_s for run in runs if run.machine == "node1")
+        began_s = max(began_s, command.began_s) if began_s > first.ended_s else began_s
+        del switched["node1"]
+        self._fleet.judged("order of waves", bool(switched))
+        for machine, since_s in switched.items():
+            if since_s < began_s + float(pause.partition("=")[2][:-1]):
+                text = f"{machine} has changed {since_s - began_s:.1f} s after the pause began"
+                self._judge.violated("order of waves", line.name, text)

@@ -15,6 +15,7 @@ from tests.fleets.checkers.installed import Installed
 from tests.fleets.fleet import Fleet
 from tests.fleets.records import Command
 from tests.fleets.releasing.hooks import SLOW_S, Hooks
+from tests.fleets.releasing.keeping import Kept
 from tests.fleets.releasing.model import Conditions, Course, Result, State, courses
 
 QUIET_S = 0.5
@@ -40,7 +41,7 @@ class Judge:
         self, fleet: Fleet, installed: Installed, hooks: Hooks, conditions: Conditions
     ) -> None:
         self._fleet, self._installed, self._hooks = fleet, installed, hooks
-        self._conditions = conditions
+        self._conditions, self._kept = conditions, Kept(fleet, installed, conditions)
         self.states: dict[str, list[State]] = {name: [State(name)] for name in ("app", "web")}
         """None is left of a name whose machines have gone another way than the model."""
         self._typed: dict[str, list[str]] = defaultdict(list)
@@ -75,6 +76,8 @@ class Judge:
                 left = self._narrow(promise, name, left, self._wrong_disks) or []
         left = self._narrow("active version", name, left, self._wrong_disks) or []
         left = self._narrow("runs of hooks", name, left, self._wrong_hooks) or left
+        left = self._narrow("history", name, left, self._kept.wrong_history) or left
+        left = self._narrow("kept versions", name, left, self._kept.wrong_versions) or left
         for place, command in enumerate(commands):
             for aspect, wrong in () if was_cut(command) else self._ASPECTS:
                 if (
@@ -125,9 +128,16 @@ class Judge:
             changes += [self._installed.views[host.name, name][-1].since_s for host in fleet.nodes]
             last_s = max(changes, default=0.0)
             if fleet.now >= last_s + QUIET_S and fleet.now >= began_s + QUIET_S / 2:
-                is_right = any(not (self._wrong_disks(c) or self._wrong_hooks(c)) for c in left)
-                if is_right or fleet.now >= max(began_s, last_s) + within_s:
-                    return
+                right = [c for c in left if not (self._wrong_disks(c) or self._wrong_hooks(c))]
+                is_late = fleet.now >= max(began_s, last_s) + within_s
+                if right or is_late:
+                    self._kept.read(name)
+                    kept = (
+                        self._kept.wrong_history(c) or self._kept.wrong_versions(c) for c in right
+                    )
+                    if is_late or not all(kept):
+                        return
+                    time.sleep(0.9)
             time.sleep(0.1)
 
     def _active(self, machine: str, name: str) -> str | None:
@@ -158,7 +168,8 @@ class Judge:
                 if run in runs and run.build == before.build and not before.has_failed:
                     return f"{machine} has repeated the hook of {run.build}, which had succeeded"
             last = own and (own[-1].build, own[-1].has_failed)
-            if own and last != (state.active.get(machine), machine in state.failed):
+            has_failed = machine in state.failed | state.unfinished
+            if own and last != (state.active.get(machine), has_failed):
                 return f"the last hook on {machine} was {own[-1]}"
         return ""
 

@@ -3,6 +3,7 @@
 import shutil
 import threading
 import time
+from collections.abc import Iterable
 
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.faults import Faults, _copy
@@ -13,6 +14,9 @@ from tests.fleets.releasing.model import Conditions, Course, Machine
 NOTICED_S = {True: 6.0, False: 95.0}
 """After this time the others know that a machine is away, by whether it has stopped in order."""
 
+GOSSIP_S = 6.0
+"""After this time all origins know of a change."""
+
 RETURNS_S = 30.0
 """Nodes reconnect to a tracker within this time."""
 
@@ -22,7 +26,8 @@ RETRIES_S = 330.0
 
 def described(host: Host) -> Machine:
     is_canary = "wave=canary" in host.settings.get("label", ())
-    return Machine(host.name, host.layout == "flat", host.settings["follow"], is_canary)
+    follow, keep = host.settings["follow"], host.settings.get("keep", 0)
+    return Machine(host.name, host.layout == "flat", follow, is_canary, keep)
 
 
 class Machines(Faults):
@@ -43,40 +48,52 @@ class Machines(Faults):
 
     @property
     def delay_s(self) -> float:
-        """How long nodes may still take to return to a restored tracker."""
+        """How long nodes may still take to return to a tracker that has just started."""
         return max(0.0, self._restored_s + RETURNS_S - self._fleet.now)
 
     def _is_running(self, machine: str) -> bool:
         return machine in self._machines and not self._machines[machine].is_away
+
+    def let_origins_agree(self) -> None:
+        """A command, or a machine that starts, believes the first origin that it asks."""
+        time.sleep(GOSSIP_S * (len(self._fleet.shape.origins) > 1))
 
     def _arrive(self, machine: str) -> None:
         time.sleep(3.0)
         for name in self._judge.states:
             self._judge.follow(name, lambda course: course.arrive(machine))
 
-    def sicken(self, machine: str) -> None:
-        """One machine is sick at a time. Without a `machine`, all are well again."""
-        self._judge.note(f"{machine or 'no machine'} is sick")
+    def sicken(self, machines: list[str]) -> None:
+        """All others are well again."""
+        self._judge.note(f"sick: {' '.join(machines) or 'no machine'}")
         for name, one in self._machines.items():
-            one.is_sick = name == machine
+            one.is_sick = name in machines
 
     def join(self, machine: str) -> None:
         if machine not in self._fleet.hosts:
+            self.let_origins_agree()
             self._judge.note(f"{machine} joins")
             self._machines[machine] = described(self._fleet.join(machine))
             self._arrive(machine)
 
-    def leave(self, machine: str, is_orderly: bool) -> None:
-        if self._is_running(machine) and machine != self.full:
-            self._judge.note(f"{machine} leaves")
-            host = self._fleet.hosts[machine]
-            host.stops += 1
-            self.stop(host) if is_orderly else host.service.kill()
+    def leave(self, machines: list[str], is_orderly: bool) -> None:
+        for machine in filter(self.may_stop, machines):
+            self.go_away(machine, is_orderly=is_orderly)
             self._machines[machine].is_away = True
-            time.sleep(NOTICED_S[is_orderly])
+        time.sleep(NOTICED_S[is_orderly])
+
+    def may_stop(self, machine: str) -> bool:
+        return self._is_running(machine) and machine != self.full
+
+    def go_away(self, machine: str, *, is_orderly: bool) -> None:
+        self._judge.note(f"{machine} leaves")
+        host = self._fleet.hosts[machine]
+        host.stops += 1
+        self.stop(host) if is_orderly else host.service.kill()
 
     def come_back(self) -> None:
         for machine in self.away:
+            self.let_origins_agree()
             self._judge.note(f"{machine} returns")
             host = self._fleet.hosts[machine]
             host.stops -= 1
@@ -92,6 +109,29 @@ class Machines(Faults):
             time.sleep(3.0)
             for name in self._judge.states:
                 self._judge.follow(name, Course.settle)
+
+    def hasty_reboot(self, slow: list[str], take_s: float) -> None:
+        """The first tracker starts again, and some nodes take long to return. The next step does
+        not wait for them."""
+        self._judge.note(f"tracker1 restarts, and {' '.join(slow)} take {take_s:g} s")
+        with self._stopping("restart", "tracker1") as host:
+            self.stop(host)
+            self._delay(slow, take_s)
+        time.sleep(1.0)
+
+    def _delay(self, machines: Iterable[str], for_s: float) -> None:
+        for machine in filter(self._is_running, machines):
+            threading.Thread(target=self.pause, args=(machine, for_s)).start()
+        self._restored_s = self._fleet.now
+
+    def leave_unseen(self, machine: str) -> None:
+        """A node stops while its tracker is down."""
+        if self.may_stop(machine):
+            time.sleep(NOTICED_S[True])
+            with self._stopping("restart", "tracker1") as host:
+                self.stop(host)
+                self.leave([machine], is_orderly=True)
+            time.sleep(RETURNS_S + 1.0)
 
     def retire(self, machine: str) -> None:
         self.take_out(machine)
@@ -164,8 +204,6 @@ class Machines(Faults):
             self.stop(host)
             shutil.rmtree(host.data)
             _copy(self._backup, host.data)
-            for machine in filter(self._is_running, self._machines):
-                threading.Thread(target=self.pause, args=(machine, nodes_take_s)).start()
-        self._restored_s = self._fleet.now
+            self._delay(self._machines, nodes_take_s)
         self._unsaved |= self._pushed() - self._backed_up
         time.sleep(1.0)

@@ -13,6 +13,7 @@ import copy
 import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import combinations
 from typing import Any
 
@@ -27,6 +28,7 @@ class Machine:
     is_flat: bool
     patterns: Sequence[str]
     is_canary: bool = False
+    keep: int = 0
     is_away: bool = False
     is_sick: bool = False
     """All its hooks fail."""
@@ -65,6 +67,10 @@ class State:
     active: dict[str, str] = field(default_factory=dict)
     failed: set[str] = field(default_factory=set)
     """The machines on which the hook of the active build has failed."""
+    unfinished: set[str] = field(default_factory=set)
+    """The machines that have stopped during that hook."""
+    pushed_last: str = ""
+    """The tag; empty if an activation may have published another one again."""
 
     @property
     def current(self) -> str | None:
@@ -140,6 +146,8 @@ class Conditions:
     """The names and builds whose hook fails on all machines."""
     fails_once: str = ""
     """The machine whose next hook fails."""
+    stops_in_hook: str = ""
+    """The machine that goes away during its next hook."""
     unsaved: set[str] = field(default_factory=set)
     """The builds whose files a restored tracker has not found in its backup."""
 
@@ -190,9 +198,8 @@ class Course:
             build = state.wanted(machine)
             if build is None or build in machine.lacks:
                 continue
-            if build != state.active.get(machine.name) or (
-                machine in again and machine.name in state.failed
-            ):
+            is_due = machine.name in state.unfinished | (state.failed & _names(again))
+            if is_due or build != state.active.get(machine.name):
                 self._run_hook(machine, build)
         self._note_result()
 
@@ -201,6 +208,11 @@ class Course:
         state.active[machine.name] = build
         self.must_run.add((machine.name, build))
         state.failed.discard(machine.name)
+        state.unfinished.discard(machine.name)
+        if conditions.stops_in_hook == machine.name:
+            state.unfinished.add(machine.name)
+            machine.is_away = True
+            return
         is_unlucky = conditions.fails_once == machine.name
         if is_unlucky or machine.is_sick or (state.name, build) in conditions.bad:
             state.failed.add(machine.name)
@@ -216,6 +228,7 @@ class Course:
         last, results = state.history[-1], {}
         running = {machine.name for machine in self._followers()}
         having = {name for name, build in state.active.items() if build == last.build}
+        having -= state.unfinished
         for counted in (having & running, having & self._conditions.machines.keys()):
             failed = len(counted & state.failed)
             result = "failed" if 2 * failed >= len(counted) else "succeeded"
@@ -232,6 +245,8 @@ class Course:
                 state.waves[place] = word, members | {machine}, build
         if new.is_flat:  # it may learn of a version before it learns of `current`
             self.may_run |= {(machine, build) for build in state.tags.values()}
+        if machine in state.unfinished:  # it may not know yet that its version is replaced
+            self.may_run.add((machine, state.active[machine]))
         self.settle([new] if machine in state.failed and self.maybe() else [])
 
     def retire(self, machine: str) -> None:
@@ -276,6 +291,7 @@ class Course:
         if stages and any(m.is_flat for m in followers + self._followers(tag, away=True)):
             return Result(REFUSED, words=("would install",))
         self._publish(tag, build)
+        state.pushed_last = tag
         state.removed.discard(build)
         state.gone.discard(build)
         if stages:
@@ -319,6 +335,7 @@ class Course:
             return Result(NOT_FOUND)
         if self._are_files_gone(build):
             return Result(NOT_FOUND)
+        state.pushed_last *= tag == state.pushed_last
         if refusal := self._refusal(build, waves, quorum):
             return refusal
         left, reached = state.current, set[str]()
@@ -425,9 +442,10 @@ class Course:
         return None
 
     def _are_files_gone(self, build: str) -> bool:
-        """A machine with the layout flat has only its active version."""
+        """A machine with the layout flat, or with `keep`, may have only its active version."""
+        active = self.state.active
         stores = (
-            not m.is_flat or self.state.active.get(m.name) == build for m in self._followers()
+            not (m.is_flat or m.keep) or active.get(m.name) == build for m in self._followers()
         )
         return build in self._conditions.unsaved and not any(stores) and self.maybe()
 
@@ -468,7 +486,10 @@ class Course:
             self._make_current(state.current)
         elif tag and not is_active:
             entries = [entry for entry in state.history if entry.build == build]
-            if entries and entries[-1].is_rolled_back:
+            is_old = len(state.history) > HISTORY_LENGTH and not any(
+                entry.build == build for entry in state.history[-HISTORY_LENGTH // 2 :]
+            )
+            if entries and entries[-1].is_rolled_back and not (is_old and self.maybe()):
                 return Result(0, words=("was rolled back already",))
             return Result(NOT_FOUND)
         else:
@@ -506,6 +527,8 @@ class Course:
         """All machines end with the later one. The other ends with 8, unless it was done."""
         is_reversed = self.maybe()
         earlier, later = (second, first) if is_reversed else (first, second)
+        if any(machine.keep for machine in self._followers()) and self.maybe():
+            earlier = partial(Result, PARTIAL)  # the later version has displaced its files
         self.run(earlier)
         if self.maybe():
             self.results[-1] = replace(self.results[-1], code=PARTIAL)

@@ -10,37 +10,61 @@ FOLLOWS_CURRENT = {"layout": "flat", "follow": ["app:current"]}
 
 JOINERS = ("node5", "node6")
 
+IMPATIENT = "node2"
+"""Its `run-timeout` is short, and its hooks fail once by not ending."""
+
 TRAITS = (
     *("sickness", "hiccups", "bad builds", "two names", "reuse", "removals", "absence"),
     *("turnover", "cuts", "twins", "repeats", "full disk", "restore", "reboots"),
+    *("keep", "blackout", "crashes", "bad streak"),
 )
 """Each plan has only some of these, so that they meet often."""
 
+ROUND = 3
+"""So many seeds in a row share all traits among them, so that a short range misses none."""
 
-def draw_shape(rng: random.Random) -> Shape:
+
+def draw_traits(seed: int, rng: random.Random) -> list[str]:
+    turn, place = divmod(seed - 1, ROUND)
+    traits = random.Random(f"traits {turn}").sample(TRAITS, len(TRAITS))[place::ROUND]
+    if "keep" in traits and "full disk" in traits:  # the model does not know what `keep` deletes
+        traits.remove(rng.choice(("keep", "full disk")))
+    return traits
+
+
+def draw_shape(rng: random.Random, traits: list[str]) -> Shape:
     """node1 is the canary. Commands talk to node1 and node2 if there is no tracker."""
-    shape = Shape(rng.choice((0, 1, 1, 1, 1, 2)), rng.choice((3, 3, 4)), layout="releases")
-    kind = rng.choice(["releases"] * 5 + ["current", "current", "mixed", "flat"])
+    may_lack_tracker = not {"keep", "blackout", "restore"} & {*traits}
+    trackers = rng.choice((0,) * 3 * may_lack_tracker + (1, 1, 1, 1, 2))
+    shape = Shape(trackers, rng.choice((3, 3, 4)), layout="releases")
+    kind = rng.choice(["releases"] * 4 + ["current", "current", "mixed", "flat"])
+    kind = "releases" if "keep" in traits or ("two names" in traits and kind == "flat") else kind
     for name in (*shape.node_names, *JOINERS):
         own: dict[str, Any] = {}
-        if kind == "flat":
+        if "keep" in traits:
+            own = {"keep": rng.choice((1, 1, 2, 3))}
+        elif kind == "flat":
             own = FLAT
         elif name == "node3":
             own = {"current": FOLLOWS_CURRENT, "mixed": FLAT}.get(kind, {})
         elif name in JOINERS:
             own = rng.choice(({}, FLAT, FLAT, FOLLOWS_CURRENT))
-        shape.settings[name] = {"run": ["hook"], "run-timeout": "10m"} | own
+        if name in ("node3", "node4") and "two names" in traits and rng.random() < 0.7:
+            own = {"follow": ["app:*"]} | own
+        timeout = "3s" if name == IMPATIENT else "10m"
+        shape.settings[name] = {"run": ["hook"], "run-timeout": timeout} | own
     return shape
 
 
 class _Author:
     """Writes a history in episodes, such as a release with what goes wrong in it."""
 
-    def __init__(self, rng: random.Random, shape: Shape, *, has_tags: bool) -> None:
-        self._rng, self._shape, self._has_tags = rng, shape, has_tags
-        self._traits = rng.sample(TRAITS, rng.randint(3, 6))
+    def __init__(
+        self, rng: random.Random, shape: Shape, traits: list[str], *, has_tags: bool
+    ) -> None:
+        self._rng, self._shape, self._traits, self._has_tags = rng, shape, traits, has_tags
         self._nodes, self._joiners = shape.node_names, list(JOINERS)
-        self._has_two_names = "two names" in self._traits and not self._is_flat("node1")
+        self._has_two_names = "two names" in traits
         self._is_steady = False
         """No machine comes or goes, because a backup would not know of it."""
         self.steps: list[Step] = []
@@ -59,6 +83,9 @@ class _Author:
 
     def _is_flat(self, node: str) -> bool:
         return self._shape.settings[node].get("layout") == "flat"
+
+    def _follows_all(self) -> bool:
+        return any(FLAT.items() <= self._shape.settings[node].items() for node in self._nodes)
 
     def _spare(self) -> str:
         """A node that commands do not talk to, and that leaves one with the layout of the fleet."""
@@ -102,8 +129,7 @@ class _Author:
 
     def roll_out(self, name: str) -> None:
         """It is refused in a fleet with a flat follower of all tags, so it is rare there."""
-        follows_all = any(FLAT.items() <= self._shape.settings[n].items() for n in self._nodes)
-        stages = not follows_all or self._maybe(0.1)
+        stages = not self._follows_all() or self._maybe(0.3)
         self._command(
             "push", name, None if self._maybe(0.2) else {}, **self._build(), stages=stages
         )
@@ -113,7 +139,7 @@ class _Author:
         rng, how = self._rng, None
         given: dict[str, Any] = {"pick": self._pick() if pick is None else pick}
         given |= {"undoes": self._maybe(0.55), "max_failed": int(self._maybe(0.15))}
-        given |= {"spare": self._maybe(0.15), "fails_if_away": self._maybe(0.15)}
+        given |= {"spare": self._maybe(0.3), "fails_if_away": self._maybe(0.15)}
         if self._maybe(0.05 if any(map(self._is_flat, self._nodes)) else 0.7):
             waves = ("canary,100%", "canary,100%", "canary,100%", "50%,100%", "canary", "50%")
             given["waves"] = rng.choice(waves).split(",")
@@ -146,7 +172,9 @@ class _Author:
         for _ in range(self._rng.randint(2, 3)):
             self._add("push", name="app", how={})
         if self._maybe(0.04):
-            slow = {"is_slow": self._rng.choice(self._nodes)}
+            slow = {
+                "is_slow": self._rng.choice([node for node in self._nodes if node != IMPATIENT])
+            }
             self._command(self._rng.choice(("push", "push", "rollback")), "app", slow)
 
     # --- machines --------------------------------------------------------------------------------
@@ -179,59 +207,155 @@ class _Author:
             if self._maybe(0.12):
                 self._add("history", name=name)
 
-    def episode(self) -> None:
-        rng, trackers = self._rng, self._shape.tracker_names
-        if self._has("sickness", 0.3):
-            self._add("sicken", machine=rng.choice(self._nodes))
-            if self._maybe(0.5):
-                self.activate("app", pick=0.0)
-            self.work(rng.randint(1, 2))
+    def episode(self, trait: str) -> None:
+        """What a trait is about happens for certain. Some traits only colour other episodes."""
+        getattr(self, f"_{trait.replace(' ', '_')}", self._ordinary)()
+
+    def _ordinary(self) -> None:
+        self.work(2)
+        if self._maybe(0.15):
             self._add("look")
-            self._add("sicken", machine="")
-            if self._maybe(0.6):
-                self._add("repeat", name="app", how={})
-        elif self._has("absence", 0.25):
-            self._add("leave", machine=self._spare(), is_orderly=self._maybe(0.9))
-            self.work(rng.randint(1, 3))
-            self._add("look")
-            self._add("come_back")
-        elif self._has("turnover", 0.15):
-            if self._may_retire() and self._maybe(0.4):
-                self._add("retire", machine=self._retiring())
-            else:
-                self.join()
-        elif self._has("full disk", 0.2):
-            self._traits.remove("full disk")
-            self._add("fill_disk", machine=rng.choice(self._nodes[2:] or ["node3"]))
-            stages = not any(map(self._is_flat, self._nodes)) and self._maybe(0.5)
-            self._add("push", name="app", how={}, stages=stages, by_guide=self._maybe(0.3))
-            self._add("look")
-            if stages:
-                self._add("activate", name="app", how={}, pick=0.0, spare=self._maybe(0.7))
-            self._add("free_disk")
-        elif trackers and self._has("restore", 0.3):
-            self._traits.remove("restore")
-            self._is_steady = True
-            self._add("back_up")
+
+    def _sickness(self) -> None:
+        self._add("sicken", machines=self._rng.sample(self._nodes, self._rng.choice((1, 1, 2))))
+        self._stage()
+        flags = [{"spare": True}, {"max_failed": 1}, {"undoes": True}, {"undoes": True}, {}]
+        for given in self._rng.sample(flags, 2):  # each meets a failure, and what the other left
+            self._add("activate", name="app", how={}, pick=0.0, **given)
+        self.work(self._rng.randint(0, 2))
+        self._add("look")
+        self._add("sicken", machines=[])
+        if self._maybe(0.6):
+            self._add("repeat", name="app", how={})
+
+    def _hiccups(self) -> None:
+        """A command of each kind may meet a hook that fails once, and is repeated."""
+        for kind in self._rng.sample(("push", "activate", "rollback"), 2):
+            how = {"fails_once": self._rng.choice(self._nodes)}
+            if kind == "activate":
+                self._stage()
+            self._command(kind, "app", how, **{"pick": 0.0} if kind == "activate" else {})
+
+    def _stage(self, name: str = "app", **given: Any) -> None:
+        self._add("push", name=name, how={}, stages=not self._follows_all(), **given)
+
+    def _cuts(self) -> None:
+        """A rollout is interrupted during the canary's hook or the pause, and continued."""
+        if any(map(self._is_flat, self._nodes)):
+            return self._ordinary()
+        for after_s in (0.09, 2.0):
+            self._stage()
+            how = {"cut": {"signal": "SIGINT", "signal_after_s": after_s}}
+            self._add(
+                "activate", name="app", how=how, pick=0.0, waves=["canary", "100%"], pause_s=6
+            )
+            self._add("repeat", name="app", how={})
+        return None
+
+    def _two_names(self) -> None:
+        """A build goes from one name to the other, and one of them gives it up."""
+        first, second = self._rng.sample(("app", "web"), 2)
+        self._stage(first)
+        self._stage(second, reuses="other")
+        self._add("remove", name=self._rng.choice(("app", "app", "web")), pick=0.0)
+        self.work(1)
+
+    def _removals(self) -> None:
+        self._add("remove", name="app", pick=self._rng.choice((0.0, 0.7, self._pick())))
+        self.roll_back("app")
+
+    def _keep(self) -> None:
+        self._stage()
+        self._rng.choice((self.roll_back, self.activate))("app")
+
+    def _bad_streak(self) -> None:
+        """More versions fail in a row than the history holds."""
+        self._traits.remove("bad streak")
+        for _ in range(self._rng.choice((3, 11))):
+            self._add("push", name="app", how={}, is_bad=True)
+        self.roll_back("app", {})
+
+    def _while_away(self) -> None:
+        """Without the machines that are away, the fleet is looked at. Then they return."""
+        if self._shape.trackers and self._maybe(0.5):
+            self._add("reboot", machine="tracker1")
+        self._add("look")
+        self._add("come_back")
+
+    def _absence(self) -> None:
+        if self._shape.trackers == 1 and self._maybe(0.4):
             self.push("app")
-            self.work(rng.randint(1, 3))
-            self._add("restore_backup", nodes_take_s=rng.choice((0.1, 5, 15)))
-            self.roll_back("app", {})
-            self._is_steady = False
-        elif self._has("reboots", 0.3):
-            self._add("reboot", machine=rng.choice(self._nodes + 2 * trackers))
+            self._add("leave_unseen", machine=self._spare())
         else:
-            self.work(2)
-            if self._maybe(0.15):
-                self._add("look")
+            self._add("leave", machines=[self._spare()], is_orderly=self._maybe(0.9))
+        self.work(self._rng.randint(1, 3))
+        self._while_away()
+
+    def _blackout(self) -> None:
+        """No machine runs, or only those with the layout flat."""
+        flat = list(filter(self._is_flat, self._nodes)) if self._maybe(0.5) else []
+        leaving = [node for node in self._nodes if node not in flat]
+        self._add("leave", machines=leaving, is_orderly=True)
+        self._add("push", name="app", how={}, waits=False)
+        self._while_away()
+
+    def _crashes(self) -> None:
+        """A node stops while its hook runs."""
+        machine, times = self._rng.choice(self._nodes[2:] or ["node3"]), self._rng.randint(0, 2)
+        self._add("crash_in_hook", machine=machine, times=times, is_orderly=self._maybe(0.6))
+        if times:
+            self._add("look")
+            self.activate("app", pick=0.0)
+        else:
+            self._rng.choice((self.roll_back, self.roll_back, self.push))("app")
+            self._while_away()
+
+    def _turnover(self) -> None:
+        if self._may_retire() and self._maybe(0.4):
+            self._add("retire", machine=self._retiring())
+        else:
+            self.join()
+        self._ordinary()
+
+    def _full_disk(self) -> None:
+        self._traits.remove("full disk")
+        self._add("fill_disk", machine=self._rng.choice(self._nodes[2:] or ["node3"]))
+        stages = not any(map(self._is_flat, self._nodes)) and self._maybe(0.5)
+        self._add("push", name="app", how={}, stages=stages, by_guide=self._maybe(0.3))
+        self._add("look")
+        if stages:
+            self._add("activate", name="app", how={}, pick=0.0, spare=self._maybe(0.7))
+        self._add("free_disk")
+
+    def _restore(self) -> None:
+        self._traits.remove("restore")
+        self._is_steady = True
+        self._add("back_up")
+        self.push("app")
+        self.work(self._rng.randint(1, 3))
+        self._add("restore_backup", nodes_take_s=self._rng.choice((0.1, 5, 15)))
+        self.roll_back("app", {})
+        self._is_steady = False
+
+    def _reboots(self) -> None:
+        rng = self._rng
+        self._add("reboot", machine=rng.choice(self._nodes + self._shape.tracker_names))
+        for work in rng.sample(
+            (self.roll_back, self.roll_out, self.push), 2 * (self._shape.trackers == 1)
+        ):
+            self._add("push", name="app", how={})
+            self._add("hasty_reboot", slow=self._nodes[2:], take_s=rng.choice((3, 8)))
+            work("app")
 
 
 def draw_plan(seed: int, *, has_tags: bool = True) -> Plan:
     """Without `has_tags`, no rollback names a version, as with the commands of earlier releases."""
     rng = random.Random(f"releasing {seed}")
-    shape = draw_shape(rng)
-    author, length = _Author(rng, shape, has_tags=has_tags), rng.randint(24, 40)
+    shape = draw_shape(rng, traits := draw_traits(seed, rng))
+    author, length = _Author(rng, shape, traits, has_tags=has_tags), rng.randint(24, 36)
     author.begin()
+    for trait in list(traits):
+        author.episode(trait)
     while len(author.steps) < length:
-        author.episode()
+        author.episode(rng.choice([*traits, "", "", ""]))
     return Plan(seed, shape, dict(enumerate(author.steps)))

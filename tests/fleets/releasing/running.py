@@ -1,9 +1,10 @@
 """A fleet that releases, with the model beside it."""
 
+import time
 from collections.abc import Callable
 
 from tests.fleets.checkers.views import Views
-from tests.fleets.plans import Plan
+from tests.fleets.plans import Plan, Step
 from tests.fleets.releasing.commands import Commands
 from tests.fleets.releasing.hooks import Hooks
 from tests.fleets.releasing.judge import Judge
@@ -14,6 +15,9 @@ from tests.virtual.world import World
 
 JUDGED_SHARE = 0.9
 """Of the rollbacks that run, so many must have their target judged."""
+
+CHANGES = ("push", "activate", "rollback", "repeat", "leave", "retire", "crash_in_hook")
+"""After these steps the rows are judged."""
 
 
 class Releasing(Run):
@@ -31,9 +35,18 @@ class Releasing(Run):
             self,
         ]
 
-    def look(self) -> None:
+    def take(self, step: Step) -> None:
+        super().take(step)
+        if step.kind in CHANGES and not self._machines.delay_s:
+            self.look(is_brief=True)
+
+    def look(self, *, at: str = "", is_brief: bool = False) -> None:
         """Hold what the fleet reports to its disks and hooks."""
-        self._views.check([self._rng.choice(self.fleet.shape.origins)], self._machines.away)
+        origin = at or self._rng.choice(self.fleet.shape.origins)
+        self._views.check([origin], self._machines.away, is_brief=is_brief)
+
+    def rest(self, for_s: float) -> None:
+        time.sleep(for_s)
 
     def finish(self) -> None:
         self._machines.free_disk()

@@ -1,0 +1,55 @@
+"""Histories in which seeds of this family have found a fault, written out as in
+tests/fleets/found.py."""
+
+import sys
+from typing import Any
+
+from tests.fleets.plans import Plan, Shape, Step
+from tests.fleets.releasing.running import Releasing
+from tests.fleets.running import run_plan
+
+
+def step(kind: str, **given: Any) -> Step:
+    is_command = kind in ("push", "activate", "rollback", "repeat")
+    return Step(kind, {"name": "app", "how": {}} | given if is_command else given)
+
+
+def plans(*steps: Step, trackers: int = 1, **settings: Any) -> list[Plan]:
+    shape = Shape(trackers, 3, layout="releases")
+    shape.settings.update({name: {"run": ["hook"], **settings} for name in shape.node_names})
+    return [Plan(0, shape, dict(enumerate(steps)))]
+
+
+PUSH = step("push")
+SECOND = {"at": "tracker2"}
+
+FOUND: dict[str, list[Plan]] = {
+    "a hook that runs again is told the version before": plans(
+        PUSH, step("push", how={"fails_once": "node1"}), step("repeat")
+    ),
+    "a rollback waits for machines that answer late": plans(
+        *(PUSH, PUSH, step("back_up"), PUSH, step("restore_backup", nodes_take_s=15)),
+        step("rollback", how=SECOND),
+        trackers=2,
+    ),
+    "a tracker asks machines that have moved to another": plans(
+        *(PUSH, step("restart", machine="tracker1", for_s=6), step("rest", for_s=53)),
+        *(step("push", how=SECOND), step("rest", for_s=7), step("rollback", how=SECOND)),
+        trackers=2,
+    ),
+    "a fleet without a tracker says why a machine lacks a version": plans(
+        *(PUSH, step("fill_disk", machine="node3"), step("push", waits=False)), trackers=0
+    ),
+    "a version that keep has deleted is not said to be there, and is fetched again": plans(
+        step("push", how=SECOND | {"fails_once": "node1"}),
+        *(PUSH, PUSH, PUSH, step("look", at="tracker2"), step("activate", how=SECOND, pick=0.99)),
+        trackers=2,
+        keep=1,
+    ),
+}
+
+if __name__ == "__main__":
+    for name in sys.argv[1:] or FOUND:
+        for plan in FOUND[name]:
+            if (outcome := run_plan(plan, run_class=Releasing)).promise:
+                sys.exit("\n".join([*outcome.log, str(plan), f"{name}: {outcome.violation}"]))
