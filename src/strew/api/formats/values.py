@@ -251,7 +251,7 @@ class HistoryReport(msgspec.Struct, frozen=True, kw_only=True):
     just started."""
     is_behind: bool = False
     """Whether the process has just started, and none of the NAME's machines has returned, or one
-    runs a version that came after all that the process knows."""
+    runs a version that came after all that the process knows, or has yet to say what it runs."""
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):

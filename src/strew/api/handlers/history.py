@@ -32,7 +32,7 @@ from strew.protocol.history_changes import NameChange, change_by, changes_of, pa
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.protocol.records import Page, Unknown
-from strew.protocol.releases import CURRENT
+from strew.protocol.releases import CURRENT, Deployment, is_active_name
 
 if TYPE_CHECKING:
     from strew.api.client.client import Clients
@@ -42,6 +42,9 @@ if TYPE_CHECKING:
 CATCHES_UP_S: Final = 50.0
 """Time after its start in which a process gets from the machines what its data folder lacks: they
 return within 30 s. Later, a version that only a machine knows is one that this process refuses."""
+
+REPORTS_WITHIN_S: Final = 5.0
+"""A node that has just started announces before it has read what it runs."""
 
 
 def history_report(
@@ -60,6 +63,20 @@ def history_report(
     )
 
 
+def _may_know_more(
+    node: NodeReport, name: str, records: Collection[Publication], is_inherited: bool
+) -> bool:
+    """Whether a node runs a version of a NAME by a later record than these, or may still report
+    that. Only a NAME that `is_inherited` from before the start of this process can be so old."""
+    deployment = node.deployment or Deployment()
+    own = [release.version for release in deployment.releases if release.name == name]
+    if not own:
+        return is_inherited and node.up_s < REPORTS_WITHIN_S
+    if deployment.layout == "releases":  # a staged version may arrive before the pointer
+        records = [record for record in records if is_active_name(record.reference)]
+    return max(own) > max((record.version for record in records), default=0)
+
+
 class HistoryHandlers:
     """Without `clients` no node is asked what is active on it."""
 
@@ -71,7 +88,7 @@ class HistoryHandlers:
         self._gate = gate
         self._clients = clients
         self._saving = asyncio.Lock()
-        self._started_s = clocks.monotonic_s()
+        self._started_s, self._started_unix_s = clocks.monotonic_s(), clocks.unix_s()
 
     def handlers(self) -> dict[str, Handler]:
         """By op of strew.security.access.routes."""
@@ -117,16 +134,12 @@ class HistoryHandlers:
         if clocks.monotonic_s() - self._started_s >= CATCHES_UP_S:
             return False
         fleet, current = self._fleet, f"{name}:{CURRENT}"
-        newest = max((record.version for record in self._gate.names().records(name)), default=0)
-        back = [
-            node.deployment
-            for node in fleet.nodes()
-            if node.deployment is not None and follows(node.follows, current)
-        ]
-        if back:
-            releases = (release for deployment in back for release in deployment.releases)
-            return any(release.name == name and release.version > newest for release in releases)
-        if not (newest and self._returning_s(name)):
+        records = self._gate.names().of_name(name)
+        back = [node for node in fleet.nodes() if follows(node.follows, current)]
+        is_inherited = any(record.published_s < self._started_unix_s for record in records)
+        if any(_may_know_more(node, name, records, is_inherited) for node in back):
+            return True
+        if any(node.deployment for node in back) or not (records and self._returning_s(name)):
             return False
         away = {node.id for node in fleet.away()}
         absent = (node for node in fleet.away(returning=True) if node.id not in away)
