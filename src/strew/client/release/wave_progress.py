@@ -18,6 +18,7 @@ from strew.client.connection import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
 from strew.client.fleet.waiting import Machine, Roster, StallTimer
+from strew.client.output.text import counted
 from strew.client.release.waves import ALL, Share, is_in_wave, keeps_versions
 from strew.discovery.announce.patterns import follower_of, name_of
 from strew.errors import PartialError
@@ -210,10 +211,10 @@ class WaveProgress(Roster[WaveMachine]):
             return PartialError(
                 f"the machines that were to try {reference} first were forgotten", hint=hint
             )
-        return PartialError(
-            f"{len(self.failed)} of {self.total} machines failed to activate {reference}",
-            hint=hint,
-        )
+        message = f"{len(self.failed)} of {self.total} machines failed to activate {reference}"
+        if self.awaited:
+            message += f", and {counted(len(self.awaited), 'other machine')} had not finished yet"
+        return PartialError(message, hint=hint)
 
     def reached(self, wave: str = "") -> Reached:
         """How far the activation has come, which is that of this `wave` if there are several."""
@@ -245,11 +246,10 @@ class WaveProgress(Roster[WaveMachine]):
 
 def overtaken_error(reference: str) -> PartialError:
     """The error of an activation that another one, or a rollback, has replaced."""
-    hint = "'strew status' shows what is active"
-    if not is_pointer(reference):
-        hint += f"; 'strew activate {reference}' makes it this one"
+    name = name_of(reference)
     return PartialError(
-        f"another version of {name_of(reference)} was activated meanwhile", hint=hint
+        f"another version of {name} was activated meanwhile",
+        hint=f"'strew show {name} --history' says who has activated it, or has rolled back",
     )
 
 
