@@ -174,10 +174,10 @@ class _Look:
         return [record for record in self._records[name] if record.is_pointer]
 
     def _is_tag(self, tag: str, name: str, artifact: str) -> bool:
-        """Whether a version is shown by a tag that it has, or by none if it has none."""
+        """Whether a version is shown by its oldest tag, or by none if it has none."""
         tags = [r.tag for r in self._records[name] if r.is_version and r.artifact == artifact]
         if tags or self._views.is_unmended:
-            return tag in (tags or [""])
+            return tag in (tags[:1] or [""])
         facts = self._views.facts
         return tag in ("", *facts.tags_of(name, facts.files_of(artifact)))
 

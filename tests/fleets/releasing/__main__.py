@@ -12,7 +12,10 @@ from tests.fleets.releasing.running import Collecting, Releasing
 MINIMUMS = {
     "target of rollback": 200,
     "target of activate": 80,
-    "order of waves": 1,
+    "history": 300,
+    "kept versions": 300,
+    "order of waves": 5,
+    "variables of a hook": 800,
     "view-away": 100,
     "view-flat": 20,
     "view-paused": 1,

@@ -73,7 +73,9 @@ class Commands:
         judge: Judge,
         machines: Machines,
         conditions: Conditions,
+        look: Callable[[], None],
     ) -> None:
+        self._look = look
         self._fleet, self._installed, self._hooks = fleet, installed, hooks
         self._judge, self._machines, self._conditions = judge, machines, conditions
         self._rng = fleet.world.generator("builds")
@@ -95,9 +97,11 @@ class Commands:
         if tags := list(self._state(name).versions):
             self._take(self._activate(name, _pick(tags, pick), **given), **how)
 
-    def rollback(self, name: str, how: dict[str, Any], **given: Any) -> None:
+    def rollback(
+        self, name: str, how: dict[str, Any], is_prepared: bool = True, **given: Any
+    ) -> None:
         """If it would have nowhere to go, it is mostly preceded by the pushes that it needs."""
-        is_prepared = self._rng.random() < 0.85 and not self._machines.delay_s
+        is_prepared &= self._rng.random() < 0.85 and not self._machines.delay_s
         for _ in range(2 * (is_prepared and given.get("leaves") != "any")):
             if self._leads_nowhere(self._rollback(name, **given)):
                 self._take(self._push(name))
@@ -168,6 +172,28 @@ class Commands:
         self._judge.follow("app", lambda c: c.run(partial(line.expect, c)), [command])
         conditions.stops_in_hook = conditions.fails_once = ""
         conditions.machines[machine].is_away = not times
+
+    def push_in_hook(self, slow: list[str], is_same: bool) -> None:
+        """While hooks run that will fail, the same version is pushed again, or the next one."""
+        conditions, hooks = self._conditions, self._hooks
+        if not (all(map(self._machines.may_stop, slow)) and self._judge.states["app"]):
+            return
+        self._judge.note(f"slow hooks on {' '.join(slow)}")
+        hooks.linger = {*slow}
+        hooks.fails_once = conditions.fails_once = slow[0] * is_same
+        first = self._push("app", waits=False, is_bad=not is_same)
+        commands = [self._type(first)]
+        time.sleep(1.5)
+        self._look()
+        second = self._last["app"] = first if is_same else self._push("app")
+        commands.append(self._type(second))
+
+        def step(course: Course) -> None:
+            for line in (first, second):
+                course.run(partial(line.expect, course))
+
+        self._judge.follow("app", step, commands)
+        hooks.linger, hooks.fails_once, conditions.fails_once = set(), "", ""
 
     def history(self, name: str) -> None:
         """`strew show --history` says where a rollback leads."""

@@ -2,6 +2,7 @@
 tests/fleets/found.py."""
 
 import sys
+from functools import partial
 from typing import Any
 
 from tests.fleets.plans import Plan, Shape, Step
@@ -14,10 +15,14 @@ def step(kind: str, **given: Any) -> Step:
     return Step(kind, {"name": "app", "how": {}} | given if is_command else given)
 
 
-def plans(*steps: Step, trackers: int = 1, **settings: Any) -> list[Plan]:
-    shape = Shape(trackers, 3, layout="releases")
-    shape.settings.update({name: {"run": ["hook"], **settings} for name in shape.node_names})
-    return [Plan(0, shape, dict(enumerate(steps)))]
+def plans(*steps: Step, trackers: int = 1, disk_calls_s=(0.0002,), **own: Any) -> list[Plan]:
+    """One for each speed of the disks. `own` are settings of all nodes."""
+    settings = {f"node{number}": {"run": ["hook"], **own} for number in (1, 2, 3)}
+    shape = partial(Shape, trackers, 3, layout="releases", settings=settings)
+    return [
+        Plan(seed, shape(disk_call_s=call_s), dict(enumerate(steps)))
+        for seed, call_s in enumerate(disk_calls_s)
+    ]
 
 
 PUSH = step("push")
@@ -31,6 +36,12 @@ FOUND: dict[str, list[Plan]] = {
         *(PUSH, PUSH, step("back_up"), PUSH, step("restore_backup", nodes_take_s=15)),
         step("rollback", how=SECOND),
         trackers=2,
+    ),
+    "a restored tracker learns from nodes that have just started": plans(
+        *(PUSH, PUSH, step("back_up"), PUSH, PUSH),
+        step("restore_backup", nodes_take_s=5, nodes_stop="after"),
+        step("rollback", leaves="last"),
+        disk_calls_s=(0.0002, 0.02),
     ),
     "a tracker asks machines that have moved to another": plans(
         *(PUSH, step("restart", machine="tracker1", for_s=6), step("rest", for_s=53)),

@@ -16,6 +16,8 @@ from tests.virtual.processes import Process
 SLOW_S = 330.0
 """Longer than a command waits for a download that has stalled, and shorter than `run-timeout`."""
 
+LINGERS_S = 4.0
+
 
 @dataclass
 class Run:
@@ -37,6 +39,8 @@ class Hooks:
         self.runs: list[Run] = []
         self.fails_once = self.is_slow_once = ""
         """The machine whose next hook does that."""
+        self.linger: set[str] = set()
+        """The machines whose next hook takes some seconds."""
         self._running: dict[int, Run] = {}
         fleet.world.programs["hook"] = self._run
         fleet.world.on_end.append(self._on_end)
@@ -64,6 +68,9 @@ class Hooks:
             takes_s = SLOW_S if machine == IMPATIENT else takes_s
         if self.is_slow_once == machine:
             takes_s, self.is_slow_once = SLOW_S, ""
+        if machine in self.linger:
+            takes_s = LINGERS_S
+            self.linger.remove(machine)
         run.was_cut = not has_failed or takes_s < SLOW_S
         time.sleep(takes_s)
         run.was_cut = False

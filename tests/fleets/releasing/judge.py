@@ -41,7 +41,7 @@ class Judge:
         self, fleet: Fleet, installed: Installed, hooks: Hooks, conditions: Conditions
     ) -> None:
         self._fleet, self._installed, self._hooks = fleet, installed, hooks
-        self._conditions, self._kept = conditions, Kept(fleet, installed, conditions)
+        self._conditions, self._kept = conditions, Kept(fleet, installed, hooks, conditions)
         self.states: dict[str, list[State]] = {name: [State(name)] for name in ("app", "web")}
         """None is left of a name whose machines have gone another way than the model."""
         self._typed: dict[str, list[str]] = defaultdict(list)

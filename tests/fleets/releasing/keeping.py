@@ -5,6 +5,7 @@ from typing import Any
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.views_asking import Asking
 from tests.fleets.fleet import Fleet
+from tests.fleets.releasing.hooks import Hooks
 from tests.fleets.releasing.model import Conditions, Course, Machine, State
 
 PROTECTED_MAX = 5
@@ -12,7 +13,10 @@ PROTECTED_MAX = 5
 
 
 class Kept:
-    def __init__(self, fleet: Fleet, installed: Installed, conditions: Conditions) -> None:
+    def __init__(
+        self, fleet: Fleet, installed: Installed, hooks: Hooks, conditions: Conditions
+    ) -> None:
+        self._hooks = hooks
         self._fleet, self._installed, self._conditions = fleet, installed, conditions
         self._asking, self._rng = Asking(fleet), fleet.world.generator("kept")
         self._history: list[dict[str, Any]] = []
@@ -58,7 +62,10 @@ class Kept:
         present = {c.about for c in self._installed.views[machine.name, name][-1].present}
         needed = {*state.versions.values()}
         if machine.keep:
-            needed &= {state.tags.get(state.pushed_last), self._named.get(f"{name}:previous")}
+            pointers = (f"{name}:current", f"{name}:previous")
+            pointed = {build for tag, build in self._named.items() if tag.startswith(pointers)}
+            good = [r for r in self._hooks.of(name) if r.machine == host.name and not r.has_failed]
+            needed &= {state.tags.get(state.pushed_last), *pointed, *(r.build for r in good[-1:])}
         if lacking := needed - present - machine.lacks - self._conditions.unsaved:
             return f"{machine.name} lacks {sorted(lacking)}"
         for push in self._fleet.records.of("push"):  # the other name keeps by its own rules

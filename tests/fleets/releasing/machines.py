@@ -3,7 +3,7 @@
 import shutil
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.faults import Faults, _copy
@@ -116,21 +116,24 @@ class Machines(Faults):
         self._judge.note(f"tracker1 restarts, and {' '.join(slow)} take {take_s:g} s")
         with self._stopping("restart", "tracker1") as host:
             self.stop(host)
-            self._delay(slow, take_s)
+            self._delay(slow, take_s, self.pause)
         time.sleep(1.0)
 
-    def _delay(self, machines: Iterable[str], for_s: float) -> None:
+    def _delay(self, machines: Iterable[str], for_s: float, fault: Callable) -> None:
         for machine in filter(self._is_running, machines):
-            threading.Thread(target=self.pause, args=(machine, for_s)).start()
+            threading.Thread(target=fault, args=(machine, for_s)).start()
         self._restored_s = self._fleet.now
 
-    def leave_unseen(self, machine: str) -> None:
+    def leave_unseen(self, machine: str, restarts: int) -> None:
         """A node stops while its tracker is down."""
         if self.may_stop(machine):
             time.sleep(NOTICED_S[True])
             with self._stopping("restart", "tracker1") as host:
                 self.stop(host)
                 self.leave([machine], is_orderly=True)
+            for _ in range(restarts - 1):
+                time.sleep(NOTICED_S[True])
+                self.restart("tracker1", 0.5)
             time.sleep(RETURNS_S + 1.0)
 
     def retire(self, machine: str) -> None:
@@ -195,8 +198,9 @@ class Machines(Faults):
             _copy(host.data, self._backup)
         time.sleep(5.0)
 
-    def restore_backup(self, nodes_take_s: float) -> None:
-        """The next step does not wait for the nodes to return."""
+    def restore_backup(self, nodes_take_s: float, nodes_stop: str = "") -> None:
+        """The nodes hang, or stop `before` or `after` the tracker is back. The next step does not
+        wait for them to return."""
         if not self._backup.exists():
             return
         self._judge.note(f"restore, with nodes that take {nodes_take_s:g} s")
@@ -204,6 +208,7 @@ class Machines(Faults):
             self.stop(host)
             shutil.rmtree(host.data)
             _copy(self._backup, host.data)
-            self._delay(self._machines, nodes_take_s)
+            self._delay(self._machines, nodes_take_s, self.restart if nodes_stop else self.pause)
+            time.sleep(1.5 * (nodes_stop == "before"))
         self._unsaved |= self._pushed() - self._backed_up
         time.sleep(1.0)

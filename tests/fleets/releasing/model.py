@@ -324,7 +324,7 @@ class Course:
         *,
         waves: Sequence[str] = ("100%",),
         undoes: bool = False,
-        max_failed: int = 0,
+        max_failed: int | str = 0,
         quorum: int | None = None,
         fails_if_away: bool = False,
         in_pause: Callable[[], None] | None = None,
@@ -347,7 +347,10 @@ class Course:
             members = [machine for machine in meant if build not in machine.lacks]
             failed, new = self._failed(members, build), _names(members) - reached
             reached |= new
-            if len(failed) > max_failed or (word != "100%" and new and new <= failed):
+            allowed = max_failed
+            if isinstance(max_failed, str):
+                allowed = len(members) * int(max_failed.removesuffix("%")) // 100
+            if len(failed) > allowed or (word != "100%" and new and new <= failed):
                 return self._stop(build, word, undoes=undoes, had_ended=had_ended)
             if in_pause and word != waves[-1]:
                 in_pause()
@@ -450,11 +453,11 @@ class Course:
         return build in self._conditions.unsaved and not any(stores) and self.maybe()
 
     def _may_be_forgotten(self, entry: Activation) -> bool:
-        """Only good versions push a good one out of the history."""
+        """The last two good versions stay in the history."""
         history = self.state.history
         later = history[next(n for n, other in enumerate(history) if other is entry) + 1 :]
         good = {other.build for other in later if not other.is_partial and other.result != "failed"}
-        return len(later) >= HISTORY_LENGTH and len(good) > 2
+        return len(later) >= HISTORY_LENGTH and len(good) >= 2
 
     def _go_back(self, target: str, *, is_return: bool = False) -> frozenset[str]:
         """Returns the machines that fail."""

@@ -16,7 +16,7 @@ IMPATIENT = "node2"
 TRAITS = (
     *("sickness", "hiccups", "bad builds", "two names", "reuse", "removals", "absence"),
     *("turnover", "cuts", "twins", "repeats", "full disk", "restore", "reboots"),
-    *("keep", "blackout", "crashes", "bad streak"),
+    *("keep", "blackout", "crashes", "bad streak", "haste"),
 )
 """Each plan has only some of these, so that they meet often."""
 
@@ -169,7 +169,10 @@ class _Author:
 
     def begin(self) -> None:
         """A slow hook comes early, when the minutes that it takes cost least."""
-        for _ in range(self._rng.randint(2, 3)):
+        if self._maybe(0.25) and not any(map(self._is_flat, self._nodes)):
+            self._stage()
+            self._add("activate", name="app", how={}, pick=0.0, waves=["canary"])
+        for _ in range(2):
             self._add("push", name="app", how={})
         if self._maybe(0.04):
             slow = {
@@ -219,7 +222,9 @@ class _Author:
     def _sickness(self) -> None:
         self._add("sicken", machines=self._rng.sample(self._nodes, self._rng.choice((1, 1, 2))))
         self._stage()
-        flags = [{"spare": True}, {"max_failed": 1}, {"undoes": True}, {"undoes": True}, {}]
+        flags = [{"spare": True}, {"max_failed": 1}, {"max_failed": "20%"}, *[{"undoes": True}] * 2]
+        if not any(map(self._is_flat, self._nodes)):
+            flags += [{"waves": ["25%", "60%", "100%"], "max_failed": 2}]
         for given in self._rng.sample(flags, 2):  # each meets a failure, and what the other left
             self._add("activate", name="app", how={}, pick=0.0, **given)
         self.work(self._rng.randint(0, 2))
@@ -229,12 +234,42 @@ class _Author:
             self._add("repeat", name="app", how={})
 
     def _hiccups(self) -> None:
-        """A command of each kind may meet a hook that fails once, and is repeated."""
-        for kind in self._rng.sample(("push", "activate", "rollback"), 2):
-            how = {"fails_once": self._rng.choice(self._nodes)}
+        """A command of each kind may meet a hook that fails once. Another one runs it again."""
+        rng = self._rng
+        for kind in rng.sample(("push", "activate", "rollback"), 2):
+            how, given = {"fails_once": rng.choice(self._nodes)}, {}
             if kind == "activate":
                 self._stage()
-            self._command(kind, "app", how, **{"pick": 0.0} if kind == "activate" else {})
+                given = {"pick": 0.0}
+                if self._maybe(0.6) and not any(map(self._is_flat, self._nodes)):
+                    how, given["waves"] = {"fails_once": "node1"}, ["canary", "100%"]
+            self._add(kind, name="app", how=how, **given)
+            if kind == "push" and self._maybe(0.6):
+                self._add("activate", name="app", how={}, pick=0.0)
+            else:
+                self._add("repeat", name="app", how={})
+
+    def _haste(self) -> None:
+        """The next push comes while hooks run."""
+        patient = [node for node in self._nodes if node != IMPATIENT]
+        if is_same := self._maybe(0.5):
+            patient = [self._rng.choice(patient)]
+        self._add("push_in_hook", slow=patient, is_same=is_same)
+        self.roll_back("app", {})
+
+    def _bad_builds(self) -> None:
+        """A rollout that would undo itself is interrupted, and continued."""
+        self._stage(is_bad=True)
+        cut = {"signal": "SIGKILL", "signal_after_s": 0.09}
+        self._add("activate", name="app", how={"cut": cut}, pick=0.0, undoes=True)
+        self._add("repeat", name="app", how={})
+
+    def _reuse(self) -> None:
+        """One tag is pushed again and again, or one build under two tags."""
+        for reuses in self._rng.choice((["tag"] * 3, ["build"])):
+            self._add("push", name="app", how={}, reuses=reuses)
+        for _ in range(2):
+            self._add("rollback", name="app", how={}, further=True, is_prepared=False)
 
     def _stage(self, name: str = "app", **given: Any) -> None:
         self._add("push", name=name, how={}, stages=not self._follows_all(), **given)
@@ -266,6 +301,9 @@ class _Author:
 
     def _keep(self) -> None:
         self._stage()
+        if self._maybe(0.4):
+            self._add("activate", name="app", how={}, pick=0.0, waves=["canary"])
+            self._stage()
         self._rng.choice((self.roll_back, self.activate))("app")
 
     def _bad_streak(self) -> None:
@@ -285,7 +323,7 @@ class _Author:
     def _absence(self) -> None:
         if self._shape.trackers == 1 and self._maybe(0.4):
             self.push("app")
-            self._add("leave_unseen", machine=self._spare())
+            self._add("leave_unseen", machine=self._spare(), restarts=self._rng.randint(1, 2))
         else:
             self._add("leave", machines=[self._spare()], is_orderly=self._maybe(0.9))
         self.work(self._rng.randint(1, 3))
@@ -333,7 +371,9 @@ class _Author:
         self._add("back_up")
         self.push("app")
         self.work(self._rng.randint(1, 3))
-        self._add("restore_backup", nodes_take_s=self._rng.choice((0.1, 5, 15)))
+        take_s = self._rng.choice((0.1, 5, 15))
+        stop = "before" * (self._shape.trackers == 1 and take_s > 1 and self._maybe(0.7))
+        self._add("restore_backup", nodes_take_s=take_s, nodes_stop=stop)
         self.roll_back("app", {})
         self._is_steady = False
 
@@ -352,7 +392,7 @@ def draw_plan(seed: int, *, has_tags: bool = True) -> Plan:
     """Without `has_tags`, no rollback names a version, as with the commands of earlier releases."""
     rng = random.Random(f"releasing {seed}")
     shape = draw_shape(rng, traits := draw_traits(seed, rng))
-    author, length = _Author(rng, shape, traits, has_tags=has_tags), rng.randint(24, 36)
+    author, length = _Author(rng, shape, traits, has_tags=has_tags), rng.randint(24, 30)
     author.begin()
     for trait in list(traits):
         author.episode(trait)

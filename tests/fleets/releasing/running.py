@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable
+from functools import partial
 
 from tests.fleets.checkers.views import Views
 from tests.fleets.plans import Plan, Step
@@ -29,8 +30,9 @@ class Releasing(Run):
         self._views, self._rng = Views(fleet, installed), world.generator("looks")
         judge = Judge(fleet, installed, hooks, conditions)
         machines = self._machines = Machines(fleet, installed, judge, conditions)
+        glance = partial(self.look, is_brief=True)
         self.actors = [
-            Commands(fleet, installed, hooks, judge, machines, conditions),
+            Commands(fleet, installed, hooks, judge, machines, conditions, glance),
             machines,
             self,
         ]
