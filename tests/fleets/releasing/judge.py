@@ -24,6 +24,9 @@ QUIET_S = 0.5
 SETTLES_S = 20.0
 """Without a fault, machines follow a change within this time."""
 
+DELETES_S = 35.0
+"""A node looks for versions to delete every 30 s."""
+
 CUT_CODES = (10, 130, -2, -9)
 """Of a deadline, Ctrl-C and SIGKILL."""
 
@@ -129,7 +132,8 @@ class Judge:
             last_s = max(changes, default=0.0)
             if fleet.now >= last_s + QUIET_S and fleet.now >= began_s + QUIET_S / 2:
                 right = [c for c in left if not (self._wrong_disks(c) or self._wrong_hooks(c))]
-                is_late = fleet.now >= max(began_s, last_s) + within_s
+                patience_s = max(within_s, DELETES_S * bool(right))
+                is_late = fleet.now >= max(began_s, last_s) + patience_s
                 if right or is_late:
                     self._kept.read(name)
                     kept = (
