@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 from strew.api.client.connection import ANSWER_WITHIN_S
 from strew.api.client.snapshots import with_snapshots
+from strew.api.formats.values import NodeSnapshot
 from strew.protocol.releases import Deployment
 from tests.cli.scripted import NEVER, Machine, SkippingSelector, VirtualLoop
 
@@ -16,7 +17,7 @@ def rounds(delays_s, count):
 
     async def answer(address):
         await asyncio.sleep(delays_s[int(address.host.rpartition(".")[2])])
-        return SimpleNamespace(deployment=Deployment(), machine=None, site_links=None)
+        return NodeSnapshot(id="", deployment=Deployment())
 
     clients = SimpleNamespace(at=lambda address: SimpleNamespace(node=lambda: answer(address)))
     with asyncio.Runner(loop_factory=lambda: VirtualLoop(clock)) as runner:
