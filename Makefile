@@ -7,7 +7,7 @@
 #   make test-free-threaded  the tests of what threads share, in a Python without its lock
 #   make test-compiled  the tests of the compiled modules, and the simulations, in compiled form
 #   make test-guards  the long tests that guard users' files or SECURITY.md (Debian, root)
-#   make test-seeds   167 seeded fleets with faults and releases, and a week of one, on a virtual clock
+#   make test-seeds   171 seeded fleets with faults and releases, and a week of one, on a virtual clock
 #   make soak         12,000 further seeds: some seconds of processor time each
 #   make test-faults  what breaks real processes, sockets or disks, the long tests too
 #   make test-cluster the Helm chart in a real Kubernetes cluster (Debian, root, micromamba)
@@ -60,9 +60,10 @@ SIMULATIONS := $(filter-out %/test_sites.py,$(wildcard tests/experiments/sim/tes
 	tests/laws/test_swarm_laws.py
 # What make compiles besides compiled-modules.txt.
 SIMULATOR := $(patsubst %,strew_experiments/sim/%.py,world network peers)
-SEEDS ?= 1-150
+# Tests use the seeds up to 12, and one seed cannot run twice at a time.
+SEEDS ?= 13-162
 RELEASE_SEEDS ?= 1-21
-SOAK_SEEDS ?= 151-10150
+SOAK_SEEDS ?= 163-10162
 SOAK_RELEASE_SEEDS ?= 22-2021
 # Leave it empty to run fewer seeds.
 MINIMUMS ?= --minimums
@@ -124,7 +125,8 @@ SUDO := $(shell [ "$$(id -u)" -eq 0 ] || echo sudo)
 
 .PHONY: help demo lab lab-tools checks quick test test-minimum test-tools test-faults fuzz bench \
 	test-cluster test-free-threaded packages package-tools fleet-tools compiled fmt clean \
-	test-compiled test-bytecode compiler-tools test-guards test-seeds soak
+	test-compiled test-bytecode compiler-tools test-guards test-seeds test-general-seeds \
+	test-release-seeds soak
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -269,11 +271,14 @@ build/slurm/.stamp: $(VENV)/.tools-stamp | test-tools
 test-guards: $(VENV)/.dev-stamp test-tools build/slurm/.stamp
 	$(PYTEST) -n $(WORKERS) --dist worksteal -m 'long and guards' $(TEST_ARGS)
 
-# The week has a seed of its own, as one seed cannot run twice at a time.
-test-seeds: $(VENV)/.tools-stamp
+test-seeds: test-general-seeds test-release-seeds
+
+test-general-seeds: $(VENV)/.tools-stamp
+	$(FLEETS) --seeds $(SEEDS) $(MINIMUMS)
+
+test-release-seeds: $(VENV)/.tools-stamp
 	$(FLEETS) --seeds 0 --week suspended & week=$$!; \
-		$(FLEETS) --seeds $(SEEDS) $(MINIMUMS); status=$$?; \
-		$(RELEASING) --seeds $(RELEASE_SEEDS) $(MINIMUMS) || status=1; \
+		$(RELEASING) --seeds $(RELEASE_SEEDS) $(MINIMUMS); status=$$?; \
 		wait $$week && exit $$status
 
 soak: $(VENV)/.tools-stamp
