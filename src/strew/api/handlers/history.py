@@ -64,17 +64,20 @@ def history_report(
 
 
 def _may_know_more(
-    node: NodeReport, name: str, records: Collection[Publication], is_inherited: bool
+    nodes: Iterable[NodeReport], name: str, records: Collection[Publication], is_inherited: bool
 ) -> bool:
     """Whether a node runs a version of a NAME by a later record than these, or may still report
-    that. Only a NAME that `is_inherited` from before the start of this process can be so old."""
-    deployment = node.deployment or Deployment()
-    own = [release.version for release in deployment.releases if release.name == name]
-    if not own:
-        return is_inherited and node.up_s < REPORTS_WITHIN_S
-    if deployment.layout == "releases":  # a staged version may arrive before the pointer
-        records = [record for record in records if is_active_name(record.reference)]
-    return max(own) > max((record.version for record in records), default=0)
+    that. A report is awaited only if the NAME `is_inherited` from before this process began."""
+    newest = max((record.version for record in records), default=0)
+    # a staged version may arrive before the pointer
+    newest_pointer = max((r.version for r in records if is_active_name(r.reference)), default=0)
+    for node in nodes:
+        deployment = node.deployment or Deployment()
+        own = [release.version for release in deployment.releases if release.name == name]
+        known = newest_pointer if deployment.layout == "releases" else newest
+        if max(own) > known if own else is_inherited and node.up_s < REPORTS_WITHIN_S:
+            return True
+    return False
 
 
 class HistoryHandlers:
@@ -137,7 +140,7 @@ class HistoryHandlers:
         records = self._gate.names().of_name(name)
         back = [node for node in fleet.nodes() if follows(node.follows, current)]
         is_inherited = any(record.published_s < self._started_unix_s for record in records)
-        if any(_may_know_more(node, name, records, is_inherited) for node in back):
+        if _may_know_more(back, name, records, is_inherited):
             return True
         if any(node.deployment for node in back) or not (records and self._returning_s(name)):
             return False

@@ -303,7 +303,7 @@ def report_of_board(
     board: Board,
     now: float,
     replaced: Callable[[PeerId], bool],
-    deleted: Callable[[PeerId], bool] = lambda _: False,
+    deleted: Callable[[PeerId], bool],
     *,
     lists: bool,
 ) -> Steps[SwarmReport]:
