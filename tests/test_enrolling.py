@@ -156,7 +156,8 @@ def test_a_holder_of_a_token_cannot_pose_as_its_tracker(
     tracker.serve()
     token = tracker.token("--uses=5")
     tracker.stop()
-    (tracker.data / "authority.key").unlink()  # what is left, each holder could make up
+    for name in ("authority.key", "enrolled.jsonl"):  # what is left, each holder could make up
+        (tracker.data / name).unlink()
     tracker.start(poser, "--listen=0.0.0.0:7300", f"--data={tracker.data}")
     time.sleep(1)
     said = one.run(*one.node_words(), code=6, STREW_JOIN_TOKEN=token)

@@ -21,7 +21,8 @@ from cryptography import x509
 from strew.discovery.announce.protocol import encode
 from strew.discovery.gossip import protocol as gossip
 from strew.protocol.messages import PeerId
-from strew.security.certificates.credentials import TlsFiles, load
+from strew.security.certificates.credentials import load
+from strew.security.certificates.pem import TlsFiles
 from strew.security.trust.keys import SigningKey
 from strew.security.vault import ADMIN_FILE
 from strew.telemetry.protocol import Telemetry, encode_telemetry
@@ -43,7 +44,7 @@ class Strict(Fleet):
         self.issuer = Issuer(folder.parent / f"{folder.name}.ca")
         super().__init__(folder, *flags, *shown(self.issuer.files("serve")))
         me = self.issuer.files("me", is_user=True)
-        self.tls = load(me, utc()).met
+        self.tls = load(me, utc()).keyring.client
         self.env |= variables(me)
 
     def __enter__(self) -> Self:
@@ -278,7 +279,7 @@ def test_the_tracker_takes_the_identity_from_the_certificate(fleet: Strict, tmp_
     """A member with a good certificate and the fleet key announces, gossips, and tells of transfers
     as another."""
     own, other = (fleet.issuer.authority.peer_of(name) for name in ("liar", "two"))
-    liar = load(fleet.issuer.files("liar"), utc()).met
+    liar = load(fleet.issuer.files("liar"), utc()).keyring.client
     bodies = {
         "announce": lambda peer: encode(msgspec.structs.replace(announce(1), node=peer)),
         "gossip": lambda peer: gossip.encode(

@@ -11,15 +11,15 @@ import aiohttp
 
 from bench.harness.figures import GB, GIB
 from bench.harness.processes import Process, Processes
-from strew.agent.trust.securing import Security, Tls
-from strew.api.client.client import NodeClient
+from strew.agent.trust.hand_made import HandMade
+from strew.api.client.client import HandMadeTls, NodeClient
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, parse_name
 from strew.fleet_key import FleetKey
 from strew.protocol.publication import Publication
 from strew.security.certificates.authority import CERTIFICATE_FILE, Authority
-from strew.security.certificates.credentials import TlsFiles
 from strew.security.certificates.files import write_private, write_public
+from strew.security.certificates.pem import TlsFiles
 
 KEY = FleetKey(bytes(range(32)))
 SETTLE_S = 0.5
@@ -127,9 +127,9 @@ class Certificates:
             "STREW_TLS_KEY": str(files.key),
         }
 
-    def client(self) -> Tls:
+    def client(self) -> HandMadeTls:
         """The TLS context for a client in this process."""
-        return Security(self.files("client"), None).for_named
+        return HandMadeTls(HandMade(self.files("client"), None).keyring).for_named
 
 
 class Fleet:

@@ -28,7 +28,7 @@ class Liar:
 
     def __init__(self, key: FleetKey, answers: dict[str, Answer]) -> None:
         self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        derived.load_into(self._tls, key)
+        derived.with_ed25519(key).pem.load_into(self._tls)
         # what it takes to be sent signed requests
         healthz = answered(200, head=f"{REPLAY_NONCE}: {'0' * 32}\r\n")
         self.answers: dict[str, Answer] = {"/healthz": healthz} | answers

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from strew.security.certificates.credentials import TlsFiles, load
+from strew.security.certificates.credentials import load
+from strew.security.certificates.pem import TlsFiles
 from tests.cli.processes import Done, call, environment
 from tests.security.certificates.issued import utc
 

@@ -83,7 +83,7 @@ async def until(true: Callable[[], object]) -> None:
 async def test_only_the_routes_for_reading_the_artifact_answer(machines: Machines) -> None:
     key, session = machines.ticket.key, machines.holder.clients.session
     assert session is not None and machines.holder.security is not None
-    tls = machines.holder.security.met
+    tls = machines.holder.hand_made.keyring.client
     for victim in machines.victims:
         answered = set()
         for artifact in (machines.manifest.id, machines.private.id):

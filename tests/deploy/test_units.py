@@ -19,7 +19,7 @@ import pytest
 
 from strew.errors import ConfigurationError, UsageError
 from strew.fleet_key import FleetKey
-from strew.security.certificates.credentials import TlsFiles
+from strew.security.certificates.pem import TlsFiles
 from strew.security.key_files import read_signing_key
 from strew.settings.keys import KEYS
 from tests.cli.processes import call, environment, until

@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from strew.security.certificates.credentials import TlsFiles
+from strew.security.certificates.pem import TlsFiles
 from tests.mirrors.registry import Registry, image, layer
 from tests.mirrors.sources import Source
 from tests.mirrors.test_hub import COMMIT, publish

@@ -30,7 +30,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Self
 from urllib.parse import parse_qs, urlsplit
 
-from strew.security.certificates.credentials import TlsFiles
+from strew.security.certificates.pem import TlsFiles
 from tests.cli.processes import PATIENCE_S, until
 from tests.mirrors.sources import PIECE_BYTES
 from tests.programs import program

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.security.certificates.credentials import TlsFiles
+from strew.security.certificates.pem import TlsFiles
 from tests.machines import Machine
 from tests.mirrors.pulls import App, pull, site_in
 from tests.mirrors.registry import Front, Registry, image, layer

@@ -7,10 +7,8 @@ import contextlib
 import gc
 import os
 import socket
-import ssl
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from dataclasses import dataclass
 from typing import IO
 
 import pytest
@@ -169,15 +167,6 @@ class Owner:
         self.sent.append((header.chunk, done))
 
 
-@dataclass
-class Contexts:
-    """The TLS contexts of a port of profile strict; a renewal replaces them."""
-
-    server: ssl.SSLContext
-    met: ssl.SSLContext
-    plain_answer: bytes = b"TLS, please"
-
-
 PAYLOAD_LOOPS = 0
 """Payload threads of each station; tests set another number."""
 
@@ -200,7 +189,7 @@ class Station:
         self.owner = Owner()
         self.buckets = Buckets.limited(up, down, clock)
         identity = identity or Identity(name, "rack")
-        security = Contexts(credentials.server, credentials.met) if credentials else keyring
+        security = credentials.keyring if credentials else keyring
         loops = Threads(0 if up or down else PAYLOAD_LOOPS)
         self.port = Port(identity, key, self.owner, self.buckets, security, loops)
 

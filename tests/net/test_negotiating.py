@@ -21,6 +21,7 @@ from strew.net.port import DIAL_S
 from strew.net.secured import FIRST_BYTE
 from strew.protocol.messages import PeerId
 from strew.security.certificates import derived
+from strew.security.certificates.authority import pin_of_authority
 from strew.security.certificates.keyring import FleetState, Keyring
 from tests.net.ends import HIGH, KEY, LOW, OTHER_KEY, Station, pass_on, until
 
@@ -80,12 +81,14 @@ async def greet(port: int, keyring: Keyring) -> None:
         await NodeClient(session, address, keyring.key, tls=Negotiator(keyring)).greet()
 
 
-def test_the_derived_certificate_is_valid_and_the_same_on_all_machines() -> None:
-    der = derived.certificate_of(KEY)
-    certificate = x509.load_der_x509_certificate(der)
-    certificate.verify_directly_issued_by(certificate)
-    assert derived.is_derived(der) and der == derived.certificate_of(FleetKey(KEY.secret))
-    assert der != derived.certificate_of(OTHER_KEY)
+@pytest.mark.parametrize("derive", [derived.with_ed25519, derived.with_p256])
+def test_a_derived_certificate_is_valid_and_the_same_on_all_machines(derive) -> None:
+    for key in (KEY, *(FleetKey(bytes([number]) * 32) for number in range(1, 50))):
+        own = derive(key)
+        certificate = x509.load_der_x509_certificate(own.certificate)
+        certificate.verify_directly_issued_by(certificate)
+        assert derived.host_of(own.certificate) and own == derive(FleetKey(key.secret))
+        assert own.pin == pin_of_authority(certificate) != derive(OTHER_KEY).pin
 
 
 @pytest.mark.parametrize("listener", [RELEASED, "clear", "encrypted"])

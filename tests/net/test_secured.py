@@ -18,13 +18,12 @@ from strew.protocol.codec import PREFACE
 from strew.protocol.messages import Join, PeerId
 from strew.security.certificates import credentials as credentials_module
 from strew.security.certificates.credentials import TlsCredentials, load
-from strew.security.certificates.refusals import refusal
+from strew.security.certificates.refusals import ONLY_TLS, refusal
 from tests.net.ends import (
     HIGH,
     LOW,
     OTHER_KEY,
     SWARM,
-    Contexts,
     Station,
     StoredChunk,
     header,
@@ -156,10 +155,8 @@ async def test_a_users_command_may_take_any_id_of_its_half(high: Station, issuer
 
 async def test_a_renewal_leaves_links_alone_and_shows_itself_to_new_ones(issuer: Issuer) -> None:
     one, other = await two_linked(issuer)
-    contexts = other.port.security
-    assert isinstance(contexts, Contexts)
     renewed = issuer.named(HIGH)
-    contexts.server, contexts.met = renewed.server, renewed.met
+    other.port.keyring.use(renewed.pem)
     one.link.send_chunk(header(1, 1 << 20), lambda: StoredChunk(bytes(1 << 20)))
     await until(lambda: 1 in other.owner.chunks)
     assert not one.owner.lost and not other.owner.lost
@@ -193,8 +190,8 @@ async def test_a_plain_node_and_a_strict_one_do_not_meet(
 @pytest.mark.parametrize(
     ("data", "answered"),
     [
-        (b"GET / HTTP/1.1\r\n\r\n", b"TLS, please"),
-        (b"\xff", b"TLS, please"),
+        (b"GET / HTTP/1.1\r\n\r\n", ONLY_TLS),
+        (b"\xff", ONLY_TLS),
         (PREFACE, b""),
         (b"\x16", b""),
         (b"\x16\x03\x01\x00\x05hello", None),
@@ -246,8 +243,8 @@ async def test_http_goes_through_the_same_port_with_a_certificate(
     high: Station, issuer: Issuer
 ) -> None:
     named = issuer.credentials("box")
-    assert await https(high, named.named) == "inside"
-    assert await https(high, named.met) == "inside"
+    assert await https(high, named.keyring.checking_client) == "inside"
+    assert await https(high, named.keyring.client) == "inside"
 
 
 async def test_an_address_a_person_wrote_must_be_in_the_certificate(
@@ -259,8 +256,8 @@ async def test_an_address_a_person_wrote_must_be_in_the_certificate(
     station = Station(HIGH, credentials=issuer.credentials("far", "10.9.9.9"))
     await station.listen(server)
     client = issuer.credentials("mine")
-    assert "--host" in await https(station, client.named)
-    assert await https(station, client.met) == "inside"
+    assert "--host" in await https(station, client.keyring.checking_client)
+    assert await https(station, client.keyring.client) == "inside"
     await station.port.close()
     await server.shutdown(1.0)
 
@@ -316,7 +313,7 @@ async def pair(issuer: Issuer) -> AsyncIterator[Pair]:
         lambda: SecuredTransport(issuer.credentials("a").server, one, server_side=True),
         *("127.0.0.1", 0),
     )
-    context = issuer.credentials("b").met
+    context = issuer.credentials("b").keyring.client
     address = server.sockets[0].getsockname()
     await loop.create_connection(
         lambda: SecuredTransport(context, other, server_side=False), *address

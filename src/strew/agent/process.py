@@ -13,7 +13,7 @@ import resource
 import secrets
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
@@ -71,15 +71,17 @@ from strew.agent.requests.node import NodeRequests
 from strew.agent.requests.notices import Notices
 from strew.agent.requests.transfers import TransferRequests
 from strew.agent.trust.eviction import CertificateEviction, FleetKeyReplacement
+from strew.agent.trust.issuers import issuers_in
+from strew.agent.trust.keeper import SPREAD_PER_NODE_S, IdentityKeeper, Source
 from strew.agent.trust.locking import Locking
-from strew.agent.trust.profile import security_for
+from strew.agent.trust.profile import hand_made_for
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.revocations import Revocations
 from strew.agent.trust.trusting import Trusting, trusting_of
 from strew.agent.trust.turning import Turning
 from strew.agent.volumes.keeping import Volumes
 from strew.agent.volumes.resolving import Resolver
-from strew.api.client.client import Clients
+from strew.api.client.client import Clients, NodeClient
 from strew.api.handlers.contents import ContentHandlers
 from strew.api.handlers.files import FileHandlers
 from strew.api.handlers.fleet import FleetHandlers
@@ -103,6 +105,7 @@ from strew.discovery.gossip.gossip import Evicted
 from strew.discovery.gossip.protocol import FOLLOWS_ALL
 from strew.errors import StrewError, UnavailableError
 from strew.fleet_key import FleetKey
+from strew.logs import Logger
 from strew.net.clients import (
     CLIENTS_MAX,
     CLIENTS_PER_HOST_MAX,
@@ -121,7 +124,6 @@ from strew.protocol.publication import Publication
 from strew.protocol.releases import DeploymentChanged
 from strew.security.access.confinement import Confinement
 from strew.security.audit import AuditLog
-from strew.security.certificates.derived import pin_of_derived
 from strew.security.certificates.keyring import Keyring
 from strew.security.trust.keys import member_key
 from strew.security.vault import Vault
@@ -135,7 +137,9 @@ from strew.tracker.view.fleet import FleetView
 from strew.tracker.view.followers import Followers
 
 if TYPE_CHECKING:
-    from strew.agent.trust.securing import Security
+    from strew.agent.trust.custody import Custody
+    from strew.agent.trust.fellows import Fellows
+    from strew.agent.trust.hand_made import HandMade
     from strew.security.certificates.issuing import Issuer
     from strew.tracker.service import Tracker
 
@@ -151,6 +155,8 @@ TELL_WITHIN_S = 2.0
 
 PORT_TRIES = 16
 """Tries to find a port that is free for both TCP and UDP."""
+
+_log = Logger(__name__)
 
 
 class Process:
@@ -173,17 +179,17 @@ class Process:
         on_transfer: Callable[[Transfer], None] | None,
         confinement: Confinement | None = None,
         prefers_ipv4: bool = False,
-        security: Security | None = None,
-        issuer: Issuer | None = None,
+        hand_made: HandMade | None = None,
+        custody: Custody | None = None,
         keyring: Keyring | None = None,
     ) -> None:
         self._confinement, self._prefers_ipv4 = confinement, prefers_ipv4
         loop = self._loop = asyncio.get_running_loop()
         self.settings, self.store, self.key = settings, store, key
-        self.tracker, self.trusting, self.issuer = tracker, trusting, issuer
-        self.security = security or security_for(settings)
-        if self.security is not None:
-            peer = self.security.certified.peer_id()
+        self.tracker, self.trusting, self.custody = tracker, trusting, custody
+        self.hand_made = hand_made or hand_made_for(settings)
+        if self.hand_made is not None:
+            peer = self.hand_made.certified.peer_id()
         self._is_lasting = peer is not None and confinement is None
         self._protect(keyring)
         if keyring is not None and keyring.holder is not None:
@@ -219,13 +225,14 @@ class Process:
         if seeds is not None and is_member:
             self.saved_names = SavedNames(self.driver, trusting, settings.data_folder)
         self._readers: KnownTokens | None = None
-        if self.saved_names is not None and issuer is None and confinement is None:
+        if self.saved_names is not None and self.issuer is None and confinement is None:
             self._readers = KnownTokens(self.driver, key, settings.data_folder)
         self._connect_artifacts(into)
         self._connect_links(trackers, rates, announces=announces)
         self._connect_transfers(on_transfer)
         self._connect_fleet()
         self._connect_turning()
+        self._connect_identity()
         self.progress: ProgressReader | None = None
         """Once it has its HTTP API."""
         self._connect_metrics()
@@ -236,16 +243,81 @@ class Process:
         self.protection = Protection(
             self.key if self._confinement is None else None,
             self.trusting,
-            self.security,
+            self.hand_made,
             self.settings.data_folder if self._is_lasting else None,
             keyring,
             is_strict=self.settings.profile == "strict",
+            holding=self.custody.holding if self.custody is not None else None,
         )
         self.protection.on_evicted = self._on_evicted
         if self.issuer is not None:
             self.issuer.evictions = self.protection.evictions
-            self.protection.lock_with(self.issuer.authority)
         self._locking: Locking | None = None
+        self._fellows: Fellows | None = None
+
+    def _connect_identity(self) -> None:
+        """Give the keeper the source of this process's certificate."""
+        holding, custody, trackers = self.protection.holding, self.custody, self.trackers
+        source: Source | None = self.hand_made
+        if self.hand_made is not None:
+            self.hand_made.renewer = trackers.certificate
+        elif self.issuer is not None:
+            source = custody
+        elif holding is not None:
+            from strew.agent.trust.enrolment import Enrolled  # commands do without
+
+            source = Enrolled(
+                self.settings,
+                self.key,
+                self.identity.node,
+                holding,
+                trackers,
+                self.clients,
+                self._issuers,
+                self._is_locked,
+            )
+        self.keeper = IdentityKeeper(
+            self.protection,
+            source,
+            lambda: self.tell(Nudge(TELL_WITHIN_S)),
+            lambda: trackers.hears_others and self.issuer is None,
+            lambda: SPREAD_PER_NODE_S * trackers.fleet_size,
+        )
+        trackers.obstacle = self.keeper.obstacle
+        if custody is not None:
+            custody.on_authority.append(self._on_authority)
+
+    def _on_authority(self, issuer: Issuer) -> None:
+        """This tracker has got the authority, or a new one."""
+        assert self.tracker is not None and self.tracker.gate.guard.vault is not None
+        issuer.evictions, self.keeper.source = self.protection.evictions, self.custody
+        self.tracker.gate.guard.vault.repin(issuer.pin)
+        if self._turning is not None:
+            self._turning.make_with(issuer)
+        self.spawn(self._show_authority(self.tracker))
+
+    async def _show_authority(self, tracker: Tracker) -> None:
+        """Nodes show their certificates when they listen again, and so get new ones."""
+        await self.keeper.look()
+        tracker.feed.end_nodes()
+
+    async def _establish(self) -> None:
+        """Have a tracker make an authority if its fleet has none. Raises StrewError."""
+        if self._fellows is not None and self.issuer is None:
+            await self._fellows.establish()
+            await self.keeper.look()
+
+    async def _prepare_token(self) -> None:
+        """A token should pin the authority. It works without one too, until the fleet is locked."""
+        try:
+            await self._establish()
+        except UnavailableError as error:
+            _log.warning("a new token pins no authority", reason=error.message, hint=error.hint)
+
+    def _issuers(self) -> list[Address]:
+        """The trackers at which to renew: those of the settings, then the recorded ones."""
+        recorded = issuers_in(self.names, self.identity.node)
+        return list(dict.fromkeys((*self.settings.join, *recorded)))
 
     def _connect_metrics(self) -> None:
         """What is read when somebody scrapes."""
@@ -348,7 +420,7 @@ class Process:
             self.repairs,
             self.metrics,
             self.buckets,
-            self.protection.for_port,
+            self.protection.keyring,
             payload_threads=threads_for(settings.payload_threads),
             pacer=pacer,
             packs=self.packs,
@@ -525,13 +597,21 @@ class Process:
     def _start_turning(self) -> None:
         """Hand-made certificates may be those of released nodes, which know only the fleet key."""
         turning = self._turning
-        if turning is None or self.tracker is None or self.security is not None:
+        if turning is None or self.hand_made is not None:
             return
+        client_at = cache(partial(self.clients.at, named=True))
+
+        def unheard() -> list[NodeClient]:
+            """A node gets the key from the tracker that it listens to, and else from any other."""
+            if self.tracker is not None:
+                return [client_at(address) for address in self._issuers()]
+            recorded = [] if self.trackers.is_listening else issuers_in(self.names, "")
+            return [client_at(address) for address in recorded if address not in self.settings.join]
+
         if self.issuer is not None:
             turning.make_with(self.issuer)
         elif self._readers is not None:
-            others = [self.clients.at(address, named=True) for address in self.settings.join]
-            self.driver.keep("shared key", partial(turning.ask, self._readers, others))
+            self.driver.keep("shared key", partial(turning.ask, self._readers, unheard))
 
     def _handlers(self) -> dict[type, Callable[[Any], None]]:
         """What carries out the node's actions, by type."""
@@ -570,6 +650,8 @@ class Process:
                     admits=self._admits,
                     trust=self.trusting.trust,
                     member=member_key(self.key).public.id,
+                    issuer=lambda: self.issuer,
+                    evict=self._by_certificate(vault),
                 )
         else:
             gate = self._gate_of_node(guard)
@@ -596,7 +678,7 @@ class Process:
             self.space,
             self.store,
             self.gossiping,
-            self.security,
+            self.hand_made,
             fleet.nodes,
             self._site,
             self._machine,
@@ -626,6 +708,7 @@ class Process:
         }
         if vault is not None:
             handlers |= self._access_handlers(gate, vault)
+            handlers |= self._fellow_handlers(vault, handlers)
         return application(gate, handlers, running, feed)
 
     def _content_handlers(self, fleet: FleetView) -> Mapping[str, Handler]:
@@ -649,20 +732,43 @@ class Process:
         certificate that follows from the fleet key."""
         keyring = self.protection.keyring
         if not vault.pin and keyring is not None and keyring.takes_derived:
-            vault.pin = pin_of_derived(self.key)
+            vault.pin = keyring.derived_pin
         joining = JoinHandlers(
             gate,
             self.key,
             vault,
             self._anchors,
-            self.issuer,
+            lambda: self.issuer,
             is_locked=self._is_locked,
             is_elsewhere=self._is_elsewhere,
         )
         return {
-            **TokenHandlers(gate, vault, self._eviction(vault)).handlers(),
+            **TokenHandlers(gate, vault, self._eviction(vault), self._prepare_token).handlers(),
             **joining.handlers(),
         }
+
+    def _fellow_handlers(self, vault: Vault, others: Mapping[str, Handler]) -> dict[str, Handler]:
+        """Have a tracker share its authority and its tokens with the other trackers."""
+        custody, tracker, signing = self.custody, self.tracker, self.trusting.publisher
+        if not (custody and custody.is_shared and tracker and signing and self._locking):
+            return {}
+        from strew.agent.trust.fellows import Fellows
+
+        host = first_host(self.settings.listen, self.settings.join)
+        fellows = self._fellows = Fellows(
+            self.settings,
+            self.identity.node,
+            custody,
+            tracker,
+            vault,
+            self.names,
+            signing,
+            address=lambda: Address(host, self.port.port),
+            is_locked=self._is_locked,
+            publish=self._locking.publish,
+        )
+        self.keeper.also = lambda: custody.problem() or fellows.problem()
+        return fellows.handlers(others)
 
     def _state_handlers(self, gate: Gate, fleet: FleetView) -> dict[str, Handler]:
         """Have the gate follow the state of the fleet; the handlers that change it."""
@@ -670,12 +776,12 @@ class Process:
 
         def follow() -> None:
             if protection.is_locked:
-                is_operated = self.tracker is not None and protection.keyring is not None
+                is_operated = self.tracker is not None and protection.negotiates
                 gate.lock(self.identity.node if is_operated else "")
 
         follow()
         protection.on_change += follow, self._name_events.trust_changed
-        gate.takes_tls = protection.keyring is not None
+        gate.takes_tls = protection.negotiates
         if not self._is_lasting:
             return {}
         self._locking = Locking(
@@ -689,7 +795,8 @@ class Process:
             self.clients,
             gate.callers,
             gate.guard.vault,
-            self.issuer,
+            self.custody,
+            self._establish,
         )
         return StateHandlers(self._locking, gate).handlers()
 
@@ -709,33 +816,23 @@ class Process:
         known = self.tracker.state.node(PeerId(node)) if self.tracker is not None else None
         return known is not None and address_of(source, known.peer.host, reached) != known.peer.host
 
-    async def _keep_enrolled(self) -> None:
-        from strew.agent.trust.enrolment import Enrolling
-
-        await Enrolling(
+    def _eviction(self, vault: Vault) -> Evict:
+        by_key = FleetKeyReplacement(
+            self.identity.node,
             self.settings,
             self.key,
-            self.identity.node,
-            self.trackers,
-            self.clients,
-            self.issuer,
-            self._is_locked,
-            self._on_certificate,
-        ).keep()
-
-    def _on_certificate(self) -> None:
-        """The data folder has a new certificate."""
-        self.protection.reload()
-        self.tell(Nudge(TELL_WITHIN_S))
-
-    def _eviction(self, vault: Vault) -> Evict:
-        peer, is_tracker = self.identity.node, self.tracker is not None
-        by_key = FleetKeyReplacement(
-            peer, self.settings, self.key, vault, self._forget, is_tracker=is_tracker
+            vault,
+            self._forget,
+            self.custody.start_anew if self.custody is not None else lambda: None,
+            is_tracker=self.tracker is not None,
         )
-        by_certificate = CertificateEviction(
-            peer,
-            self.issuer,
+        by_certificate = self._by_certificate(vault)
+        return lambda request: (by_certificate if self._is_locked() else by_key)(request)
+
+    def _by_certificate(self, vault: Vault) -> Evict:
+        return CertificateEviction(
+            self.identity.node,
+            lambda: self.issuer,
             vault,
             self.protection,
             self.driver,
@@ -743,7 +840,6 @@ class Process:
             self.trusting,
             self.saved_names,
         )
-        return lambda request: (by_certificate if self._is_locked() else by_key)(request)
 
     def _on_evicted(self, peer: PeerId, until_s: float) -> None:
         """Profile strict: the fleet has shut this machine out."""
@@ -829,7 +925,7 @@ class Process:
         if self.saved_names is not None:
             self._reach.check_listen()
             await self.saved_names.load(self.names)
-            if self._locking is not None and self.issuer is not None:
+            if self._locking is not None:
                 await self._locking.tell_of_lock()
             self._start_turning()
             keep("names", self.saved_names.keep)
@@ -849,11 +945,10 @@ class Process:
             keep("address", partial(self.gossiping.watch_address, self.settings.listen, self.port))
         if self.trackers.names:
             keep("telemetry", self._reporter.keep)
-        if self.security is not None:
-            keep("certificate", partial(self.security.keep, self.trackers.certificate))
-        is_lasting = self.saved_names is not None and self._confinement is None
-        if is_lasting and self.settings.tls_cert is None and (self.issuer or self.settings.join):
-            keep("enrolment", self._keep_enrolled)
+        if self.keeper.source is not None:
+            keep("identity", self.keeper.run)
+        if self._fellows is not None:
+            keep("fellows", self._fellows.run)
 
     async def _start_volumes(self) -> None:
         """In a node, hold what pods have mounted, and answer their driver."""
@@ -941,6 +1036,8 @@ class Process:
         if self._stopping:
             return
         self._stopping = True
+        if self._fellows is not None:
+            self._fellows.stop()
         await self._reporter.finish()
         self.sampler.stop()
         if self.node is not None:
@@ -962,6 +1059,11 @@ class Process:
     def node(self) -> Node | None:
         """None before `start`."""
         return self.driver.node
+
+    @property
+    def issuer(self) -> Issuer | None:
+        """The authority of a tracker, which it may get while it runs."""
+        return self.custody.issuer if self.custody is not None else None
 
     @property
     def address(self) -> tuple[str, int]:
@@ -986,8 +1088,8 @@ async def open_process(
     on_transfer: Callable[[Transfer], None] | None = None,
     pages: Mapping[str, Handler] = MappingProxyType({}),
     prefers_ipv4: bool = False,
-    security: Security | None = None,
-    issuer: Issuer | None = None,
+    hand_made: HandMade | None = None,
+    custody: Custody | None = None,
     keyring: Keyring | None = None,
 ) -> AsyncIterator[Process]:
     """A started process, stopped when the context ends.
@@ -998,7 +1100,7 @@ async def open_process(
     `guard` checks requests (`open_guard`); a tracker has its own. `trusting` has the trusted keys;
     by default those of the settings, without any record on disk. `on_transfer` is called for each
     new transfer. `pages` are handlers of the dashboard. For `prefers_ipv4` see `own_host`.
-    `security` is the certificate of the settings, if the caller has loaded it. `issuer` is the
+    `hand_made` is the certificate of the settings, if the caller has loaded it. `custody` has the
     authority of a tracker. A command brings its `keyring`.
     """
     raise_descriptor_limit()
@@ -1017,8 +1119,8 @@ async def open_process(
         on_transfer=on_transfer,
         confinement=guard.confinement if guard is not None else None,
         prefers_ipv4=prefers_ipv4,
-        security=security,
-        issuer=issuer,
+        hand_made=hand_made,
+        custody=custody,
         keyring=keyring,
     )
     guard = guard or Guard(

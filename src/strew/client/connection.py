@@ -16,8 +16,9 @@ import aiohttp
 import msgspec
 
 from strew import clocks
-from strew.api.client.client import NodeClient
+from strew.api.client.client import FleetTls, NodeClient
 from strew.api.client.failover import FailoverClient, TrackerChoice
+from strew.api.client.negotiating import Negotiator
 from strew.client.keyring import tls_for
 from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.key_lookup import fleet_key
@@ -28,6 +29,7 @@ from strew.errors import ConfigurationError, DeadlineExceededError, IntegrityErr
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.paths import small_socket
 from strew.protocol.publication import Publication
+from strew.security.certificates.keyring import Keyring
 from strew.settings.config import Configuration
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
@@ -36,7 +38,6 @@ if TYPE_CHECKING:
     from strew.agent.process import Process
     from strew.agent.trust.trusting import Trusting
     from strew.api.client.connection import ClientTls
-    from strew.api.client.negotiating import Negotiator
     from strew.client.output.listener import Listener
 
 
@@ -106,12 +107,22 @@ async def at_one(found: Configuration) -> Configuration:
 
 @asynccontextmanager
 async def connected_to(
-    settings: Settings, address: Address, key: FleetKey, token: str = "", *, large: bool = False
+    settings: Settings,
+    address: Address,
+    key: FleetKey,
+    token: str = "",
+    *,
+    large: bool = False,
+    borrows: bool = True,
 ) -> AsyncIterator[NodeClient]:
     """A client for the process at `address`. `large` keeps the default segment size, to test
     whether full-size packets pass. Raises ConfigurationError if the profile's certificates are
-    missing."""
-    security = tls_for(settings, key, token or settings.token or "", address, are_trackers=False)
+    missing. Unless it `borrows` the certificate of a process on this machine, it shows only the
+    key."""
+    security: FleetTls | None = Negotiator(Keyring(key))
+    if borrows:
+        shown = token or settings.token or ""
+        security = tls_for(settings, key, shown, address, are_trackers=False)
     async with _session(large=large) as session:
         yield NodeClient(
             session,
@@ -216,7 +227,7 @@ def listen_towards(*addresses: Address) -> Address:
 
 def warn_of_node_certificate(agent: Process, out: Listener) -> None:
     """A peer keeps one link for each id, and a node's certificate is valid for only one."""
-    if agent.security is not None and agent.security.certified.is_node:
+    if agent.hand_made is not None and agent.hand_made.certified.is_node:
         out.warn(
             f"the certificate {str(agent.settings.tls_cert)!r} is that of a node: while that node "
             "runs, it and this command break each other's transfers (give commands a certificate "

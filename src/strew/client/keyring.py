@@ -10,13 +10,12 @@ import os
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import aiohttp
 
 from strew import clocks
-from strew.agent.trust.profile import lacks_certificate, security_for
-from strew.api.client.client import FleetTls, NodeClient
+from strew.agent.trust.profile import hand_made_for, lacks_certificate
+from strew.api.client.client import FleetTls, HandMadeTls, NodeClient
 from strew.api.client.negotiating import Negotiator
 from strew.client.machine.data_folders import (
     folders_joined_by,
@@ -26,20 +25,18 @@ from strew.client.machine.data_folders import (
 )
 from strew.client.machine.key_lookup import KEY_FILE, read_key
 from strew.content.reference import Address
-from strew.errors import ConfigurationError
+from strew.errors import ConfigurationError, NotFoundError
 from strew.fleet_key import FleetKey
 from strew.net.paths import small_socket
 from strew.security.access.tokens import id_of, pin_of
 from strew.security.certificates.files import write_private
 from strew.security.certificates.identity import Certified
 from strew.security.certificates.keyring import Keyring
-from strew.security.certificates.own import files_in, has_enrolled
+from strew.security.certificates.own import has_enrolled
+from strew.security.certificates.pem import TlsBytes, TlsFiles
 from strew.security.fleet_state import state_in
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
-
-if TYPE_CHECKING:
-    from strew.security.certificates.credentials import TlsFiles
 
 ID_FILE = "node.id"
 """See strew.agent.data_folder, which takes long to import."""
@@ -59,8 +56,8 @@ def tls_for(
     server with. Unless they `are_trackers`, the pin of the token holds only for those of --at, as
     a node may not have enrolled. Raises ConfigurationError if hand-made certificates are not
     valid."""
-    if (hand_made := security_for(settings)) is not None:
-        return hand_made
+    if (hand_made := hand_made_for(settings)) is not None:
+        return HandMadeTls(hand_made.keyring)
     keyring = keyring_for(settings, key, token, *addresses)
     checked = [address for address in addresses if not is_local(address)]
     pinned = [address for address in checked if are_trackers or address in settings.at]
@@ -88,7 +85,7 @@ def keyring_for(
             pin=b"" if state == "locked" else pin,
             holder=holder,
             certify=own,
-            recheck=partial(_ask_about_machine, folder),
+            recheck=partial(_of_machine, folder, asks=True),
         )
     if is_locked and not pin and settings.tls_cert is None:
         raise lacks_certificate()
@@ -121,21 +118,20 @@ def _enrolled_folder(
     return None
 
 
-async def _of_machine(folder: Path, _address: Address) -> TlsFiles:
-    return files_in(folder)
+async def _of_machine(folder: Path, address: Address, *, asks: bool = False) -> TlsBytes | None:
+    """The certificate of a process on this machine. If the file has none that is valid, because
+    the disk is full or the process is stopped, or if it `asks`, the tracker renews it for this
+    command. Saving it is left to the process. Raises DeniedError if the machine was evicted."""
+    from strew.security.certificates.holding import Holding  # slow to load
 
+    holding = Holding(folder)
+    if holding.has_key and (asks or not holding.is_valid()):
+        from strew.api.client.enrolling import renew, without_certificate
 
-async def _ask_about_machine(folder: Path, address: Address) -> None:
-    """Raises DeniedError if the machine was evicted. Keeping a new certificate is left to its
-    node."""
-    from strew.api.client.enrolling import without_certificate
-    from strew.security.access.joining import RenewRequest
-    from strew.security.certificates.authority import request_of
-
-    files = files_in(folder)
-    asked = RenewRequest(files.certificate.read_text(), request_of(files.key.read_bytes()).decode())
-    async with without_certificate(address) as client:
-        await client.renew(asked)
+        with suppress(NotFoundError):  # a node, which tells itself what is wrong with the file
+            async with without_certificate(address) as client:
+                await renew(client, holding)
+    return holding.pem
 
 
 def _file_of(data: Path, token: str) -> Path:
@@ -154,7 +150,6 @@ async def _of_token(
 ) -> TlsFiles:
     """The certificate for a token. Raises StrewError."""
     from strew.security.certificates.authority import new_key, request_of
-    from strew.security.certificates.credentials import TlsFiles
 
     path = _file_of(data, token)
     with suppress(OSError):

@@ -6,8 +6,8 @@ when the handshakes of both have succeeded. If two nodes dial each other at once
 node with the lower id dialled is kept.
 
 A connection may begin with TLS; then the first byte inside TLS decides. The node id that a peer
-claims must match its certificate, if it shows one. With `PortSecurity` (hand-made certificates)
-all connections use TLS. With a `Keyring`, the state of the fleet decides which links are admitted:
+claims must match its certificate, if it shows one. The state of the fleet, which the `Keyring` has,
+decides which links are admitted:
 
     clear       plain ones too, unless the peer must encrypt
     encrypted   plain ones only with a peer that cannot encrypt
@@ -22,11 +22,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
-import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Protocol
 
 import msgspec
 
@@ -67,7 +65,7 @@ from strew.protocol.hidden import NarrowPath
 from strew.protocol.messages import PROTOCOL_VERSION, PeerId
 from strew.security.certificates.identity import CERTIFIED, certified_zone
 from strew.security.certificates.keyring import Keyring
-from strew.security.certificates.refusals import is_of_unknown_authority, not_certified
+from strew.security.certificates.refusals import ONLY_TLS, is_of_unknown_authority, not_certified
 from strew.tasks import Tasks, until_beat_s
 
 DIAL_S = 5.0
@@ -105,22 +103,6 @@ class Identity:
     zone: str = ""
     epoch: str = field(default_factory=lambda: secrets.token_hex(8))
     takes_plain_payload: bool = False
-
-
-class PortSecurity(Protocol):
-    """TLS settings of profile strict. Read them for each connection: renewals replace the
-    contexts."""
-
-    @property
-    def server(self) -> ssl.SSLContext: ...
-
-    @property
-    def met(self) -> ssl.SSLContext:
-        """For dialling. It does not compare the address with the certificate."""
-
-    @property
-    def plain_answer(self) -> bytes:
-        """The response to plain HTTP."""
 
 
 class _NotAdmittedError(UnavailableError):
@@ -175,19 +157,20 @@ class Sniffer(asyncio.Protocol):
     def _takes_first(self, data: bytes, *, is_peer: bool) -> bool:
         """Start TLS, or close a plain connection that is not allowed. False if it goes on plain."""
         assert self._transport is not None
-        security, keyring = self._port.security, self._port.keyring
-        source = security or keyring
-        if data[0] == FIRST_BYTE and source is not None and source.server is not None:
+        keyring = self._port.keyring
+        if keyring is None:
+            return False
+        if data[0] == FIRST_BYTE and keyring.server is not None:
             inside = Sniffer(self._port, inside_tls=True)
-            secured = SecuredTransport(source.server, inside, server_side=True)
+            secured = SecuredTransport(keyring.server, inside, server_side=True)
             self._transport.set_protocol(secured)
             secured.connection_made(self._transport)
             secured.feed(data)
             return True
-        if security is not None:
+        if keyring.is_hand_made:
             if not is_peer:
-                self._transport.write(security.plain_answer)
-        elif not (keyring is not None and keyring.is_locked and (is_peer or data[0] == FIRST_BYTE)):
+                self._transport.write(ONLY_TLS)
+        elif not (keyring.is_locked and (is_peer or data[0] == FIRST_BYTE)):
             return False
         self._transport.close()
         return True
@@ -206,12 +189,11 @@ class Port:
         key: FleetKey,
         owner: LinkOwner,
         buckets: Buckets,
-        security: PortSecurity | Keyring | None = None,
+        keyring: Keyring | None = None,
         threads: Threads | None = None,
     ) -> None:
         """`threads` are for data connections."""
-        self.keyring = security if isinstance(security, Keyring) else None
-        self.security = None if isinstance(security, Keyring) else security
+        self.keyring = keyring
         self._plain_peers: BoundedMap[tuple[str, int], None] = BoundedMap(PLAIN_PEERS_MAX)
         self._identity = identity
         self._key = key
@@ -315,7 +297,7 @@ class Port:
 
     @property
     def _encryption(self) -> int:
-        if self.keyring is None:
+        if self.keyring is None or self.keyring.is_hand_made:
             return 0
         return CAN_ENCRYPT if self.keyring.state == "clear" else MUST_ENCRYPT
 
@@ -354,7 +336,7 @@ class Port:
         """
         keyring = self.keyring
         if keyring is None:
-            return await self._dial(host, port, is_tls=self.security is not None)
+            return await self._dial(host, port, is_tls=False)
         if keyring.state == "clear" or (
             keyring.takes_derived and (host, port) in self._plain_peers
         ):
@@ -472,11 +454,9 @@ class Port:
             failed(error)
 
     def _secured(self, protocol: asyncio.BaseProtocol) -> SecuredTransport:
-        if self.security is not None:
-            return SecuredTransport(self.security.met, protocol, server_side=False)
         keyring = self.keyring
         assert keyring is not None
-        name, shared = keyring.server_name, keyring.derived
+        name, shared = keyring.server_name, keyring.all_derived
         return SecuredTransport(
             keyring.client, protocol, server_side=False, server_name=name, shared=shared
         )

@@ -53,7 +53,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
 
     The protocol above gets `connection_made` after the handshake. If that fails, it gets only
     `connection_lost`, with a StrewError. A peer has no identity if it shows no certificate, or the
-    `shared` one (DER) that all members have.
+    `shared` ones (DER) that all members have.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         *,
         server_side: bool,
         server_name: str | None = None,
-        shared: bytes = b"",
+        shared: tuple[bytes, ...] = (),
     ) -> None:
         super().__init__()
         self._loop = asyncio.get_running_loop()
@@ -162,7 +162,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         try:
             self._ssl.do_handshake()
             certificate = self._ssl.getpeercert(binary_form=True)
-            if certificate and certificate != self._shared:
+            if certificate and certificate not in self._shared:
                 from strew.security.certificates.parsing import certified_by_der  # slow to load
 
                 self._certified = certified_by_der(certificate)

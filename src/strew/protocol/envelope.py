@@ -18,7 +18,7 @@ from functools import lru_cache
 from typing import Final
 
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
-from strew.content.reference import EVICTED_NAME, FLEET_NAME, RECORD_NAMES, REVOKED_NAME
+from strew.content.reference import EVICTED_NAME, FLEET_NAME, RECORD_NAMES, REVOKED_NAME, Address
 from strew.protocol.history import (
     ACTIVATIONS_MAX,
     ID_BYTES,
@@ -36,6 +36,7 @@ from strew.protocol.records import (
     Eviction,
     FleetRecord,
     Forgetting,
+    Issuing,
     Lock,
     NameChange,
     Page,
@@ -65,6 +66,7 @@ _REFERENCES: Final[dict[type, str]] = {
     Eviction: EVICTED_NAME + ":{}",
     Encryption: FLEET_NAME + ":encrypted",
     Lock: FLEET_NAME + ":locked-{}",
+    Issuing: FLEET_NAME + ":issuer-{}",
     Forgetting: _FORGOTTEN_NAME + ":{}",
 }
 
@@ -72,6 +74,7 @@ _REVOKED: Final = "revoked"
 _FOR_GOOD: Final = "for good"
 _USED: Final = re.compile(r"used ([0-9]{1,9})")
 _INCARNATION: Final = re.compile(r"incarnation ([0-9]{1,19})")
+_ADDRESS: Final = re.compile(r"at ([\w.:%-]{1,240}) ([1-9][0-9]{0,4})", re.ASCII)
 _SUCCESSOR: Final = re.compile(r"replaced by (\S+) ([0-9]{1,19})")
 
 _HISTORY_REFERENCE: Final = re.compile(r"(.*):strew[.]history(?:[.]([0-9]))?")
@@ -168,6 +171,9 @@ def _decoded(envelope: Publication) -> FleetRecord:
         return Lock(key, _endorsement_in(text))
     if reference == reference_for(Encryption):
         return Encryption()
+    peer, at = subject_in(Issuing, reference), _ADDRESS.fullmatch(text)
+    if peer is not None and at and int(at[2]) < 1 << 16:
+        return Issuing(peer, Address(at[1], int(at[2])))
     token, used = subject_in(Revocation, reference), _USED.fullmatch(text)
     if token is not None and (used or text == _REVOKED):
         return Revocation(token, Spent(joined=int(used[1])) if used else Spent(is_revoked=True))
@@ -267,6 +273,8 @@ def _encoded(record: FleetRecord) -> tuple[str, str]:
             return reference_for(Encryption), ""
         case Lock(key, endorsement):
             return reference_for(Lock, key), base64.b32encode(endorsement).decode()
+        case Issuing(peer, address):
+            return reference_for(Issuing, peer), f"at {address.host} {address.port}"
         case Forgetting(peer, last):
             return reference_for(Forgetting, peer), "" if last is None else f"incarnation {last}"
         case Unknown(reference, text):

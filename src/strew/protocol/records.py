@@ -11,6 +11,7 @@ from typing import Final, Generic, Literal, NamedTuple, TypeVar
 import msgspec
 
 from strew.content.digest import ArtifactId
+from strew.content.reference import Address
 from strew.protocol.history import SavedHistory
 from strew.protocol.publication import Publication
 
@@ -111,6 +112,13 @@ class Lock(msgspec.Struct, frozen=True):
     endorsement: bytes = b""
 
 
+class Issuing(msgspec.Struct, frozen=True):
+    """The tracker `peer` has the fleet's authority, and renews certificates at this address."""
+
+    peer: str
+    address: Address
+
+
 class Forgetting(msgspec.Struct, frozen=True):
     """A machine is retired; see strew.protocol.forgotten. `incarnation` is its last one: 0 if
     gossip never knew it, and None in the records of released versions."""
@@ -134,6 +142,7 @@ FleetRecord = (
     | Eviction
     | Encryption
     | Lock
+    | Issuing
     | Forgetting
     | Unknown
 )

@@ -46,6 +46,8 @@ Event = Literal[
     "certificate",
     "evicted",
     "state",
+    "authority",
+    "tracker",
     "token-made",
     "token-revoked",
     "refused",

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import secrets
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -70,6 +70,12 @@ class Vault:
         self._tokens = Tokens(_load(self._path))
         self.pin = b""
         """What new tokens have of the authority of this process, if it has one."""
+        self._former_pins = {b""}
+
+    def repin(self, pin: bytes) -> None:
+        """Have new tokens pin another authority. The owner's token stays until the next start."""
+        self._former_pins.add(self.pin)
+        self.pin = pin
 
     def records(self) -> list[Record]:
         """All records, oldest first."""
@@ -101,6 +107,7 @@ class Vault:
         made_by: str = "",
         uses: int = 1,
         is_owners: bool = False,
+        tracker: bool = False,
     ) -> tuple[Record, str]:
         """Create a token; see Tokens.make."""
         random_bytes = secrets.token_bytes(ID_BYTES + SECRET_BYTES)
@@ -116,6 +123,7 @@ class Vault:
                 uses=uses,
                 pin=self.pin,
                 is_owners=is_owners,
+                tracker=tracker,
             )
 
     def revoke(self, token_id: str) -> Record:
@@ -147,6 +155,11 @@ class Vault:
         with self._changing():
             return self._tokens.spend(token_id, spent, at_s, self._clock())
 
+    def merge(self, others: Sequence[Record], spent: Mapping[str, Spent]) -> list[str]:
+        """Take over the tokens of another tracker; see Tokens.merge."""
+        with self._changing():
+            return self._tokens.merge(others, spent, self._clock()) if others else []
+
     def own_admin_token(self) -> None:
         """Create the owner's admin token, unless `admin.token` has a valid one. An invalid
         one is revoked. So is one with the pin of another authority. Raises DiskError if the file
@@ -158,7 +171,7 @@ class Vault:
             raise disk_error(error, "read", path) from None
         if token is not None:
             grant = self.check(token)
-            if isinstance(grant, Grant) and pin_of(token) in (b"", self.pin):
+            if isinstance(grant, Grant) and pin_of(token) in (self.pin, *self._former_pins):
                 return
             if self.record(id_of(token)) is not None:
                 self.revoke(id_of(token))

@@ -232,7 +232,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "join-token",
             parse_token,
-            "one-time token to get the fleet key at the first start, or a file with it",
+            "token with which this machine joins its fleet at the first start, or a file with it",
             unit="token or file",
             secret=True,
         ),

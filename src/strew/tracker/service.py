@@ -581,10 +581,11 @@ class Tracker:
         on_change: OnChange | None = None,
         *,
         draft: bool = False,
+        not_before_s: float = 0.0,
     ) -> Publication:
         known = self.fleet.to_withdraw(what, draft=draft) if isinstance(what, str) else what
         above = self.fleet.newest_by_gossip()
-        event = WithdrawAsked(known, draft, above)
+        event = WithdrawAsked(known, draft, above, not_before_s)
         withdrawn, is_new = await self._change(lambda: self._decided(event))
         if is_new and on_change is not None:
             on_change(withdrawn)

@@ -280,7 +280,7 @@ def test_certificates_limit_tokens_at_nodes(tmp_path: Path) -> None:
 
         def certified(*reads: str) -> ClientTls:
             files = fleet.issuer.files("reader", is_user=True, reads=reads)
-            return SimpleNamespace(context=load(files, utc()).met)
+            return SimpleNamespace(context=load(files, utc()).keyring.client)
 
         assert ask(node, token, download, certified()) == file.read_bytes()
         assert "Authorization" not in ask(node, token, headers_sent, certified())

@@ -152,7 +152,7 @@ async def process(
         )
         scheme = "https"
         asker = load(issuer.files("asker", is_user=True, reads=reads), utc())
-        connector = aiohttp.TCPConnector(ssl=asker.named)
+        connector = aiohttp.TCPConnector(ssl=asker.keyring.checking_client)
     async with AsyncExitStack() as stack:
         store = DiskStore(folder)
         stack.callback(store.close)

@@ -14,8 +14,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from strew.security.certificates.authority import CERTIFICATE_FILE, Authority
-from strew.security.certificates.credentials import TlsCredentials, TlsFiles, load
+from strew.security.certificates.credentials import TlsCredentials, load
 from strew.security.certificates.files import write_private, write_public
+from strew.security.certificates.pem import TlsFiles
 
 WEEK_S = 7 * 86_400.0
 

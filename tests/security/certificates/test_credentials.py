@@ -18,8 +18,9 @@ from cryptography.x509 import UniformResourceIdentifier
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from strew.errors import ConfigurationError
-from strew.security.certificates.credentials import TlsCredentials, TlsFiles, load
+from strew.security.certificates.credentials import TlsCredentials, load
 from strew.security.certificates.files import write_private, write_public
+from strew.security.certificates.pem import TlsFiles
 from tests.security.certificates.issued import WEEK_S, Issuer, company, utc
 
 
@@ -31,11 +32,11 @@ def issuer(tmp_path: Path) -> Issuer:
 def test_good_files_make_contexts_that_want_certificates_and_tls_1_3(issuer: Issuer) -> None:
     found = load(issuer.files("box"), utc())
     assert found.certified.digits == issuer.authority.peer_of("box")
-    for context in (found.server, found.named, found.met):
+    for context in (found.keyring.server, found.keyring.checking_client, found.keyring.client):
         assert context.verify_mode is ssl.CERT_REQUIRED
         assert context.minimum_version is ssl.TLSVersion.TLSv1_3
-    assert found.named.check_hostname and not found.met.check_hostname
-    assert found.server.num_tickets == 0, "no session goes on without a certificate"
+    assert found.keyring.checking_client.check_hostname and not found.keyring.client.check_hostname
+    assert found.keyring.server.num_tickets == 0, "no session goes on without a certificate"
 
 
 def test_it_is_renewed_at_two_thirds_of_its_life(issuer: Issuer) -> None:
@@ -165,7 +166,7 @@ def test_a_companys_ca_with_one_in_between_does_as_well(tmp_path: Path) -> None:
 def shake_hands(credentials: TlsCredentials) -> None:
     """A node meets another one with the same files."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = credentials.met.wrap_bio(to_client, to_server)
+    client = credentials.keyring.client.wrap_bio(to_client, to_server)
     server = credentials.server.wrap_bio(to_server, to_client, server_side=True)
     for end in (client, server, client, server):
         with contextlib.suppress(ssl.SSLWantReadError):

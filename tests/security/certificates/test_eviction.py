@@ -53,8 +53,8 @@ def test_its_record_is_sent_like_any_other_and_nobody_can_publish_the_name() -> 
 async def test_a_link_that_stands_ends_with_the_next_byte(issuer: Issuer, evicted: str) -> None:
     low, high = await two_linked(issuer)
     heeding = high if evicted == LOW else low
-    assert heeding.port.security is not None
-    for context in (heeding.port.security.server, heeding.port.security.met):
+    assert heeding.port.keyring is not None
+    for context in (heeding.port.keyring.server, heeding.port.keyring.client):
         evictions_of(context).add(*evicting(evicted))
     heeding.link.send(Offer(SWARM))
     await until(lambda: not low.port.links and not high.port.links)
@@ -82,11 +82,11 @@ async def test_http_connections_end_and_a_new_certificate_lets_in_again(
     issuer: Issuer, serving: Station
 ) -> None:
     url = f"https://127.0.0.1:{serving.port.port}/"
-    assert serving.port.security is not None
-    evictions = evictions_of(serving.port.security.server)
+    assert serving.port.keyring is not None
+    evictions = evictions_of(serving.port.keyring.server)
 
     async def answer(session: ClientSession, shown: TlsCredentials) -> str:
-        async with session.get(url, ssl=shown.met) as answer:
+        async with session.get(url, ssl=shown.keyring.client) as answer:
             return await answer.text()
 
     async with ClientSession(timeout=ClientTimeout(total=5.0)) as session:
@@ -106,7 +106,7 @@ async def test_http_connections_end_and_a_new_certificate_lets_in_again(
 
 async def test_a_process_asks_nothing_of_an_evicted_one(issuer: Issuer, serving: Station) -> None:
     mine = issuer.credentials("mine")
-    evictions_of(mine.met).add(*evicting(HIGH))
+    evictions_of(mine.keyring.client).add(*evicting(HIGH))
     async with ClientSession(timeout=ClientTimeout(total=5.0)) as session:
         with pytest.raises(ClientError, match="evicted from this fleet"):
-            await session.get(f"https://127.0.0.1:{serving.port.port}/", ssl=mine.met)
+            await session.get(f"https://127.0.0.1:{serving.port.port}/", ssl=mine.keyring.client)

@@ -10,7 +10,6 @@ from functools import partial
 
 import msgspec
 
-from strew import clocks
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
@@ -47,8 +46,6 @@ from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_active_name, is_pointer
-from strew.security.certificates.own import has_enrolled
-from strew.security.certificates.refusals import NEEDS_TOKEN
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.tasks import in_thread
@@ -161,6 +158,9 @@ class Trackers:
         """Counts up when a tracker is reached, also again after its restart."""
         self.on_stream: Callable[[Address], None] = lambda tracker: None
         """Called then, with the address of that tracker."""
+        self.obstacle: Callable[[], StrewError | None] = lambda: None
+        """What is wrong with this machine's certificate. An UnavailableError may pass, as a clock
+        is often set shortly after a machine has started."""
         self._groups: dict[str, str] = {}
         """The group that each tracker named last (strew.api.server.events.Opened), if its stream
         opens."""
@@ -197,6 +197,11 @@ class Trackers:
     def is_listening(self) -> bool:
         """Whether the event stream of a tracker is open."""
         return bool(self._stream_ids)
+
+    @property
+    def hears_others(self) -> bool:
+        """Whether the event stream of a tracker in another process is open."""
+        return any(name != str(self._own) for name in self._stream_ids)
 
     def client(self, name: str) -> NodeClient:
         """The client of one tracker."""
@@ -276,9 +281,9 @@ class Trackers:
         """Go on announcing: an old lease expires, a fleet may get its key back. A key that all
         trackers refuse at the first join is a mistake, which ends the process."""
         self.is_denied = True
-        cause = await in_thread(self._wrong_clock) if error.hint == NEEDS_TOKEN else None
+        cause = self.obstacle()
         self._warn_of_denial(tracker, cause or error)
-        if self._admitted or self.refused.done():
+        if self._admitted or self.refused.done() or isinstance(cause, UnavailableError):
             return
         try:
             await self.client(tracker).names()
@@ -290,24 +295,7 @@ class Trackers:
             return  # the key is right, and only this machine is denied
         joined = await in_thread(self._joined_before)
         if self._denied_by.issuperset(self.names) and not (joined or self.refused.done()):
-            self.refused.set_result(cause or error)
-
-    def _wrong_clock(self) -> StrewError | None:
-        """The error of a node whose certificate is not valid by its clock. It may pass, as the
-        clock is often set shortly after a machine has started."""
-        if not (self._keeps_state and has_enrolled(self._settings.data_folder)):
-            return None
-        from strew.security.certificates.holding import Holding  # slow to load
-
-        holding = Holding(self._settings.data_folder)
-        if (own := holding.certificate) is None or holding.is_valid():
-            return None
-        return UnavailableError(
-            f"the clock of this machine says {clocks.utc_now():%F %R} UTC, but its certificate is "
-            f"valid from {own.not_valid_before_utc:%F %R} to {own.not_valid_after_utc:%F %R}",
-            hint="set the clocks of this machine and the tracker, for example with NTP; then "
-            "restart this node",
-        )
+            self.refused.set_result(error)
 
     def _warn_of_denial(self, tracker: str, error: StrewError) -> None:
         """Log a denial with its remedy, unless one was logged recently."""

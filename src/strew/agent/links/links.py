@@ -31,7 +31,7 @@ from strew.net.limits import Buckets
 from strew.net.pacing import Pacer
 from strew.net.payload_loops import Threads
 from strew.net.peer import PeerLink
-from strew.net.port import Identity, Port, PortSecurity
+from strew.net.port import Identity, Port
 from strew.net.receiving import SliceBuffer
 from strew.node.passing import SMALL_BYTES
 from strew.node.sites import NEAR_S
@@ -83,7 +83,7 @@ class Links:
         repairs: Repairs,
         metrics: AgentMetrics,
         buckets: Buckets,
-        security: PortSecurity | Keyring | None,
+        keyring: Keyring | None,
         *,
         payload_threads: Threads,
         pacer: Pacer,
@@ -102,7 +102,7 @@ class Links:
         self._repairs = repairs
         self._doubted: dict[int, set[int]] = {}
         """For each swarm in which a check runs, the chunks that wait for the next one."""
-        self.port = Port(identity, key, self, buckets, security, payload_threads)
+        self.port = Port(identity, key, self, buckets, keyring, payload_threads)
         self._pacer = pacer
         pacer.is_small = self._is_small
         self.link_manifests = LinkManifests(driver, self.port.links, swarms.manifests)

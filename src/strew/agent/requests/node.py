@@ -37,7 +37,7 @@ from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
-    from strew.agent.trust.securing import Security
+    from strew.agent.trust.hand_made import HandMade
 
 
 class NodeRequests:
@@ -55,7 +55,7 @@ class NodeRequests:
         space: Space,
         store: DiskStore,
         gossiping: Gossiping | None,
-        security: Security | None,
+        hand_made: HandMade | None,
         nodes: Callable[[], Iterable[NodeReport]],
         site: SiteReporter,
         machine: ThisMachine,
@@ -75,7 +75,7 @@ class NodeRequests:
         self._space = space
         self._store = store
         self._gossiping = gossiping
-        self._security = security
+        self._hand_made = hand_made
 
     def apply(self, settings: Settings) -> None:
         """Take over new settings."""
@@ -185,6 +185,6 @@ class NodeRequests:
     def renew_certificate(
         self, request: bytes, transport: asyncio.BaseTransport | None
     ) -> RenewedCertificate:
-        if self._security is None or transport is None:
+        if self._hand_made is None or transport is None:
             raise NotFoundError("this process issues no certificates")
-        return self._security.reissue(request, transport)
+        return self._hand_made.reissue(request, transport)

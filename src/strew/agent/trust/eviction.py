@@ -36,10 +36,10 @@ from strew.node import PublishedHere
 from strew.protocol.envelope import envelope_of
 from strew.protocol.messages import PeerId
 from strew.protocol.records import Eviction
-from strew.security.certificates.holders import HOLDERS_FILE, Holder
+from strew.security.certificates.holders import Holder
 from strew.security.certificates.identity import EVICTED_BACK_S
 from strew.security.vault import Vault
-from strew.settings.config import AUTHORITY_FILE, FLEET_KEY_FILE
+from strew.settings.config import FLEET_KEY_FILE
 from strew.settings.settings import Settings
 from strew.store.system.posix import disk_error, write_whole
 from strew.tasks import in_thread
@@ -60,7 +60,7 @@ class CertificateEviction:
     def __init__(
         self,
         peer: PeerId,
-        issuer: Issuer | None,
+        issuer: Callable[[], Issuer | None],
         vault: Vault,
         protection: Protection,
         driver: Driver,
@@ -82,7 +82,7 @@ class CertificateEviction:
             raise UsageError("no peer to evict")
         if self._peer.startswith(request.peer):
             raise UsageError("a process cannot evict itself", hint="use --at with another one")
-        issuer = self._issuer
+        issuer = self._issuer()
         holder = await in_thread(issuer.holders.get, request.peer) if issuer is not None else None
         newest_s = (self._protection.evictions.newest_ms + 2) / 1000  # each turns the key
         now_s = max(clocks.unix_s() - EVICTED_BACK_S, newest_s)
@@ -107,7 +107,7 @@ class CertificateEviction:
             node=self._peer,
             renews=issuer is not None,
             revoked=revoked,
-            turns=self._protection.keyring is not None,
+            turns=self._protection.negotiates,
             neighbours=tuple(map(PeerId, filterfalse(self._protection.evictions.has, beside))),
         )
 
@@ -137,6 +137,7 @@ class FleetKeyReplacement:
         key: FleetKey,
         vault: Vault,
         forget: Callable[[str], None],
+        renew_authority: Callable[[], None],
         *,
         is_tracker: bool,
     ) -> None:
@@ -145,6 +146,7 @@ class FleetKeyReplacement:
         self._key = key
         self._vault = vault
         self._forget = forget
+        self._renew_authority = renew_authority
         self._is_tracker = is_tracker
 
     async def __call__(self, request: EvictionRequest) -> EvictionReport:
@@ -180,9 +182,7 @@ class FleetKeyReplacement:
             write_whole(path, f"{new.text}\n".encode())
         except OSError as error:
             raise disk_error(error, "write", path) from None
-        if self._settings.tls_issuer is None:  # the evicted machine has a certificate of it
-            for name in (AUTHORITY_FILE, HOLDERS_FILE):
-                path.with_name(name).unlink(missing_ok=True)
+        self._renew_authority()  # the evicted machine has a certificate of the old one
         vault = self._vault
         live = [record for record in vault.records() if record.state(vault.now()) == "live"]
         for record in live:

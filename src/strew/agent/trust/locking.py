@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from strew import clocks
@@ -17,8 +18,9 @@ from strew.content.reference import FLEET_NAME
 from strew.discovery.announce.naming import withdrawal_of
 from strew.errors import NotFoundError, UsageError
 from strew.node import PublishedHere
+from strew.protocol.envelope import reference_for
 from strew.protocol.messages import PeerId
-from strew.protocol.records import Encryption, Lock
+from strew.protocol.records import Encryption, Issuing, Lock
 from strew.security.access.callers import Callers, Way
 from strew.security.access.tokens import Record
 from strew.security.trust.keys import PublicKey
@@ -27,7 +29,12 @@ from strew.tasks import in_thread
 from strew.tracker.view.fleet import FleetView
 
 if TYPE_CHECKING:
+    from strew.agent.trust.custody import Custody
     from strew.security.certificates.issuing import Issuer
+
+ENROL_LOOKS, ENROL_LOOK_S = 14, 0.5
+"""A lock that has made the authority waits up to 7 s for the machines to enrol. A command waits
+10 s for its answer."""
 
 _CLIENTS: dict[Way, str] = {
     "plain": "sends requests without TLS: upgrade it, or have it use https and a token",
@@ -51,8 +58,10 @@ class Locking:
         clients: Clients,
         callers: Callers,
         vault: Vault | None,
-        issuer: Issuer | None,
+        custody: Custody | None,
+        establish: Callable[[], Awaitable[None]],
     ) -> None:
+        """`establish` makes an authority where the fleet has none."""
         self._peer = peer
         self._protection = protection
         self._driver = driver
@@ -63,7 +72,12 @@ class Locking:
         self._clients = clients
         self._callers = callers
         self._vault = vault
-        self._issuer = issuer
+        self._custody = custody
+        self._establish = establish
+
+    @property
+    def _issuer(self) -> Issuer | None:
+        return self._custody.issuer if self._custody is not None else None
 
     def report(self) -> StateReport:
         """The state, and the clients that are still in clear."""
@@ -81,22 +95,62 @@ class Locking:
     async def change(self, request: StateRequest) -> StateReport:
         """Raises UsageError if this process cannot lock, and DiskError."""
         protection, shut_out = self._protection, tuple[ShutOut, ...]()
+        if request.new_authority:
+            return await self._replace_authority(request)
+        if request.state == "locked" and self._issuer is None and not protection.is_locked:
+            await self._first_authority()
         signer = self._signer() if request.state == "locked" else None
         if signer is not None and not protection.is_locked:
-            nodes = await self._fleet.deployments(self._clients)  # also asks other trackers' nodes
-            nodes += self._fleet.away(returning=True)
+            nodes = await self._machines()
             silent = [node.id for node in nodes if not (node.machine and node.machine.wire)]
             enrolled = await in_thread(lambda: set(filter(self._has_enrolled, silent)))
             shut_out = tuple(self._shut_out(signer, nodes, enrolled))
         if not request.dry_run and (request.force or not shut_out):
             protection.move_to(request.state, signer)
-            await self._publish(Encryption() if signer is None else protection.lock_by(signer))
+            await (self.publish(Encryption()) if signer is None else self.tell_of_lock())
         return StateReport(state=protection.state, shut_out=shut_out)
+
+    async def _machines(self) -> list[NodeReport]:
+        """All machines that are expected, also those of other trackers."""
+        return [*await self._fleet.deployments(self._clients), *self._fleet.away(returning=True)]
+
+    async def _first_authority(self) -> None:
+        """Make an authority if the fleet has none, and give its machines the time to enrol."""
+        await self._establish()
+        for _ in range(ENROL_LOOKS if self._issuer is not None else 0):
+            await asyncio.sleep(ENROL_LOOK_S)
+            machines = [node.machine for node in self._fleet.nodes() if node.machine]
+            if all(machine.certified or not machine.wire for machine in machines):
+                return
+
+    async def _replace_authority(self, request: StateRequest) -> StateReport:
+        """Replace the authority of a locked fleet, unless a machine could not follow."""
+        if self._custody is None or not self._protection.is_locked:
+            raise UsageError(
+                "only the tracker of a locked fleet can replace its authority",
+                hint="run 'strew lock' first, at a tracker",
+            )
+        self._custody.require_replaceable()
+        reason = "runs a version that cannot take a new authority: upgrade it"
+        shut_out = tuple(
+            ShutOut("machine", node.machine.name or node.id[:12], node.host, reason)
+            for node in await self._machines()
+            if node.machine is not None and not node.machine.takes_successor
+        )
+        is_replaced = not request.dry_run and (request.force or not shut_out)
+        if is_replaced:
+            await self._custody.replace()
+        return StateReport(state="locked", shut_out=shut_out, is_replaced=is_replaced)
 
     async def tell_of_lock(self) -> None:
         """Publish the record if it is missing, as it is at a tracker that has started locked."""
-        if self._protection.keyring is not None and self._protection.is_locked:
-            await self._publish(self._protection.lock_by(self._signer()))
+        issuer = self._issuer
+        if issuer is None or not (self._protection.negotiates and self._protection.is_locked):
+            return
+        key = self._signer().raw.hex()
+        if self._names.by_gossip().find(Lock, key) is None:
+            endorsement = issuer.authority.sign(reference_for(Lock, key).encode())
+            await self.publish(Lock(key, endorsement), await in_thread(issuer.end_of, ""))
 
     def _has_enrolled(self, node: PeerId) -> bool:
         return self._issuer is not None and self._issuer.holders.get(node) is not None
@@ -104,7 +158,7 @@ class Locking:
     async def certify(self, token: Record, request: bytes) -> bytes:
         """A user's certificate for the holder of a token. Raises StrewError."""
         if self._issuer is None:
-            raise NotFoundError("this process issues no certificates", hint="ask the first tracker")
+            raise NotFoundError("this process issues no certificates", hint="ask another tracker")
         return await in_thread(self._issuer.for_token, token, request)
 
     def _signer(self) -> PublicKey:
@@ -112,13 +166,16 @@ class Locking:
         if not (own and (self._issuer is not None or self._protection.is_locked)):
             raise UsageError(
                 "only a tracker with an authority can lock its fleet",
-                hint="run this at the first tracker; without one, use hand-made certificates",
+                hint="run this at a tracker that has it, such as the first tracker; without a "
+                "tracker, use hand-made certificates",
             )
         return own[0]
 
-    async def _publish(self, record: Encryption | Lock) -> None:
-        draft = withdrawal_of(record, self._names.last_version(), clocks.unix_s())
-        if self._protection.keyring is None or self._names.by_gossip().get(draft.reference):
+    async def publish(self, record: Encryption | Lock | Issuing, not_before_s: float = 0.0) -> None:
+        """Sign and spread a record about the fleet, unless the fleet has it."""
+        draft = withdrawal_of(record, self._names.last_version(), clocks.unix_s(), not_before_s)
+        known = self._names.by_gossip().get(draft.reference)
+        if not self._protection.negotiates or (known is not None and known.name == draft.name):
             return
         self._driver.tell(PublishedHere(self._trusting.signatory.sign_withdrawal(draft)))
         if self._saved_names is not None:
@@ -173,7 +230,7 @@ def _obstacle(node: NodeReport, signer: PublicKey, enrolled: set[PeerId]) -> str
             return "runs a released version, or does not answer: upgrade it, or check its port"
         return "runs a released version: upgrade it"
     if not machine.certified:
-        return "has no certificate of its own yet: see its log, and --join the first tracker"
+        return "has no certificate of its own yet: see its log, and --join a tracker"
     if machine.trusts and signer.id not in machine.trusts:
         return f"does not trust the tracker's key: give it --trust '{signer.text}={FLEET_NAME}:*'"
     return ""

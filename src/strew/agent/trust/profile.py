@@ -10,18 +10,18 @@ from strew.errors import ConfigurationError, UnavailableError
 from strew.settings.settings import Settings
 
 if TYPE_CHECKING:
-    from strew.agent.trust.securing import Security
+    from strew.agent.trust.hand_made import HandMade
 
 
-def security_for(settings: Settings) -> Security | None:
+def hand_made_for(settings: Settings) -> HandMade | None:
     """The hand-made certificate that the settings name, if they do. Raises
     ConfigurationError if a setting is missing, or is set but not used."""
     files = (settings.tls_ca, settings.tls_cert, settings.tls_key)
     if not any(files):
         return None
-    from strew.agent.trust.securing import Security
+    from strew.agent.trust.hand_made import HandMade
 
-    return Security.from_settings(settings)
+    return HandMade.from_settings(settings)
 
 
 def lacks_certificate(setting: str = "tls-ca") -> ConfigurationError:

@@ -15,35 +15,33 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, get_args
 
 from strew import clocks
 from strew.agent.trust.profile import lacks_certificate
 from strew.agent.trust.trusting import Trusting
-from strew.api.client.client import FleetTls
+from strew.api.client.client import FleetTls, HandMadeTls
 from strew.api.client.negotiating import Negotiator
 from strew.discovery.announce.naming import CLOCK_MAX_S, next_version
 from strew.errors import StrewError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
-from strew.net.port import PortSecurity
-from strew.protocol.envelope import decode, reference_for
+from strew.protocol.envelope import decode
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.protocol.records import Encryption, Eviction, Lock, Revocation
-from strew.security.certificates.files import public_bytes
 from strew.security.certificates.identity import EVICTED_BACK_S
 from strew.security.certificates.keyring import FleetState, Keyring
-from strew.security.certificates.own import files_in, has_enrolled, own_files
+from strew.security.certificates.own import has_enrolled
 from strew.security.fleet_state import keep_state, state_in
 from strew.security.trust.keys import KEY_BYTES, PublicKey
 
 if TYPE_CHECKING:
-    from strew.agent.trust.securing import Security
-    from strew.security.certificates.authority import Authority
+    from strew.agent.trust.hand_made import HandMade
     from strew.security.certificates.eviction import Evictions
+    from strew.security.certificates.holding import Holding
 
 AHEAD_MAX_S = 86_400.0
 """How far the clock of the process that was told to encrypt may be ahead."""
@@ -55,18 +53,20 @@ _log = Logger(__name__)
 
 class Protection:
     """`hand_made` are certificates from the settings, with which a process is always locked.
-    `folder` is the data folder of a process that lasts. A command brings its `keyring`; a process
-    without a `key` has no TLS."""
+    `folder` is the data folder of a process that lasts, and `holding` what that has of the
+    authority, if it is loaded already. A command brings its `keyring`; a process without a `key`
+    has no TLS. strew.agent.trust.keeper puts the own certificate into the keyring."""
 
     def __init__(
         self,
         key: FleetKey | None,
         trusting: Trusting,
-        hand_made: Security | None,
+        hand_made: HandMade | None,
         folder: Path | None,
         keyring: Keyring | None,
         *,
         is_strict: bool,
+        holding: Holding | None = None,
     ) -> None:
         """Raises ConfigurationError if the saved state cannot be read, or if the process
         `is_strict` by its settings and has never had a certificate; DiskError."""
@@ -75,25 +75,29 @@ class Protection:
         """Called after the state has changed."""
         self.on_evicted: Callable[[PeerId, float], None] = lambda peer, until_s: None
         """Called with each peer that is evicted, and the unix time from which it may start anew."""
-        self._authority: Authority | None = None
+        self.holding: Holding | None = None
         self.keyring = None
-        if hand_made is None and folder is not None:
-            self.keyring = Keyring(key, state_in(folder), new_context=self._evictable)
-            if is_strict and not has_enrolled(folder):
+        if hand_made is not None:
+            self.keyring = hand_made.keyring
+        elif folder is not None:
+            from strew.security.certificates.eviction import evictable  # commands do without
+            from strew.security.certificates.holding import Holding
+
+            self.holding = holding or Holding(folder)
+            new_context = partial(evictable, self.evictions)
+            self.keyring = Keyring(key, state_in(folder), new_context=new_context)
+            if is_strict and not (self.holding.has_key or has_enrolled(folder)):
                 raise lacks_certificate()
-            self.reload()
             if is_strict:
                 self.move_to("locked")
-        elif hand_made is None and key is not None:
+        elif key is not None:
             self.keyring = keyring or Keyring(key)
-        if self.keyring is not None and self.keyring.is_locked:
+        if self.is_locked and hand_made is None:
             trusting.distrust_members()
 
     @property
     def state(self) -> FleetState:
-        if self.keyring is not None:
-            return self.keyring.state
-        return "clear" if self._hand_made is None else "locked"
+        return self.keyring.state if self.keyring is not None else "clear"
 
     @property
     def is_locked(self) -> bool:
@@ -102,15 +106,18 @@ class Protection:
     @property
     def is_certified(self) -> bool:
         """Whether this process has a certificate of its own."""
-        return self.keyring.files is not None if self.keyring else self._hand_made is not None
+        return self.keyring is not None and self.keyring.files is not None
 
     @property
-    def for_port(self) -> PortSecurity | Keyring | None:
-        return self._hand_made or self.keyring
+    def negotiates(self) -> bool:
+        """Whether the state of the fleet decides about its TLS, and no hand-made certificate."""
+        return self.keyring is not None and not self.keyring.is_hand_made
 
     @cached_property
     def for_clients(self) -> FleetTls | None:
-        return Negotiator(self.keyring) if self.keyring is not None else self._hand_made
+        if self.keyring is None:
+            return None
+        return Negotiator(self.keyring) if self.negotiates else HandMadeTls(self.keyring)
 
     @cached_property
     def evictions(self) -> Evictions:
@@ -119,57 +126,27 @@ class Protection:
 
         return self._hand_made.evictions if self._hand_made is not None else Evictions()
 
-    def _evictable(self, protocol: int) -> ssl.SSLContext:
-        from strew.security.certificates.eviction import Context, EvictableConnection
-
-        context = Context(protocol)
-        context.evictions, context.sslobject_class = self.evictions, EvictableConnection
-        return context
-
     def authority(self) -> bytes:
-        """The certificates by which a client can verify this process, in PEM."""
-        keyring = self.keyring
-        files = keyring.files if keyring else self._hand_made.files if self._hand_made else None
-        pem = public_bytes(files.ca, "") if files is not None else b""
-        if keyring is not None and keyring.takes_derived:
-            pem += ssl.DER_cert_to_PEM_cert(keyring.derived).encode()
-        return pem
+        """The certificates by which a client can verify this process, in PEM. Those of a lineage
+        come after its authority, for tokens that pin an earlier one."""
+        keyring, holding = self.keyring, self.holding
+        if keyring is None:
+            return b""
+        pem = keyring.files.ca if keyring.files is not None else b""
+        if holding is not None and holding.pem is not None:
+            pem = holding.pem.ca + holding.lineage_pem
+        derived = keyring.all_derived if keyring.takes_derived else ()
+        return pem + "".join(map(ssl.DER_cert_to_PEM_cert, derived)).encode()
 
     # --- changes ---------------------------------------------------------------------------------
-
-    def lock_with(self, authority: Authority) -> None:
-        """This process is a tracker, and signs a lock with its authority."""
-        self._authority = authority
-
-    def lock_by(self, signer: PublicKey) -> Lock:
-        """The record with which the tracker that has this key locks the fleet."""
-        key, authority = signer.raw.hex(), self._authority
-        return Lock(key, authority.sign(reference_for(Lock, key).encode()) if authority else b"")
 
     def is_false_lock(self, record: Publication) -> bool:
         """Whether a record claims a lock without the signature of the authority that this process
         has enrolled with. It is not passed on, as it could take the place of the true one."""
         lock = decode(record)
-        if not isinstance(lock, Lock) or self.is_locked or self._folder is None:
+        if not isinstance(lock, Lock) or self.is_locked or self.holding is None:
             return False
-        from cryptography import x509  # commands do without
-
-        from strew.security.certificates.authority import is_signed_by
-        from strew.security.certificates.parsing import UNREADABLE
-
-        try:
-            authority = x509.load_pem_x509_certificate(files_in(self._folder).ca.read_bytes())
-        except (FileNotFoundError, *UNREADABLE):
-            return True
-        except OSError as error:  # gossip brings the record again
-            _log.warning("cannot check a lock", file=error.filename, reason=error.strerror)
-            return True
-        return not is_signed_by(authority, record.reference.encode(), lock.endorsement)
-
-    def reload(self) -> None:
-        """Use the certificate in the data folder for new connections, if it is valid."""
-        if self.keyring and self._folder and (files := own_files(self._folder)) is not None:
-            self.keyring.use(files)
+        return not self.holding.is_endorsed(record.reference.encode(), lock.endorsement)
 
     def on_withdrawal(self, record: Publication) -> None:
         """Handle a trusted record that withdraws a name: some of these evict a peer. None counts
@@ -182,7 +159,7 @@ class Protection:
                 self.evictions.end_credential("", at_s)
             case Revocation(token, spent) if spent.is_revoked:
                 self.evictions.end_credential(token, at_s)
-            case Eviction(peer, for_good) if self.evictions.add(peer, at_s):
+            case Eviction(peer, for_good) if self.evictions.add(peer, at_s, for_good):
                 _log.warning("evicted", peer=peer)
                 self.on_evicted(PeerId(peer), CLOCK_MAX_S if for_good else at_s + EVICTED_BACK_S)
 

@@ -19,6 +19,8 @@ from typing import TYPE_CHECKING, Never
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.api.client.client import Clients
+from strew.api.formats.values import EvictionRequest
+from strew.api.handlers.tokens import Evict
 from strew.content.reference import Address
 from strew.errors import StrewError
 from strew.logs import Logger
@@ -34,6 +36,7 @@ from strew.security.vault import Vault
 from strew.tasks import Tasks, in_thread
 
 if TYPE_CHECKING:
+    from strew.security.certificates.issuing import Issuer
     from strew.tracker.service import Tracker
 
 ASKED_MAX, ANSWERS_ENOUGH = 8, 2
@@ -70,7 +73,11 @@ class Revocations:
         admits: Admits,
         trust: Trust,
         member: KeyId,
+        issuer: Callable[[], Issuer | None],
+        evict: Evict,
     ) -> None:
+        self._issuer = issuer
+        self._evict = evict
         self._tracker = tracker
         self._vault = vault
         self._driver = driver
@@ -95,7 +102,7 @@ class Revocations:
                     await self._apply_records()
         finally:
             gate.knows_revocations.set()
-        await run_checks(self._compare, asyncio.Event(), LOOK_EVERY_S)
+        await run_checks(self._look, asyncio.Event(), LOOK_EVERY_S)
 
     # --- at the start ----------------------------------------------------------------------------
 
@@ -160,6 +167,19 @@ class Revocations:
                 if await self._write_records():
                     self._alike = state
 
+    async def _evict_unawares(self) -> None:
+        """Evict the machines that were let in with a credential which the fleet had ended."""
+        issuer = self._issuer()
+        for peer in issuer.let_in_unawares() if issuer is not None else ():
+            _log.warning("evicting a machine that was let in after a restored backup", peer=peer)
+            await self._evict(EvictionRequest(peer))
+            if (audit := self._tracker.gate.guard.audit) is not None:
+                audit.write("evicted", "fleet", node=peer)
+
+    async def _look(self) -> None:
+        await self._compare()
+        await self._evict_unawares()
+
     def _record_of(self, token: Record) -> Signed[Revocation] | None:
         found = self._names.index().find(Revocation, token.id)
         is_valid = found is not None and set(self._trust.signers(found.envelope)) - {self._member}
@@ -194,8 +214,16 @@ class Revocations:
             if token.state(now_s) == "live" and age_s < COUNTED_EVERY_S:
                 is_complete = False
             else:
-                await self._tracker.withdraw(Revocation(token.id, spent))
+                end_s = await in_thread(self._end_of, token) if spent.is_revoked else 0.0
+                await self._tracker.withdraw(Revocation(token.id, spent), not_before_s=end_s)
         return is_complete
+
+    def _end_of(self, token: Record) -> float:
+        """A unix time after all machines and tokens that came with a token, by any clock."""
+        issuer, made = self._issuer(), self._vault.records()
+        enrolled_s = issuer.end_of(token.id) if issuer and token.role == "join" else 0.0
+        made_s = (each.made_s for each in made if each.made_by and token.role == "admin")
+        return max([enrolled_s, *made_s])
 
 
 async def _ask_some(

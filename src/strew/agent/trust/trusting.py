@@ -52,9 +52,12 @@ class Trusting:
         configured: Sequence[Anchor] = (),
         file: TrustFile | None = None,
         records: SignedRecords | None = None,
+        publisher: SigningKey | None = None,
     ) -> None:
         self.trust = trust
         self.signatory = signatory
+        self.publisher = publisher
+        """The own signing key, which a tracker gives to the trackers that join it."""
         self.records = records
         self.on_refusal: Callable[[str], None] = lambda kind: None
         self._configured = tuple(configured)
@@ -285,6 +288,7 @@ def trusting_of(
         configured=settings.trust,
         file=TrustFile(settings.data) if settings.data is not None else None,
         records=records,
+        publisher=publisher,
     )
     _require_key(settings, (*trust.anchors, *own))
     return trusting

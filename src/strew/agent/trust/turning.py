@@ -31,6 +31,7 @@ from strew.node import Remembered
 from strew.protocol.publication import Publication
 from strew.protocol.records import Eviction, Lock
 from strew.security.access.node_tokens import REASONS_MAX, SharedKey
+from strew.tasks import next_beat
 
 if TYPE_CHECKING:
     from strew.security.certificates.issuing import Issuer
@@ -42,8 +43,8 @@ for longer."""
 OLD_FOR_S = 3.0
 """Lower: such a node is not heard for a moment; higher: an evicted machine is heard for longer."""
 
-ASK_EVERY_S = 1.0
-"""How often a tracker without the authority looks whether it needs a new key."""
+ASK_EVERY_S = 2.0
+"""How often a process without the authority looks whether it needs a new key."""
 
 
 class Turning:
@@ -85,9 +86,10 @@ class Turning:
             told(shared)
 
     def make_with(self, issuer: Issuer) -> None:
-        """Have this tracker make the keys. Call it once the saved evictions are known."""
+        """Have this tracker make the keys. Call it once the saved evictions are known, and after
+        each change of the authority."""
         self._issuer = issuer
-        self._make(at_once=True)
+        self._make(at_once=self.shared is None)
 
     def review(self) -> None:
         """The fleet was locked, or a peer evicted. Many that come together make one key."""
@@ -104,7 +106,9 @@ class Turning:
             self.take(SharedKey(issuer.pin, number, secret, self._reasons()), at_once=at_once)
 
     def _is_behind(self) -> bool:
-        return self.shared is None or self.shared.number < self._protection.evictions.newest_ms
+        if self.shared is None or (self._issuer and self._issuer.pin != self.shared.authority):
+            return True
+        return self.shared.number < self._protection.evictions.newest_ms
 
     def _reasons(self) -> tuple[Publication, ...]:
         names = self._names.by_gossip()
@@ -112,10 +116,11 @@ class Turning:
         found += [lock.envelope for lock in names.of_kind(Lock)]
         return tuple(sorted(found, key=lambda record: record.published_s)[-REASONS_MAX:])
 
-    async def ask(self, known: KnownTokens, trackers: list[NodeClient]) -> None:
-        """For a tracker without the authority, which listens to no other. Runs until cancelled."""
+    async def ask(self, known: KnownTokens, trackers: Callable[[], list[NodeClient]]) -> None:
+        """Ask these trackers for a key that is due, while this process has no authority. That is
+        for one that listens to no tracker which has it. Runs until cancelled."""
         while True:
-            if self._protection.is_locked and self._is_behind():
-                for tracker in trackers:
+            if self._issuer is None and self._protection.is_locked and self._is_behind():
+                for tracker in trackers():
                     known.heard(tracker, "newer")
-            await asyncio.sleep(ASK_EVERY_S)
+            await next_beat(ASK_EVERY_S)

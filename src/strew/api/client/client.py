@@ -7,6 +7,7 @@ Errors are those of strew.api.client.connection.
 from __future__ import annotations
 
 import secrets
+import ssl
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 from itertools import accumulate
@@ -113,6 +114,8 @@ from strew.protocol.history_changes import NameChange
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature
 from strew.security.access.joining import (
+    COPY_BYTES_MAX,
+    COPY_HELD_S,
     NONCE_BYTES,
     ChallengeAnswer,
     ChallengeRequest,
@@ -121,6 +124,8 @@ from strew.security.access.joining import (
     JoinAnswer,
     RenewAnswer,
     RenewRequest,
+    SecretsAnswer,
+    SecretsRequest,
     Welcome,
     prove,
     unseal,
@@ -128,6 +133,7 @@ from strew.security.access.joining import (
 from strew.security.access.node_tokens import Readers
 from strew.security.access.signing import SIGNATURE, RequestKey, open_sealed
 from strew.security.access.tokens import TokenRole, id_of, verifier_of
+from strew.security.certificates.keyring import Keyring
 from strew.security.trust import dsse
 from strew.tasks import in_thread
 from strew.telemetry.protocol import Telemetry, TelemetryWanted, encode_telemetry
@@ -675,10 +681,12 @@ class NodeClient(Connection):
         seconds: float | None = None,
         uses: int = 1,
         name: str = "",
+        *,
+        tracker: bool = False,
     ) -> TokenReport:
         """Have a token made; its text is in the answer, and nowhere else. Raises UsageError."""
         headers = {hdrs.CONTENT_TYPE: "application/json", **self._node}
-        body = msgspec.json.encode(TokenRequest(role, scope, seconds, uses, name))
+        body = msgspec.json.encode(TokenRequest(role, scope, seconds, uses, name, tracker=tracker))
         timeout = aiohttp.ClientTimeout(total=ANSWER_WITHIN_S)
         async with self._answer(
             "POST", "/api/v1/tokens", headers, body, timeout, "application/json"
@@ -747,6 +755,22 @@ class NodeClient(Connection):
         """See strew.api.client.enrolling."""
         return self._decode(await self._post_json("/api/v1/renewals", request), RenewAnswer)
 
+    async def tracker_secrets(self, request: SecretsRequest) -> SecretsAnswer:
+        """See strew.api.client.enrolling."""
+        body = await self._exchange(
+            "POST",
+            "/api/v1/secrets",
+            {hdrs.CONTENT_TYPE: "application/json"},
+            data=msgspec.json.encode(request),
+            limit_bytes=2 * COPY_BYTES_MAX,
+            within_s=COPY_HELD_S + ANSWER_WITHIN_S,
+        )
+        return self._decode(body, SecretsAnswer)
+
+    async def authorities(self) -> bytes:
+        """The certificates by which the process can be verified, in PEM."""
+        return await self._exchange("GET", "/api/v1/authority", {}, content_type=PEM)
+
 
 def _file_path(artifact: ArtifactId, path: str, read_token: str) -> str:
     return f"/files/{artifact}/{quote(path, errors='surrogateescape')}?token={read_token}"
@@ -759,6 +783,26 @@ class FleetTls(Protocol):
     def for_named(self) -> ClientTls | Negotiator: ...
     @property
     def for_met(self) -> ClientTls | Negotiator: ...
+
+
+class HandMadeTls:
+    """How a process with a hand-made certificate connects: always with TLS. A configured address
+    must be in the certificate that answers there."""
+
+    def __init__(self, keyring: Keyring, *, is_named: bool = False) -> None:
+        self._keyring, self._is_named = keyring, is_named
+
+    @property
+    def context(self) -> ssl.SSLContext:
+        return self._keyring.checking_client if self._is_named else self._keyring.client
+
+    @property
+    def for_named(self) -> HandMadeTls:
+        return HandMadeTls(self._keyring, is_named=True)
+
+    @property
+    def for_met(self) -> HandMadeTls:
+        return HandMadeTls(self._keyring)
 
 
 class Clients:

@@ -604,13 +604,15 @@ class ProbeReport(msgspec.Struct, frozen=True, kw_only=True):
 
 class TokenRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Body of POST /api/v1/tokens. `seconds` is the lifetime, None for the default of the role.
-    `uses` is the number of machines that a join token lets in."""
+    `uses` is the number of machines that a join token lets in, and `tracker` says that they are
+    trackers."""
 
     role: TokenRole
     scope: Annotated[str, msgspec.Meta(max_length=PATTERN_CHARS_MAX)] = ""
     seconds: Annotated[float, msgspec.Meta(gt=0)] | None = None
     uses: int = 1
     name: TokenName = ""
+    tracker: bool = False
 
 
 class TokenReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -636,12 +638,14 @@ class TokenReport(msgspec.Struct, frozen=True, kw_only=True):
     """Ids of the tokens that were made with it and revoked with it, in the answer to that."""
 
 
-class StateRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Body of PUT /api/v1/state. A lock that would shut something out needs `force`."""
+class StateRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Body of PUT /api/v1/state. A lock that would shut something out needs `force`, and so does a
+    `new_authority` for a locked fleet."""
 
     state: Literal["encrypted", "locked"]
     force: bool = False
     dry_run: bool = False
+    new_authority: bool = False
 
 
 class ShutOut(msgspec.Struct, frozen=True):
@@ -660,6 +664,8 @@ class StateReport(msgspec.Struct, frozen=True, kw_only=True):
     state: Literal["clear", "encrypted", "locked"]
     shut_out: tuple[ShutOut, ...] = ()
     in_clear: tuple[str, ...] = ()
+    is_replaced: bool = False
+    """Whether the request has replaced the authority."""
 
 
 class EvictionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

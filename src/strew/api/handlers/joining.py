@@ -42,6 +42,7 @@ from strew.security.vault import Vault
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
+    from strew.security.certificates.authority import Authority
     from strew.security.certificates.issuing import Issuer
 
 REQUEST_BYTES_MAX = 8192
@@ -65,9 +66,9 @@ _renew_decoder = msgspec.json.Decoder(RenewRequest)
 
 
 class JoinHandlers:
-    """The handlers of a process that keeps tokens. With an `issuer` it also enrols machines, and
-    takes the fleet key for that until `is_locked`. `is_elsewhere` tells whether a node id is in use
-    at another address than the source of a request."""
+    """The handlers of a process that keeps tokens. While `issuer` gives one, it also enrols
+    machines, and takes the fleet key for that until `is_locked`. `is_elsewhere` tells whether a
+    node id is in use at another address than the source of a request."""
 
     def __init__(
         self,
@@ -75,7 +76,7 @@ class JoinHandlers:
         key: FleetKey,
         vault: Vault,
         anchors: Anchors = tuple,
-        issuer: Issuer | None = None,
+        issuer: Callable[[], Issuer | None] = lambda: None,
         *,
         is_locked: Callable[[], bool] = lambda: True,
         is_elsewhere: Callable[[str, str, str], bool] = lambda node, source, reached: False,
@@ -100,11 +101,11 @@ class JoinHandlers:
         }
 
     def _own_issuer(self) -> Issuer:
-        if self._issuer is None:
+        if (issuer := self._issuer()) is None:
             raise NotFoundError(
-                "this process has no authority", hint="give the first tracker in --join"
+                "this process has no authority", hint="give a tracker that has it in --join"
             )
-        return self._issuer
+        return issuer
 
     def _limited(self, handler: Handler) -> Handler:
         """The handler, with another refusal once too many attempts have failed."""
@@ -138,12 +139,14 @@ class JoinHandlers:
     async def _join(self, request: web.Request) -> web.Response:
         said = decoded(await body_of(request, REQUEST_BYTES_MAX), _join_decoder, "request to join")
         record = self._token_of(said)
+        if record.tracker:
+            raise DeniedError(f"join token {record.id} is for a tracker", hint=_ANOTHER)
         await self._use(request, record)
         welcome = Welcome(self._key.text, self._anchors())
         return json_response(JoinAnswer(seal(record.verifier, said, welcome)))
 
     async def _enrol(self, request: web.Request) -> web.Response:
-        from strew.security.certificates.authority import key_in
+        from strew.security.certificates.authority import applicant_in
 
         issuer, source = self._own_issuer(), source_of(request)
         body = await body_of(request, REQUEST_BYTES_MAX)
@@ -152,22 +155,24 @@ class JoinHandlers:
         if said.id == MEMBER_ID:
             verifier = member_verifier(self._key)
             self._check_member(verifier, asked)
-            public = key_in(machine.request.encode())
+            applicant = applicant_in(machine.request.encode())
             is_new = await in_thread(issuer.holders.get, machine.node) is None
             reached = request.get_extra_info("sockname") or ("",)
             if is_new and self._is_elsewhere(machine.node, source, reached[0]):
                 raise DeniedError(f"the node id {machine.node} is in use at another address")
             holder = await in_thread(
-                issuer.member, public, machine.node, machine.zone, machine.token
+                issuer.member, applicant, machine.node, machine.zone, machine.token
             )
         else:
             record = self._token_of(said, machine.covered)
-            verifier, public = record.verifier, key_in(machine.request.encode())
-            holder = await in_thread(issuer.newcomer, public, machine.node, machine.zone, said.id)
+            verifier, applicant = record.verifier, applicant_in(machine.request.encode())
+            holder = await in_thread(issuer.newcomer, applicant, machine.node, machine.zone, record)
             is_repeated = await in_thread(issuer.holders.get, holder.node) == holder
             if not is_repeated or record.revoked_s or 0 < record.expires_s <= self._vault.now():
                 await self._use(request, record)  # else only the answer was lost
-        certificate = await in_thread(issuer.enrol, holder, public, source)
+        authority = issuer.authority
+        certificate = await in_thread(issuer.enrol, holder, applicant, source)
+        _require_same(issuer, authority)
         self._gate.note(request, "certificate", node=holder.node, zone=holder.zone, id=holder.token)
         welcome = Welcome(
             self._key.text,
@@ -175,21 +180,24 @@ class JoinHandlers:
             issuer.pem.decode(),
             certificate.decode(),
             self._is_locked(),
+            authority.lineage_pem.decode(),
         )
         sealed = seal(verifier, said, welcome)
-        return json_response(EnrolAnswer(sealed, issuer.authority.sign(statement_of(said, sealed))))
+        return json_response(EnrolAnswer(sealed, authority.sign(statement_of(said, sealed))))
 
     async def _renew(self, request: web.Request) -> web.Response:
         issuer = self._own_issuer()
         body = await body_of(request, REQUEST_BYTES_MAX)
         asked = decoded(body, _renew_decoder, "request to renew")
-        current = asked.certificate.encode()
-        certified, renewed = await in_thread(
+        current, authority = asked.certificate.encode(), issuer.authority
+        node, renewed = await in_thread(
             issuer.renew, current, asked.request.encode(), source_of(request)
         )
+        _require_same(issuer, authority)
         if renewed != current:
-            self._gate.note(request, "certificate", node=certified.digits)
-        return json_response(RenewAnswer(renewed.decode()))
+            self._gate.note(request, "certificate", node=node)
+        lineage = authority.lineage_pem.decode()
+        return json_response(RenewAnswer(renewed.decode(), issuer.pem.decode(), lineage))
 
     def _token_of(self, said: JoinRequest, covered: bytes = b"") -> Record:
         """The join token that a request proves. Raises DeniedError."""
@@ -224,3 +232,9 @@ class JoinHandlers:
             raise DeniedError(f"join token {record.id} {reason}", hint=_ANOTHER)
         self._gate.note(request, "join", id=record.id)
         _log.info("a node joined with a token", source=source, token=record.id)
+
+
+def _require_same(issuer: Issuer, authority: Authority) -> None:
+    """Raises UnavailableError if the authority was replaced while a certificate was issued."""
+    if issuer.authority is not authority:
+        raise UnavailableError("the authority has just been replaced", hint="try again")

@@ -61,6 +61,8 @@ class StateHandlers:
         report = await self._states.change(decoded(body, _request_decoder, "request for a state"))
         if report.state != before:
             self._gate.note(request, "state", state=report.state, shut_out=len(report.shut_out))
+        if report.is_replaced:
+            self._gate.note(request, "authority", shut_out=len(report.shut_out))
         return json_response(report)
 
     async def _certify(self, request: web.Request) -> web.Response:

@@ -35,14 +35,16 @@ _token_decoder = msgspec.json.Decoder(TokenRequest)
 
 class TokenHandlers:
     """The handlers of a process that keeps tokens. `evict` is that of
-    strew.agent.trust.eviction."""
+    strew.agent.trust.eviction. `prepare` is awaited before a token is made."""
 
     def __init__(
         self,
         gate: Gate,
         vault: Vault,
         evict: Evict | None = None,
+        prepare: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        self._prepare = prepare
         self._evict = evict
         self._gate = gate
         self._vault = vault
@@ -66,6 +68,8 @@ class TokenHandlers:
     async def _new(self, request: web.Request) -> web.Response:
         body = await body_of(request, REQUEST_BYTES_MAX)
         wanted = decoded(body, _token_decoder, "request for a token")
+        if self._prepare is not None:
+            await self._prepare()
         record, text = await in_thread(
             self._vault.make,
             wanted.role,
@@ -74,6 +78,7 @@ class TokenHandlers:
             life_s=wanted.seconds,
             made_by=shown_by(),
             uses=wanted.uses,
+            tracker=wanted.tracker,
         )
         self._gate.tokens_changed()
         self._gate.note(

@@ -87,6 +87,8 @@ from strew.security.access.joining import (
     JoinRequest,
     RenewAnswer,
     RenewRequest,
+    SecretsAnswer,
+    SecretsRequest,
 )
 from strew.security.access.links import SessionAnswer, SessionRequest
 from strew.security.access.routes import HF_WRITES, OCI_WRITES, Pass, Route
@@ -320,6 +322,11 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     ),
     "renew": DescribedOperation(
         "Prove the key of a certificate, and get the next one.", RenewAnswer, RenewRequest
+    ),
+    "secrets": DescribedOperation(
+        "Prove the key of a tracker, and get the authority, tokens and enrolled machines.",
+        SecretsAnswer,
+        SecretsRequest,
     ),
 }
 """By op of strew.security.access.routes, each of which must be here."""

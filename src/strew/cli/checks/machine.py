@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Literal
 
 from strew import __version__, clocks
-from strew.agent.trust.securing import Security
+from strew.agent.trust.hand_made import HandMade
 from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.key_lookup import fleet_key
 from strew.content.reference import Address
@@ -158,7 +158,7 @@ def _libraries(_: Settings) -> Iterator[Finding]:
 def _certificate(settings: Settings) -> Iterator[Finding]:
     """In profile strict, check the certificate files and whether renewal works."""
     try:
-        security = Security.from_settings(settings)
+        security = HandMade.from_settings(settings)
     except ConfigurationError as error:
         yield Finding("certificate", "failed", error.message, error.hint)
         return
@@ -361,7 +361,7 @@ def _trackers(settings: Settings) -> Iterator[Finding]:
         remedy = "give --join HOST:PORT to check a tracker"
         yield Finding("tracker", "warning", "none given", remedy)
     try:
-        security = Security.from_settings(settings)
+        security = HandMade.from_settings(settings)
     except ConfigurationError:
         return  # reported by _certificate
     for address in settings.join:
@@ -371,21 +371,23 @@ def _trackers(settings: Settings) -> Iterator[Finding]:
 def answers(settings: Settings, address: Address) -> bool:
     """Whether the process at a local address is strew."""
     try:
-        security = Security.from_settings(settings)
+        security = HandMade.from_settings(settings)
     except ConfigurationError:
         return False  # reported by _certificate
     return _tracker(address, security, ANSWER_WITHIN_S).level != "failed"
 
 
 def _tracker(
-    address: Address, security: Security | None, within_s: float = CONNECT_TIMEOUT_S
+    address: Address, security: HandMade | None, within_s: float = CONNECT_TIMEOUT_S
 ) -> Finding:
     """Whether a tracker answers over HTTP, its latency, and the difference between the clocks."""
     started_s = clocks.monotonic_s()
     if security is None:
         connection = http.client.HTTPConnection(*address, timeout=within_s)
     else:
-        connection = http.client.HTTPSConnection(*address, timeout=within_s, context=security.named)
+        connection = http.client.HTTPSConnection(
+            *address, timeout=within_s, context=security.keyring.checking_client
+        )
     try:
         connection.connect()
         connected_s = clocks.monotonic_s() - started_s

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import shlex
 import signal
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -17,10 +19,14 @@ from strew.agent.data_folder import TRACKER_FILE, open_guard, open_tracker, peer
 from strew.agent.fleet.tracker_copies import TrackerCopies
 from strew.agent.process import Process, open_process
 from strew.agent.supervision import is_restarting, supervised
+from strew.agent.trust.custody import Custody, make_authority, require_secrets
+from strew.agent.trust.issuers import issuers_in
 from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import Trusting, open_trusting
 from strew.api.formats.values import ProbeRequest
 from strew.cli.call import command_app
+from strew.cli.inputs.credentials import join_as_tracker
+from strew.cli.inputs.enrolment import restore_id
 from strew.cli.inputs.flags import (
     ConfigFlags,
     FleetFlags,
@@ -65,10 +71,9 @@ from strew.security.key_files import PUBLISHER_FILE, publisher_key
 from strew.settings.config import AUTHORITY_FILE
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
-from strew.tasks import in_detached_thread, in_thread
+from strew.tasks import in_detached_thread, in_thread, next_beat
 
-if TYPE_CHECKING:  # slow to import, and the driver is an extra
-    from strew.security.certificates.issuing import Issuer
+if TYPE_CHECKING:  # the driver is an extra
     from strew.tracker.postgres.database import Database
 
 app = command_app(
@@ -80,6 +85,9 @@ app = command_app(
 
 ASK_WITHIN_S = 2.0
 """How long the start waits for the other trackers to say which keys they trust."""
+
+FELLOWS_EVERY_S = 2.0
+"""How often the only tracker of a fleet looks whether another one has joined."""
 
 
 @app.default
@@ -111,6 +119,8 @@ async def _serve(source: SettingsSource, out: Output) -> int:
     folder = settings.data_folder
     disk = await in_thread(DiskStore, folder, keep_free=settings.keep_free)
     try:
+        await in_thread(restore_id, settings)
+        await join_as_tracker(dataclasses.replace(found, settings=settings))
         async with _database(settings) as database:
             key = await in_thread(_shared_key, settings, database)
             reports = TransferReports(out)
@@ -141,7 +151,8 @@ async def _run(
     folder = settings.data_folder
     host = first_host(settings.listen, ())
     served = Mirrors(settings, is_tracker=True)
-    issuer = await in_thread(_issuer, source.first.settings, settings, database)
+    custody = await in_thread(_custody, settings, database)
+    issuer = custody.issuer
     async with (
         open_guard(settings, database, issuer.pin if issuer is not None else b"") as guard,
         open_tracker(
@@ -160,7 +171,7 @@ async def _run(
             peer=peer_id_in(folder),
             tracker=tracker,
             guard=guard,
-            issuer=issuer,
+            custody=custody,
             trusting=trusting,
             seeds=(*settings.join, *await tracker.others()),
             on_transfer=reports.on_transfer,
@@ -176,10 +187,8 @@ async def _run(
         if database is not None and not tracker.state.last_version():
             _warn_of_names_left(settings, out)
         await _warn_of_other_signers(settings, key, trusting, out)
-        if settings.join or database is not None:
-            tracker.takes_over = True
-            copies = TrackerCopies(agent.names, disk, agent.artifacts, agent.retention)
-            agent.driver.keep("copies", copies.run)
+        is_one_of_several = bool(settings.join) or database is not None
+        agent.driver.keep("copies", partial(_keep_copies, agent, is_one_of_several))
         with stop_signal() as stopped:  # before anything is printed that others react to
             record_address(settings, address)
             _print_welcome(settings, key, address, agent, trusting, out)
@@ -187,6 +196,15 @@ async def _run(
                 number = await stop_or_failure(stopped, agent)
         await hand_over(agent, out)
     return number, address
+
+
+async def _keep_copies(agent: Process, is_one_of_several: bool) -> None:
+    """Keep what is published at other trackers, from the moment that the fleet has one."""
+    while not (is_one_of_several or issuers_in(agent.names, agent.identity.node)):
+        await next_beat(FELLOWS_EVERY_S)
+    assert agent.tracker is not None
+    agent.tracker.takes_over = True
+    await TrackerCopies(agent.names, agent.store, agent.artifacts, agent.retention).run()
 
 
 def others_to_join(settings: Settings) -> tuple[Address, ...]:
@@ -249,32 +267,28 @@ async def _warn_of_other_signers(
                 if report.signer and trusting.trust.own[0].id not in report.trusts:
                     out.warn(
                         f"tracker {address} signs with another key: nodes that trust only that "
-                        f"key refuse what is pushed here (copy {PUBLISHER_FILE} from its data "
-                        "folder, and start this tracker with --sign-with FILE)"
+                        f"key refuse what is pushed here (let this tracker join with an empty "
+                        "data folder and the token of 'strew token new --role join --tracker')"
                     )
                     return
 
 
-def _issuer(given: Settings, settings: Settings, database: Database | None) -> Issuer | None:
-    """The authority of this tracker. A fleet has one: trackers share it through their database, and
-    without one it belongs to the first tracker, which joins no other or is first in the list."""
-    from strew.agent.trust.enrolment import open_issuer
-
+def _custody(settings: Settings, database: Database | None) -> Custody:
+    """The authority of this tracker. Raises ConfigurationError or DiskError."""
     folder = settings.data_folder
     if database is None:
-        holders, is_first = Holders(folder), not given.join or given.join[0] not in settings.join
-    else:
-        from strew.tracker.postgres.shared_files import SharedHolders
+        return Custody(settings, peer_id_in(folder), Holders(folder))
+    from strew.tracker.postgres.shared_files import SharedHolders, agree_on_authority
 
-        holders, is_first = SharedHolders(folder, database), False
-    return open_issuer(settings, peer_id_in(folder), holders, makes=is_first)
+    agree = partial(agree_on_authority, database, folder)
+    return Custody(settings, peer_id_in(folder), SharedHolders(folder, database), agree)
 
 
 def _shared_key(settings: Settings, database: Database | None) -> FleetKey:
     """The fleet key. Trackers on one database have the same one, and sign with the same key."""
     if database is None:
+        require_secrets(settings)
         return serving_key(settings)
-    from strew.agent.trust.enrolment import make_authority
     from strew.tracker.postgres.shared_files import share_keys
 
     folder, signs = settings.data_folder, settings.sign_with is None
@@ -288,7 +302,7 @@ def _shared_key(settings: Settings, database: Database | None) -> FleetKey:
     key = share_keys(database, folder, names, make)
 
     def make_too() -> FleetKey:
-        make_authority(settings)
+        make_authority(folder)
         return key
 
     if settings.tls_cert is None and settings.tls_issuer is None:

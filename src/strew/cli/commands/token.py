@@ -21,7 +21,12 @@ from strew.cli.inputs.flags import (
 )
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
-from strew.cli.views.join_commands import HAND_MADE, join_by_token_command, reachable
+from strew.cli.views.join_commands import (
+    HAND_MADE,
+    join_by_token_command,
+    reachable,
+    tracker_command,
+)
 from strew.client.connection import at_one, connected_by_token
 from strew.client.machine.data_folders import is_loopback, listen_address
 from strew.client.machine.key_lookup import fleet_key
@@ -64,6 +69,10 @@ async def new(
         flag("--for", "Lifetime. [default: join 1h, admin 24h, publish 30d, read 365d]"),
     ] = None,
     uses: Annotated[int, flag("--uses", "How many machines a join token lets in.")] = 1,
+    tracker: Annotated[
+        bool,
+        flag("--tracker", "The join token is for a further tracker, and gives it all secrets."),
+    ] = False,
     where: TokenFlags = TokenFlags(),
     data: DataFlags = DataFlags(),
     file: ConfigFlags = ConfigFlags(),
@@ -79,11 +88,11 @@ async def new(
     address = found.settings.at[0]
     async with connected_by_token(found.settings, address, admin_token(found)) as client:
         try:
-            created = await client.make(role, scope, life_s, uses, name)
+            created = await client.make(role, scope, life_s, uses, name, tracker=tracker)
         except ProtocolError as error:
             if "unknown field" not in error.message:
                 raise
-            hint = "it runs an older strew: upgrade it, or leave out --uses and --name"
+            hint = "it runs an older strew: upgrade it, or leave out --uses, --name and --tracker"
             raise ProtocolError(error.message, hint=hint) from None
     out.line(created.token)
     lasts = format_duration((created.expires_s or 0.0) - created.made_s)
@@ -92,9 +101,8 @@ async def new(
     out.note(f"token {created.id} to {scoped}{times}, valid for {lasts}")
     if role == "join":
         reached = listen_address(address)
-        out.note(
-            f"  on the machine that joins:\n    {join_by_token_command(created.token, reached)}"
-        )
+        command = (tracker_command if tracker else join_by_token_command)(created.token, reached)
+        out.note(f"  on the machine that joins:\n    {command}")
         if found.settings.tls_cert is not None:
             out.note(HAND_MADE)
         if is_loopback(reachable(reached)):

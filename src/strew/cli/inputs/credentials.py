@@ -25,16 +25,22 @@ from strew.errors import (
     UsageError,
 )
 from strew.fleet_key import FleetKey
+from strew.logs import Logger
 from strew.security.access.joining import Welcome
 from strew.security.access.tokens import pin_of
-from strew.security.certificates.derived import pin_of_derived
+from strew.security.certificates.derived import pins_of_derived
+from strew.security.certificates.files import is_there
+from strew.security.certificates.holders import HOLDERS_FILE
 from strew.security.certificates.own import has_enrolled
 from strew.security.certificates.refusals import not_pinned, without_pin
-from strew.security.fleet_state import keep_state
+from strew.security.fleet_state import keep_state, state_in
+from strew.security.key_files import PUBLISHER_FILE
 from strew.security.trust_file import Policy, TrustFile, parse_anchor
 from strew.security.vault import ADMIN_FILE, read_token
-from strew.settings.config import Configuration, Precedence
+from strew.settings.config import AUTHORITY_FILE, Configuration, Precedence
 from strew.settings.settings import Settings
+
+_log = Logger(__name__)
 
 
 async def joining_key(found: Configuration) -> FleetKey:
@@ -47,7 +53,7 @@ async def joining_key(found: Configuration) -> FleetKey:
     settings = found.settings
     token, folder = settings.join_token, settings.data_folder
     enrols = token is not None and bool(pin_of(token)) and settings.tls_cert is None
-    if settings.tls_cert is None and has_enrolled(folder):
+    if settings.tls_cert is None and (has_enrolled(folder) or state_in(folder) == "locked"):
         from strew.cli.inputs.enrolment import renewed
 
         if (welcome := await renewed(settings, token if enrols else None)) is not None:
@@ -62,9 +68,52 @@ async def joining_key(found: Configuration) -> FleetKey:
     kept = read_key(folder / KEY_FILE)
     if kept is not None and not await _is_outdated(settings, kept):
         return kept
-    if token is None:
-        return fleet_key(settings, *settings.join)
-    return _keep(folder, await _welcomed(settings, token))
+    try:
+        if token is None:
+            return fleet_key(settings, *settings.join)
+        return _keep(folder, await _welcomed(settings, token))
+    except (ConfigurationError, DeniedError) as error:
+        if kept is not None or settings.fleet_key is not None or not has_enrolled(folder):
+            raise
+        raise ConfigurationError(
+            f"this machine has lost {str(folder / KEY_FILE)!r}: {error.message}",
+            hint="restore it, or start with a new join token: 'strew token new --role join'",
+        ) from None
+
+
+async def join_as_tracker(found: Configuration) -> None:
+    """Get what the data folder of a tracker lacks from the trackers of --join: with its join token
+    at its first start, and later with its certificate. A tracker that was given the signing key by
+    hand also starts without them, and may have a token for nodes. Raises StrewError."""
+    from strew.cli.inputs.enrolment import copy_secrets, enrolled
+
+    settings = found.settings
+    token, folder = settings.join_token, settings.data_folder
+    can_sign = settings.sign_with is not None or is_there(folder / PUBLISHER_FILE)
+    is_by_hand = (settings.tls_cert, settings.tls_issuer, settings.state) != (None,) * 3
+    if is_by_hand or not settings.join or (can_sign and is_there(folder / AUTHORITY_FILE)):
+        return
+    if has_enrolled(folder):
+        try:
+            await copy_secrets(settings)
+            return
+        except StrewError as error:
+            if not (can_sign or isinstance(error, DeniedError) or is_there(folder / HOLDERS_FILE)):
+                raise
+    if token is None or not pin_of(token):
+        return
+    try:
+        _keep(folder, await enrolled(settings, token, as_tracker=True))
+        await copy_secrets(settings)
+    except StrewError as error:
+        if isinstance(error, NotFoundError) and not can_sign:
+            hint = "upgrade that tracker first; one with a database needs the same --state instead"
+            raise NotFoundError("no tracker of --join shares its secrets", hint=hint) from None
+        if not can_sign:
+            raise
+        _log.warning("starting without the secrets of the other trackers", reason=error.message)
+        if isinstance(error, DeniedError):
+            await joining_key(found)
 
 
 def _keep(folder: Path, welcome: Welcome) -> FleetKey:
@@ -79,9 +128,10 @@ async def _is_outdated(settings: Settings, key: FleetKey) -> bool:
     refused = False
     if settings.join_token is None:
         return False
+    is_alone = settings.tls_cert is None and not has_enrolled(settings.data_folder)
     for address in settings.join:
         try:
-            async with connected_to(settings, address, key) as client:
+            async with connected_to(settings, address, key, borrows=not is_alone) as client:
                 await client.node()
             return False
         except DeniedError:
@@ -121,7 +171,7 @@ async def _welcomed(settings: Settings, token: str) -> Welcome:
         async with connect(address) as client:
             try:
                 welcome = await client.join(token)
-                if pin and pin != pin_of_derived(FleetKey.parse(welcome.fleet_key)):
+                if pin and pin not in pins_of_derived(FleetKey.parse(welcome.fleet_key)):
                     raise not_pinned(address)  # each holder of the token can encrypt an answer
                 return welcome
             except DeniedError as error:

@@ -1,35 +1,53 @@
-"""What a node does about its certificate before it starts: it renews the one that it has, or gets
-its first for a join token."""
+"""What a process does about its certificate before it starts: it renews the one that it has, or
+gets its first for a join token. A tracker also gets the secrets of the others."""
+
+import socket
+from contextlib import suppress
 
 from strew.agent.data_folder import keep_peer_id, peer_id_in
-from strew.agent.trust.enrolment import telling
-from strew.api.client.enrolling import enrol, renew, without_certificate
-from strew.errors import DeniedError, NotFoundError, StrewError
+from strew.api.client.enrolling import copy_from, enrol, renew, telling, without_certificate
+from strew.errors import (
+    ConfigurationError,
+    DeniedError,
+    DiskError,
+    NotFoundError,
+    StrewError,
+)
 from strew.logs import Logger
-from strew.security.access.joining import Welcome
-from strew.security.certificates.authority import new_key
+from strew.security.access.joining import Cursor, Welcome
+from strew.security.certificates.authority import new_key, request_of
+from strew.security.certificates.files import is_there, write_private
+from strew.security.certificates.holders import Holders
 from strew.security.certificates.holding import Holding
+from strew.security.fleet_state import state_in
+from strew.security.key_files import PUBLISHER_FILE
+from strew.security.vault import Vault
+from strew.settings.config import AUTHORITY_FILE
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
 _log = Logger(__name__)
 
 
-async def enrolled(settings: Settings, token: str, *, anew: bool = False) -> Welcome:
+async def enrolled(
+    settings: Settings, token: str, *, anew: bool = False, as_tracker: bool = False
+) -> Welcome:
     """Get a certificate for a join token, and keep it with the node id in it. With `anew` it is for
     a new key. Raises the error of the tracker that made the token, if that can be told."""
     folder = settings.data_folder
     holding, node = Holding(folder), peer_id_in(folder)
     key = new_key() if anew else await in_thread(holding.key)
+    request = request_of(key, socket.gethostname(), is_tracker=as_tracker)
     errors: list[StrewError] = []
     for address in settings.join:
         try:
             async with without_certificate(address) as client:
-                welcome = await enrol(client, token, key, node, settings.zone)
+                welcome = await enrol(client, token, request, node, settings.zone)
         except StrewError as error:
             errors.append(error)
         else:
-            certified = holding.keep(welcome.certificate.encode(), welcome.authority.encode(), key)
+            certified = holding.take(welcome.chain, welcome.authority.encode(), key)
+            holding.save()
             keep_peer_id(folder, certified.digits)
             return welcome
     raise telling(errors)
@@ -40,8 +58,8 @@ async def renewed(settings: Settings, token: str | None) -> Welcome | None:
     was evicted or has changed its zone or id, and then enrol again. Raises DeniedError if it was
     evicted and the token does not let it in."""
     holding = Holding(settings.data_folder)
-    if holding.certified is None:
-        return None
+    if not holding.has_key:
+        return await _without_key(settings, holding, token)
     if token is not None or not holding.is_valid():
         error = await _error_of_renewal(settings, holding)
         if isinstance(error, DeniedError):
@@ -52,14 +70,49 @@ async def renewed(settings: Settings, token: str | None) -> Welcome | None:
             except DeniedError as refusal:
                 raise DeniedError(f"{error.message}; {refusal.message}", hint=error.hint) from None
         if error is not None and not isinstance(error, NotFoundError):
-            return None
-    is_other = holding.certified.digits != peer_id_in(settings.data_folder)
-    if token is not None and (is_other or holding.certified.zone != settings.zone):
+            token = None
+        elif error is not None and token is not None and state_in(settings.data_folder) == "locked":
+            with suppress(StrewError):  # the keeper reports that no tracker knows this machine
+                return await enrolled(settings, token)
+    own = holding.certified
+    is_other = own is not None and own.digits != peer_id_in(settings.data_folder)
+    if token is not None and own is not None and (is_other or own.zone != settings.zone):
         try:
             return await enrolled(settings, token, anew=is_other)
         except StrewError as error:
             _log.info("the join token gives no other certificate", reason=error.message)
+    restore_id(settings)
     return None
+
+
+def restore_id(settings: Settings) -> None:
+    """In a locked fleet only the id in the certificate works, so take that if the folder has
+    another one. Raises DiskError."""
+    folder = settings.data_folder
+    own = Holding(folder).certified if state_in(folder) == "locked" else None
+    if own is not None and own.is_node and own.digits != peer_id_in(folder):
+        _log.warning("taking the id of this machine from its certificate", node=own.digits)
+        keep_peer_id(folder, own.digits)
+
+
+async def _without_key(settings: Settings, holding: Holding, token: str | None) -> Welcome | None:
+    """A machine of a locked fleet that cannot prove who it is needs its join token. Raises
+    ConfigurationError, which names the file, if that does not let it in."""
+    if state_in(settings.data_folder) != "locked":
+        return None
+    files = holding.files
+    lost = files.key if holding.authority is not None else files.key.parent
+    refusal = ""
+    if token is not None:
+        try:
+            return await enrolled(settings, token)
+        except DeniedError as error:
+            refusal = f", and {error.message}"
+    raise ConfigurationError(
+        f"this machine has lost its certificate's key or authority: {str(lost)!r} is missing or "
+        f"damaged{refusal}",
+        hint="restore it, or start with a new join token: 'strew token new --role join'",
+    )
 
 
 async def _error_of_renewal(settings: Settings, holding: Holding) -> StrewError | None:
@@ -68,7 +121,41 @@ async def _error_of_renewal(settings: Settings, holding: Holding) -> StrewError 
         try:
             async with without_certificate(address) as client:
                 await renew(client, holding)
-            return None
         except StrewError as error:
             errors.append(error)
+        else:
+            with suppress(DiskError):  # the keeper renews it again, in memory
+                holding.save()
+            return None
     return telling(errors)
+
+
+async def copy_secrets(settings: Settings) -> None:
+    """Get what an enrolled tracker lacks from the first of --join that gives it, and save it.
+    Raises StrewError."""
+    folder = settings.data_folder
+    holding, node = Holding(folder), peer_id_in(folder)
+    errors: list[StrewError] = []
+    for address in settings.join:
+        try:
+            async with without_certificate(address) as client:
+                copy, authority = await copy_from(client, node, holding, Cursor())
+                if holding.authority is None or not authority.succeeds(holding.authority):
+                    raise DeniedError(f"tracker {address} has another authority")
+                holders = list(copy.holders)
+                rest = copy
+                while not rest.is_whole:
+                    rest, same = await copy_from(client, node, holding, rest.cursor)
+                    if same.certificate != authority.certificate:
+                        raise DeniedError(f"tracker {address} has another authority")
+                    holders += rest.holders
+        except StrewError as error:
+            errors.append(error)
+            continue
+        if settings.sign_with is None and not is_there(folder / PUBLISHER_FILE):
+            write_private(folder / PUBLISHER_FILE, copy.signing_key)
+        Vault(folder).merge(copy.tokens, {})
+        write_private(folder / AUTHORITY_FILE, copy.authority)
+        Holders(folder).merge(holders)
+        return
+    raise telling(errors)

@@ -393,6 +393,7 @@ class ServeFlags(ProcessFlags):
     """The flags for `strew serve`."""
 
     listen: Annotated[Text, setting("listen", default=f"127.0.0.1:{TRACKER_PORT}")] = None
+    join_token: Annotated[Text, setting("join-token")] = None
     state: Annotated[Text, setting("state")] = None
     tls_issuer: Annotated[Text, setting("tls-issuer")] = None
 

@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from strew.agent.trust.profile import security_for
+from strew.agent.trust.profile import hand_made_for
 from strew.api.formats.mirror_values import IMAGE_MIRROR_PATH, ImageMirror
 from strew.api.formats.problem import Problem
 from strew.cli.inputs.flags import ConfigFlags, FlagGroup, own_configuration
@@ -60,7 +60,7 @@ class LocalMirror:
     def __init__(self, settings: Settings, address: Address) -> None:
         self.address = address
         self._settings = settings
-        self._security = security_for(settings)
+        self._hand_made = hand_made_for(settings)
         self.report: ImageMirror | None = None
         self.problem: StrewError | None = None
         """Why there is no report, after `look`: UnavailableError if nothing listens, NotFoundError
@@ -95,10 +95,10 @@ class LocalMirror:
 
     def request(self, below: str, within_s: float) -> NodeAnswer:
         """GET /v2/BELOW. Raises what `problem` describes."""
-        if self._security is None:
+        if self._hand_made is None:
             connection = http.client.HTTPConnection(*self.address, timeout=within_s)
         else:
-            context = self._security.named
+            context = self._hand_made.keyring.checking_client
             connection = http.client.HTTPSConnection(
                 *self.address, timeout=within_s, context=context
             )
@@ -130,9 +130,9 @@ class LocalMirror:
         registries = registry_urls(upstreams)
         registries |= self.report.registries if self.report else {}
         sources = self.report.sources if self.report else registry_sources(upstreams)
-        if self._security is None:
+        if self._hand_made is None:
             return Mirror(self.address, registries, None, sources)
-        files = self._security.files
+        files = self._hand_made.files
         paths = (files.ca, files.certificate, files.key)
         return Mirror(self.address, registries, Certificates(*map(Path.absolute, paths)), sources)
 

@@ -5,7 +5,7 @@ import shlex
 
 from strew.agent.trust.trusting import Trusting
 from strew.client.machine.data_folders import ALL_INTERFACES, is_loopback
-from strew.content.reference import Address
+from strew.content.reference import TRACKER_PORT, Address
 from strew.fleet_key import FleetKey
 from strew.net.hosts import first_host
 from strew.net.listening import ALL_V4, ALL_V6
@@ -31,6 +31,13 @@ def join_command(key: FleetKey, address: Address, trusting: Trusting) -> str:
 def join_by_token_command(token: str, address: Address) -> str:
     """The command that joins with a one-time token instead of the fleet key."""
     return f"STREW_JOIN_TOKEN={token} {_join(address)} {_FOLLOWING}"
+
+
+def tracker_command(token: str, address: Address) -> str:
+    """The command that starts a further tracker with a token for trackers."""
+    target = reachable(address)
+    every = Address(ALL_V6 if ":" in target.host else ALL_V4, TRACKER_PORT)
+    return f"STREW_JOIN_TOKEN={token} strew serve --join {_word(target)} --listen {_word(every)}"
 
 
 def push_command(key: FleetKey, address: Address) -> str:

@@ -23,10 +23,10 @@ from msgspec import structs
 
 from strew.agent.data_folder import asks_for_signatures
 from strew.agent.process import Process, open_process
-from strew.agent.trust.profile import security_for
-from strew.agent.trust.securing import Security
+from strew.agent.trust.hand_made import HandMade
+from strew.agent.trust.profile import hand_made_for
 from strew.agent.trust.trusting import trusting_of
-from strew.api.client.client import Clients
+from strew.api.client.client import Clients, HandMadeTls
 from strew.api.client.connection import CONNECT_WITHIN_S
 from strew.api.server.gate import Guard, Handler
 from strew.client.connection import listen_towards
@@ -88,7 +88,7 @@ class TicketFleet:
     seeds: tuple[Address, ...] = ()
     escort: Callable[[Process], AbstractAsyncContextManager[object]] = nullcontext
     """A context that is open while the node runs."""
-    security: Security | None = None
+    hand_made: HandMade | None = None
     """The certificate of the settings, if it is loaded already."""
 
     @asynccontextmanager
@@ -114,7 +114,7 @@ class TicketFleet:
             trusting=trusting_of(structs.replace(self.settings, profile="lab"), self.key),
             pages=pages,
             prefers_ipv4=True,  # most machines have it, and those of older versions nothing else
-            security=self.security,
+            hand_made=self.hand_made,
         )
         async with opened as process, self.escort(process):
             yield process
@@ -212,8 +212,9 @@ async def joined(
         settings = await in_thread(
             fleet_settings, own, ticket.key, folder, listen, encrypts=ticket.encrypts
         )
-        security = security_for(settings)
-        clients = Clients(ticket.key, security, signed_only=settings.signed_requests)
+        hand_made = hand_made_for(settings)
+        tls = HandMadeTls(hand_made.keyring) if hand_made is not None else None
+        clients = Clients(ticket.key, tls, signed_only=settings.signed_requests)
         clients.open()
         try:
             sharer, raw, is_tunnel = await reach(ticket, clients)
@@ -226,7 +227,7 @@ async def joined(
             listen = listen_towards(sharer)._replace(port=port)
         settings = structs.replace(settings, listen=listen, at=(sharer,), follow=(str(NAME),))
         confinement, seeds = Confinement(str(NAME), manifest.id), () if is_tunnel else (sharer,)
-        fleet = TicketFleet(ticket.key, settings, confinement, sharer, seeds, security=security)
+        fleet = TicketFleet(ticket.key, settings, confinement, sharer, seeds, hand_made=hand_made)
         yield fleet, manifest
 
 

@@ -75,11 +75,12 @@ class RecordGiven(msgspec.Struct, frozen=True):
 
 class WithdrawAsked(msgspec.Struct, frozen=True):
     """Withdraw a name or store a record; `present` as in `withdrawal_of`. `draft` and `above` as
-    in PublishAsked."""
+    in PublishAsked. It is dated `not_before_s`, in unix time, if the clock says less."""
 
     present: Publication | FleetRecord
     draft: bool = False
     above: int = 0
+    not_before_s: float = 0.0
 
 
 def next_version(last: int, now_s: float) -> int:
@@ -160,7 +161,8 @@ def record(event: RecordGiven, view: RegistryView, now: float) -> Decision:
 
 def withdraw(event: WithdrawAsked, view: RegistryView, now: float, signatory: Signer) -> Decision:
     """Decide on a WithdrawAsked."""
-    draft = withdrawal_of(event.present, max(view.last_version(), event.above), now)
+    last = max(view.last_version(), event.above)
+    draft = withdrawal_of(event.present, last, now, event.not_before_s)
     return Decision(draft) if event.draft else _stored(signatory.sign_withdrawal(draft), view)
 
 
@@ -177,11 +179,13 @@ def draft_of(reference: str, facts: ArtifactFacts, version: int, published_s: fl
     )
 
 
-def withdrawal_of(present: Publication | FleetRecord, last: int, now_s: float) -> Publication:
+def withdrawal_of(
+    present: Publication | FleetRecord, last: int, now_s: float, not_before_s: float = 0.0
+) -> Publication:
     """The unsigned publication that withdraws the name of `present`, or holds it if it is a record.
     `last` is the highest version so far."""
     record = Withdrawal.of(present) if isinstance(present, Publication) else present
-    return envelope_of(record, next_version(last, now_s), now_s)
+    return envelope_of(record, next_version(last, now_s), max(now_s, not_before_s))
 
 
 def misfit(record: Publication, facts: ArtifactFacts) -> Refused | None:

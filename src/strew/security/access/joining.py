@@ -59,10 +59,18 @@ TAKEN_MAX = 50_000
 MEMBER_ID = "0" * 16
 """In place of a token's id, for the fleet key."""
 
+COPY_HELD_S = 20.0
+"""How long a tracker keeps the request of another one waiting for a change."""
+
+COPY_BYTES_MAX = 8 << 20
+
 _GCM_NONCE = bytes(12)
 
 TokenId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{16}\Z", max_length=16)]
 Pem = Annotated[str, msgspec.Meta(max_length=4096)]
+Lineage = Annotated[str, msgspec.Meta(max_length=16_384)]
+NodeId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}\Z", max_length=32)]
+Signature = Annotated[bytes, msgspec.Meta(max_length=256)]
 Nonce = Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
 Challenge = Annotated[bytes, msgspec.Meta(min_length=CHALLENGE_BYTES, max_length=CHALLENGE_BYTES)]
 
@@ -99,7 +107,7 @@ class Machine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """What a machine wants certified. `request` is PKCS #10 in PEM. `token` is the id of a join
     token that a member has in its settings."""
 
-    node: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}\Z", max_length=32)]
+    node: NodeId
     zone: ZoneText
     request: Pem
     token: Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{16})?\Z", max_length=16)] = ""
@@ -121,20 +129,52 @@ class EnrolAnswer(msgspec.Struct, frozen=True):
     """The response: an encrypted Welcome, and the authority's signature of it."""
 
     sealed: Annotated[bytes, msgspec.Meta(max_length=WELCOME_BYTES_MAX)]
-    signature: Annotated[bytes, msgspec.Meta(max_length=256)]
+    signature: Signature
 
 
 class RenewRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Body of POST /api/v1/renewals: a certificate, and a request signed by its key."""
+    """Body of POST /api/v1/renewals: a certificate, and a request signed by its key. The
+    certificate is empty if its file was lost."""
 
     certificate: Pem
     request: Pem
 
 
-class RenewAnswer(msgspec.Struct, frozen=True):
-    """The response: the next certificate, or the same while it is young."""
+class RenewAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The response: the next certificate, or the same while it is young, with its authority and
+    that one's lineage (strew.security.certificates.authority). Released versions send neither."""
 
     certificate: Pem
+    authority: Pem = ""
+    lineage: Lineage = ""
+
+
+class Cursor(msgspec.Struct, frozen=True):
+    """How much a tracker has of another one: in this `run` of it, all up to a `revision`, and the
+    enrolled machines up to a `serial`."""
+
+    run: Annotated[str, msgspec.Meta(max_length=16)] = ""
+    revision: int = -1
+    serial: int = 0
+
+
+class SecretsRequest(msgspec.Struct, frozen=True):
+    """Body of POST /api/v1/secrets; see strew.security.certificates.copying."""
+
+    node: NodeId
+    request: Pem
+    nonce: Nonce
+    cursor: Cursor
+    signature: Signature
+    proof: Signature = b""
+
+
+class SecretsAnswer(msgspec.Struct, frozen=True):
+    """The response: a one-time public key, the encrypted copy, and the authority's signature."""
+
+    public: Signature
+    sealed: Annotated[bytes, msgspec.Meta(max_length=COPY_BYTES_MAX)]
+    signature: Signature
 
 
 class Welcome(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -146,6 +186,12 @@ class Welcome(msgspec.Struct, frozen=True, omit_defaults=True):
     authority: Pem = ""
     certificate: Pem = ""
     locked: bool = False
+    lineage: Lineage = ""
+
+    @property
+    def chain(self) -> bytes:
+        """The certificate of the machine, and the lineage of its authority."""
+        return (self.certificate + self.lineage).encode()
 
 
 _welcome_decoder = msgspec.json.Decoder(Welcome)

@@ -17,7 +17,7 @@ import base64
 import hashlib
 import hmac
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from enum import StrEnum
 from typing import Annotated, Final, Literal
 
@@ -154,6 +154,18 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     used_from: Annotated[str, msgspec.Meta(max_length=64)] = ""
     pinned: bool = False
     """Whether it has a pin. Tokens of older releases have none."""
+    tracker: bool = False
+    """Whether a join token lets in trackers, which get all secrets of the fleet."""
+    ephemeral: bool = False
+    """Whether a join token lets in instances of an image, which are not expected back."""
+
+    def merged(self, other: Record | None) -> Record:
+        """This record, with the revocation and the uses that another one of its token has."""
+        if other is None or other.verifier != self.verifier:
+            return self
+        is_used_more = (other.joined, bool(other.used_s)) > (self.joined, bool(self.used_s))
+        revoked_s = self.revoked_s or other.revoked_s
+        return msgspec.structs.replace(other if is_used_more else self, revoked_s=revoked_s)
 
     def state(self, now: float) -> Literal["live", "used", "revoked", "expired"]:
         """Whether it is valid, or why not."""
@@ -214,6 +226,18 @@ def check_uses(role: TokenRole, uses: int) -> None:
         raise UsageError(f"--uses must be from 1 to {USES_MAX}, not {uses}")
 
 
+def _check_for_tracker(role: TokenRole, maker: Record | None) -> None:
+    """A tracker gets more than an admin token allows. So only the token of a tracker's data folder,
+    whose holder can read all that anyway, lets one in."""
+    if role != "join":
+        raise UsageError("only a join token can be for a tracker", hint="use --role join")
+    if maker is not None and (maker.expires_s or maker.made_by):
+        raise DeniedError(
+            "an admin token cannot let in a tracker, which gets all secrets of the fleet",
+            hint="run this on a tracker's machine, without --token",
+        )
+
+
 def id_of(token: str) -> str:
     """The public part."""
     return token.partition(".")[0]
@@ -262,6 +286,7 @@ class Tokens:
         uses: int = 1,
         pin: bytes = b"",
         is_owners: bool = False,
+        tracker: bool = False,
     ) -> tuple[Record, str]:
         """Create a token. Returns its record and its text, which is stored nowhere.
 
@@ -292,6 +317,8 @@ class Tokens:
             raise DeniedError(
                 f"token {made_by} has expired or was revoked", hint="ask for another one"
             )
+        if tracker:
+            _check_for_tracker(role, maker)
         self.forget(now)
         live = sum(record.state(now) == "live" for record in self._records.values())
         if live >= TOKENS_MAX and not is_owners:
@@ -316,6 +343,7 @@ class Tokens:
             scope=scope,
             uses=uses,
             pinned=bool(pin),
+            tracker=tracker,
         )
         self._records[token_id] = record
         return record, text
@@ -389,6 +417,21 @@ class Tokens:
         used_s = record.used_s or (at_s if joined >= record.uses else 0.0)
         self._records[token_id] = msgspec.structs.replace(record, joined=joined, used_s=used_s)
         return []
+
+    def merge(self, others: Iterable[Record], spent: Mapping[str, Spent], now: float) -> list[str]:
+        """Take over the tokens of another tracker, and what has happened to them there. Returns the
+        ids that this revokes. `spent` is what the fleet knows of them: the other tracker may have
+        been off since before a revocation that is no longer listed here."""
+        revoked = []
+        for other in others:
+            known = self._records.get(other.id)
+            self._records[other.id] = known.merged(other) if known is not None else other
+            if known is None and other.state(now) == "live" and other.id in spent:
+                self.spend(other.id, spent[other.id], now, now)
+            elif known is not None and other.revoked_s and not known.revoked_s:
+                revoked.append(other.id)
+        self.forget(now)
+        return revoked
 
     def forget(self, now: float) -> None:
         """Remove records that became invalid long ago, and those beyond ENDED_MAX. A token without

@@ -6,7 +6,10 @@ certificates are not renewed. The peer id is a digest of the authority's public 
 a name always gets the same id, and there is no state to lose or copy.
 
 `strew serve` keeps an authority of its own in one file, and enrols machines with it
-(strew.security.certificates.issuing).
+(strew.security.certificates.issuing). Such an authority can be replaced by a *successor*, whose key
+it certifies under its own name (RFC 4210, section 4.4). These certificates, the newest first and
+then the first root, are the *lineage*. It follows each certificate in a handshake, so whoever
+trusts an earlier authority accepts those of its successors, but not the other way round.
 
 All keys are P-256 with SHA-256 (FIPS 186-5). Signing takes 25 us, about the same as with Ed25519,
 but browsers do not support Ed25519 certificates.
@@ -17,9 +20,12 @@ import datetime
 import hashlib
 import hmac
 import ipaddress
+import re
 import threading
 from collections.abc import Iterable, Sequence
+from itertools import pairwise
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 from cryptography import x509
@@ -38,6 +44,7 @@ from strew.security.certificates.files import (
     write_public,
 )
 from strew.security.certificates.identity import (
+    EPHEMERAL_URI,
     NODE_URI,
     USER_DIGITS,
     USER_URI,
@@ -82,6 +89,13 @@ NAME_CHARS_MAX = 64
 
 HOSTS_MAX = 32
 
+LINEAGE_MAX = 9
+"""Certificates in a lineage, each 450 bytes of every handshake. A machine that was off during more
+replacements than eight needs a join token."""
+
+_TRACKER_UNIT = "tracker"
+_NO_HOST_NAME = re.compile(r"[^A-Za-z0-9._+-]", re.ASCII)
+
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 """Hosts in every node's certificate, for commands on the same machine."""
 
@@ -100,14 +114,29 @@ class Issued(msgspec.Struct, frozen=True):
     until: datetime.datetime
 
 
+class Applicant(NamedTuple):
+    """What a certificate request says: its key, the host name that its machine claims, and whether
+    that machine asks to be a tracker."""
+
+    public: PublicKey
+    name: str = ""
+    is_tracker: bool = False
+
+
 class Authority:
     """The certificate authority in a folder. Use `make`, `open`, `in_file` or `derived`."""
 
     def __init__(
-        self, key: ec.EllipticCurvePrivateKey, certificate: x509.Certificate, folder: Path
+        self,
+        key: ec.EllipticCurvePrivateKey,
+        certificate: x509.Certificate,
+        folder: Path,
+        lineage: Sequence[x509.Certificate] = (),
     ) -> None:
         self._key = key
         self.certificate = certificate
+        self.lineage = tuple(lineage)
+        self.lineage_pem = b"".join(map(pem_of, lineage))
         self._folder = folder
         self._evicting = threading.Lock()
 
@@ -156,10 +185,16 @@ class Authority:
 
     @classmethod
     def _load(cls, key_path: Path, path: Path, hint: str) -> "Authority":
+        return cls.parse(private_bytes(key_path, hint), public_bytes(path, hint), key_path, path)
+
+    @classmethod
+    def parse(cls, key_pem: bytes, pem: bytes, key_path: Path, path: Path) -> "Authority":
+        """The authority in the contents of two files, which may be the same one. Raises
+        ConfigurationError if they are damaged."""
         folder = path.parent
         try:
-            key = serialization.load_pem_private_key(private_bytes(key_path, hint), None)
-            certificate = x509.load_pem_x509_certificate(public_bytes(path, hint))
+            key = serialization.load_pem_private_key(key_pem, None)
+            certificate, *lineage = x509.load_pem_x509_certificates(pem)
         except UNREADABLE:
             raise ConfigurationError(
                 f"{str(folder)!r}: {' or '.join(dict.fromkeys((key_path.name, path.name)))} is "
@@ -172,7 +207,24 @@ class Authority:
             raise ConfigurationError(
                 f"{str(key_path)!r} is not the key of {str(path)!r}", hint="restore both"
             )
-        return cls(key, certificate, folder)
+        return cls(key, certificate, folder, lineage if key_path == path else ())
+
+    @property
+    def file_content(self) -> bytes:
+        """The key, the certificate and the lineage, as `in_file` reads them."""
+        return _key_pem(self._key) + pem_of(self.certificate) + self.lineage_pem
+
+    def successor(self) -> "Authority":
+        """A new authority that this one vouches for. It is not saved."""
+        key = ec.generate_private_key(ec.SECP256R1())
+        name = str(self.certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
+        link = _root_certificate(key, name, None, signer=self._key)
+        lineage = (link, *(self.lineage or (self.certificate,)))[:LINEAGE_MAX]
+        return Authority(key, _root_certificate(key, name, None), self._folder, lineage)
+
+    def succeeds(self, other: x509.Certificate) -> bool:
+        """Whether this is the authority with that certificate, or has replaced it."""
+        return succeeds(self.certificate, self.lineage, other)
 
     def peer_of(self, name: str, *, is_user: bool = False) -> str:
         """The id that `name` gets; see the function `peer_of`."""
@@ -236,6 +288,8 @@ class Authority:
             uris.append(zone_uri(certified.zone))
         if certified.enrolment is not None:
             uris.append(certified.enrolment.uri)
+        if certified.is_ephemeral:
+            uris.append(EPHEMERAL_URI)
         if len(uris) > HOSTS_MAX:
             raise UsageError(f"{len(uris)} names in one certificate, at most {HOSTS_MAX}")
         names: list[x509.GeneralName] = list(map(x509.UniformResourceIdentifier, uris))
@@ -261,7 +315,7 @@ class Authority:
         The caller must have proved that it holds `current`. Names are taken from there, not from
         the request. Raises DeniedError or UsageError.
         """
-        public = key_in(request)
+        public = applicant_in(request).public
         if not self.issued(current):
             raise DeniedError(
                 "the certificate to renew is from another authority",
@@ -313,10 +367,11 @@ class Authority:
 
     def issued(self, certificate: x509.Certificate) -> bool:
         """Whether this authority has issued a certificate."""
-        with contextlib.suppress(*UNREADABLE):
-            certificate.verify_directly_issued_by(self.certificate)
-            return True
-        return False
+        return is_issued_by(certificate, self.certificate)
+
+    def predecessor_issued(self, certificate: x509.Certificate) -> bool:
+        """Whether an authority that this one has replaced has issued a certificate."""
+        return any(is_issued_by(certificate, earlier) for earlier in self.lineage[1:])
 
     def _sign(
         self,
@@ -365,8 +420,13 @@ class Authority:
 
 
 def _root_certificate(
-    key: ec.EllipticCurvePrivateKey, name: str, now: datetime.datetime | None
+    key: ec.EllipticCurvePrivateKey,
+    name: str,
+    now: datetime.datetime | None,
+    signer: ec.EllipticCurvePrivateKey | None = None,
 ) -> x509.Certificate:
+    """The certificate of an authority, signed by its own key or by that of its predecessor."""
+    signer = signer or key
     since, until = ALWAYS
     if now is not None:
         since = now - datetime.timedelta(seconds=CLOCK_SKEW_S)
@@ -385,10 +445,40 @@ def _root_certificate(
         .add_extension(_usage(signs_certificates=True), critical=True)
         .add_extension(own, critical=False)
         .add_extension(
-            x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own), critical=False
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False
         )
-        .sign(key, hashes.SHA256())
+        .sign(signer, hashes.SHA256())
     )
+
+
+def is_issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> bool:
+    """Whether the authority with the second certificate has issued the first."""
+    with contextlib.suppress(*UNREADABLE):
+        certificate.verify_directly_issued_by(authority)
+        return True
+    return False
+
+
+def succeeds(
+    authority: x509.Certificate, lineage: Sequence[x509.Certificate], known: x509.Certificate
+) -> bool:
+    """Whether an authority is the `known` one, or its lineage proves that it has replaced it."""
+    if authority.public_key() == known.public_key():
+        return True
+    if not lineage or lineage[0].public_key() != authority.public_key():
+        return False
+    for link, earlier in pairwise(lineage):
+        if not is_issued_by(link, earlier):
+            return False
+        if earlier.public_key() == known.public_key():
+            return True
+    return False
+
+
+def hosts_in(certificate: x509.Certificate) -> list[str]:
+    """The host names and addresses in a certificate that an authority of strew has issued."""
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    return [str(name.value) for name in names if isinstance(name, x509.DNSName | x509.IPAddress)]
 
 
 def peer_of(authority: x509.Certificate, name: str, *, is_user: bool = False) -> str:
@@ -444,21 +534,29 @@ def new_key() -> bytes:
     return _key_pem(ec.generate_private_key(ec.SECP256R1()))
 
 
-def key_in(request: bytes) -> PublicKey:
-    """The key that has signed a certificate request (PKCS #10, PEM). Raises UsageError."""
+def applicant_in(request: bytes) -> Applicant:
+    """Read a certificate request (PKCS #10, PEM), and check its signature. Raises UsageError."""
     try:
         csr = x509.load_pem_x509_csr(request)
         public = csr.public_key()
         is_own = csr.is_signature_valid
+        said = {attribute.oid: str(attribute.value) for attribute in csr.subject}
     except UNREADABLE:
         raise UsageError("not a certificate request (PKCS #10, PEM)") from None
     if not is_own or not isinstance(public, PublicKey):
         raise UsageError("the certificate request is not signed by its own key")
-    return public
+    is_tracker = said.get(NameOID.ORGANIZATIONAL_UNIT_NAME) == _TRACKER_UNIT
+    return Applicant(public, host_name(said.get(NameOID.COMMON_NAME, "")), is_tracker)
 
 
-def request_of(key_pem: bytes) -> bytes:
-    """Make a certificate request for a private key (PKCS #10, PEM). Raises ConfigurationError."""
+def host_name(text: str) -> str:
+    """A host name as lists show it."""
+    return _NO_HOST_NAME.sub("", text)[:NAME_CHARS_MAX]
+
+
+def request_of(key_pem: bytes, name: str = "", *, is_tracker: bool = False) -> bytes:
+    """Make a certificate request for a private key (PKCS #10, PEM). Its subject has the other
+    fields of an Applicant, which released versions ignore there. Raises ConfigurationError."""
     try:
         key = serialization.load_pem_private_key(key_pem, None)
     except UNREADABLE:
@@ -466,7 +564,10 @@ def request_of(key_pem: bytes) -> bytes:
     alone = ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey
     if not isinstance(key, alone | ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise ConfigurationError("TLS does not support this type of private key")
-    request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
+    unit = _TRACKER_UNIT if is_tracker else ""
+    said = {NameOID.COMMON_NAME: host_name(name), NameOID.ORGANIZATIONAL_UNIT_NAME: unit}
+    subject = x509.Name([x509.NameAttribute(oid, text) for oid, text in said.items() if text])
+    request = x509.CertificateSigningRequestBuilder().subject_name(subject)
     signed = request.sign(key, None if isinstance(key, alone) else hashes.SHA256())
     return signed.public_bytes(serialization.Encoding.PEM)
 

@@ -1,17 +1,14 @@
-"""Certificate, key and CA file of a process in profile strict, and the TLS contexts made from them.
+"""Checks the hand-made certificate, key and CA file of a process.
 
 The files are checked before the process listens or dials. So a mistake is reported at the start,
 with the file and the remedy, and not by other machines a week later. The last check is a TLS
-handshake with itself, which accepts exactly what other nodes accept. When the files change, new
-contexts are made. Existing connections keep theirs, so a renewal interrupts nothing.
-
-Only TLS 1.3 is used (RFC 8446). Both sides must have a certificate. Sessions are not resumed, so
-each connection shows its certificate.
+handshake with itself, which accepts exactly what other nodes accept.
 """
 
 import contextlib
 import datetime
 import ssl
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -20,77 +17,38 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from strew.errors import ConfigurationError, DeniedError
-from strew.security.certificates.eviction import Context, EvictableConnection, Evictions
+from strew.security.certificates.authority import pem_of
+from strew.security.certificates.eviction import Evictions, evictable
 from strew.security.certificates.files import private_bytes, public_bytes
 from strew.security.certificates.identity import Certified
+from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.parsing import UNREADABLE, certified_by
-
-RENEW_AT_RATIO = 2 / 3
-"""Share of its lifetime after which a certificate is renewed. Lower: more renewals; higher: less
-time to fix what prevents it (for a week's certificate it is two days and eight hours)."""
-
-
-class TlsFiles(msgspec.Struct, frozen=True):
-    """The files in the settings tls-ca, tls-cert and tls-key."""
-
-    ca: Path
-    certificate: Path
-    key: Path
-
-    def stamp(self) -> tuple[object, ...]:
-        """Changes whenever one of the files is changed."""
-        stamps: list[object] = []
-        for path in (self.ca, self.certificate, self.key):
-            try:
-                found = path.stat()
-            except OSError:
-                stamps.append(None)  # being replaced right now
-            else:
-                stamps.append((found.st_mtime_ns, found.st_ino, found.st_size))
-        return tuple(stamps)
+from strew.security.certificates.pem import TlsBytes, TlsFiles
 
 
 class TlsCredentials(msgspec.Struct, frozen=True):
-    """Loaded and checked. `server` requires a client certificate.
-
-    `named` is for dialling addresses that a user has configured: the certificate must be valid for
-    the address. `met` is for addresses from other nodes: only the identity in the certificate
-    counts.
-    """
+    """A hand-made certificate that has passed the checks, and a keyring that presents it."""
 
     certified: Certified
     certificate: x509.Certificate
-    key_pem: bytes
-    server: ssl.SSLContext
-    named: ssl.SSLContext
-    met: ssl.SSLContext
-
-    @property
-    def renew_at_s(self) -> float:
-        """Unix time at which to renew the certificate."""
-        return self.certificate.not_valid_before_utc.timestamp() + RENEW_AT_RATIO * self.life_s
-
-    @property
-    def life_s(self) -> float:
-        """The whole lifetime of the certificate."""
-        return self.ends_s - self.certificate.not_valid_before_utc.timestamp()
-
-    @property
-    def ends_s(self) -> float:
-        """Unix time at which the certificate expires."""
-        return self.certificate.not_valid_after_utc.timestamp()
+    pem: TlsBytes
+    keyring: Keyring
 
 
 def load(
-    files: TlsFiles, now: datetime.datetime, evictions: Evictions | None = None
+    files: TlsFiles,
+    now: datetime.datetime,
+    evictions: Evictions | None = None,
+    renewed: bytes | None = None,
 ) -> TlsCredentials:
-    """Read and check the files. ConfigurationError names the file and the remedy. Connections of
-    the contexts end when their peer is evicted; see `evictions`."""
-    heeded = evictions or Evictions()
+    """Read and check the files, with a `renewed` certificate in place of its file.
+    ConfigurationError names the file and the remedy. Connections of the keyring end when their peer
+    is evicted; see `evictions`."""
     hint = "create it with 'strew key ca' and 'strew key issue', or get it from your own CA"
-    _certificates(files.ca, public_bytes(files.ca, hint))
-    own = _certificates(files.certificate, public_bytes(files.certificate, hint))[0]
-    key_pem = private_bytes(files.key, hint)
+    authorities = _certificates(files.ca, public_bytes(files.ca, hint))
+    raw = public_bytes(files.certificate, hint) if renewed is None else renewed
+    chain = _certificates(files.certificate, raw)
+    own, key_pem = chain[0], private_bytes(files.key, hint)
     _check_key(files, own, key_pem)
     _check_dates(files.certificate, own, now)
     _check_purpose(files.certificate, own)
@@ -100,11 +58,19 @@ def load(
         raise ConfigurationError(
             f"{str(files.certificate)!r}: {error.message}", hint=error.hint
         ) from None
-    server = _context(files, ssl.PROTOCOL_TLS_SERVER, heeded)
-    named = _context(files, ssl.PROTOCOL_TLS_CLIENT, heeded, checks_address=True)
-    met = _context(files, ssl.PROTOCOL_TLS_CLIENT, heeded)
-    _check_chain(files, server, met)
-    return TlsCredentials(certified, own, key_pem, server, named, met)
+    pem = TlsBytes(b"".join(map(pem_of, authorities)), b"".join(map(pem_of, chain)), key_pem)
+    new_context = partial(evictable, evictions or Evictions())
+    keyring = Keyring(None, "locked", is_hand_made=True, new_context=new_context)
+    try:
+        keyring.use(pem)
+    except ConfigurationError as error:
+        raise ConfigurationError(
+            f"{files.ca}, {files.certificate} or {files.key}: {error.message}",
+            hint="issue new ones: strew key issue NAME --ca DIR",
+        ) from None
+    assert keyring.server is not None
+    _check_chain(files, keyring.server, keyring.client)
+    return TlsCredentials(certified, own, pem, keyring)
 
 
 def _certificates(path: Path, raw: bytes) -> list[x509.Certificate]:
@@ -178,26 +144,3 @@ def _check_chain(files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext
             hint="tls-ca needs the CA that issued it; intermediate certificates may follow it in "
             "tls-cert; none may have expired",
         ) from None
-
-
-def _context(
-    files: TlsFiles, protocol: int, evictions: Evictions, *, checks_address: bool = False
-) -> ssl.SSLContext:
-    context = Context(protocol)
-    context.evictions = evictions
-    context.sslobject_class = EvictableConnection
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = checks_address
-    context.verify_mode = ssl.CERT_REQUIRED
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate CA alone is enough
-    if protocol == ssl.PROTOCOL_TLS_SERVER:
-        context.num_tickets = 0
-    try:
-        context.load_verify_locations(cafile=files.ca)
-        context.load_cert_chain(files.certificate, files.key)
-    except (ssl.SSLError, OSError) as error:
-        raise ConfigurationError(
-            f"cannot load {files.ca}, {files.certificate} or {files.key}: {error}",
-            hint="issue new ones: strew key issue NAME --ca DIR",
-        ) from None
-    return context

@@ -18,12 +18,13 @@ from typing import NoReturn
 from cryptography import x509
 
 from strew.errors import DeniedError
-from strew.security.certificates.identity import Certified
+from strew.security.certificates.authority import is_issued_by
+from strew.security.certificates.identity import Certified, Enrolment
 from strew.security.certificates.parsing import UNREADABLE, certified_by
 
 CLOCKS_DIFFER_S = 10.0
-"""A machine that enrolled up to this long after its credential had ended is accepted: the trackers
-that noted the two times may be different ones."""
+"""A machine that enrolled up to this long after its credential had ended is accepted: another
+tracker may have let it in before it heard of that end."""
 
 
 class Evictions:
@@ -31,14 +32,18 @@ class Evictions:
 
     def __init__(self) -> None:
         self._until_s: dict[str, float] = {}
+        self._for_good: set[str] = set()
         self._ended_s: dict[str, float] = {}
         """When each token has ended; for the empty id, when the fleet was locked."""
         self.newest_ms = 0
         """The unix time of the newest eviction."""
         self._connections: weakref.WeakSet[EvictableConnection] = weakref.WeakSet()
 
-    def add(self, peer: str, until_s: float) -> bool:
-        """End the certificates of a peer that were issued up to this time; True if that is new."""
+    def add(self, peer: str, until_s: float, for_good: bool = False) -> bool:
+        """End the certificates of a peer that were issued up to this time, or all of them
+        `for_good`; True if that is new."""
+        if for_good:
+            self._for_good.add(peer)
         if until_s <= self._until_s.get(peer, 0.0):
             return False
         self._until_s[peer] = until_s
@@ -49,7 +54,7 @@ class Evictions:
     def end_credential(self, token_id: str, at_s: float) -> None:
         """A token was revoked; without an id, the fleet was locked. That ends the user
         certificates of the token. It also ends those of machines that were let in with it later,
-        by a tracker that was restored from a backup."""
+        by a tracker that was restored from a backup. For the time see Issuer.end_of."""
         if at_s < self._ended_s.get(token_id, math.inf):
             self._ended_s[token_id] = at_s
             self._end_connections()
@@ -60,9 +65,24 @@ class Evictions:
         ]:
             connection.end()
 
+    def end_all_but(self, authority: x509.Certificate) -> None:
+        """End the open connections whose peers have certificates of other authorities."""
+        for connection in list(self._connections):
+            if connection.shown is not None and not is_issued_by(connection.shown, authority):
+                connection.end()
+
     def has(self, peer: str) -> bool:
         """Whether a peer was ever evicted."""
         return peer in self._until_s
+
+    def has_ended(self, token_id: str) -> bool:
+        """Whether a token is revoked; without an id, whether the fleet is locked."""
+        return token_id in self._ended_s
+
+    def is_after_end(self, enrolment: Enrolment) -> bool:
+        """Whether a machine has enrolled with a credential that had ended."""
+        ended_s = self._ended_s.get(enrolment.token, math.inf)
+        return ended_s < enrolment.at_ms / 1000 - CLOCKS_DIFFER_S
 
     def rejects(self, certificate: x509.Certificate) -> bool:
         """Whether a certificate has ended with an eviction, or with a credential."""
@@ -72,10 +92,13 @@ class Evictions:
     def _rejects(self, certified: Certified, since_s: float) -> bool:
         enrolment = certified.enrolment
         if enrolment is None:
-            return since_s <= self._until_s.get(certified.digits, -math.inf)
-        ended_s = self._ended_s.get(enrolment.token, math.inf)
-        last_s = enrolment.at_ms / 1000 - CLOCKS_DIFFER_S if certified.is_node else math.inf
-        return self.has(enrolment.holder) or ended_s < last_s
+            peer = certified.digits
+            return peer in self._for_good or since_s <= self._until_s.get(peer, -math.inf)
+        if self.has(enrolment.holder):
+            return True
+        return (
+            self.is_after_end(enrolment) if certified.is_node else self.has_ended(enrolment.token)
+        )
 
     def add_connection(self, connection: "EvictableConnection") -> None:
         """Add a connection after its handshake. Raises SSLCertVerificationError if the peer is
@@ -105,6 +128,13 @@ class Context(ssl.SSLContext):
     evictions: Evictions
 
 
+def evictable(evictions: Evictions, protocol: int) -> ssl.SSLContext:
+    """Make a context whose connections heed these evictions."""
+    context = Context(protocol)
+    context.evictions, context.sslobject_class = evictions, EvictableConnection
+    return context
+
+
 class EvictableConnection(ssl.SSLObject):
     """A TLS connection that can be ended from outside."""
 
@@ -113,15 +143,19 @@ class EvictableConnection(ssl.SSLObject):
         assert isinstance(self.context, Context)
         self.context.evictions.add_connection(self)
 
-    @cached_property
-    def issued(self) -> tuple[Certified, float] | None:
-        """Read once, as each eviction looks at all connections."""
+    @property
+    def shown(self) -> x509.Certificate | None:
+        """The certificate of the peer, if it has shown one that can be read."""
         try:
-            return _issued(
-                x509.load_der_x509_certificate(self.getpeercert(binary_form=True) or b"")
-            )
+            return x509.load_der_x509_certificate(self.getpeercert(binary_form=True) or b"")
         except UNREADABLE:
             return None
+
+    @cached_property
+    def issued(self) -> tuple[Certified, float] | None:
+        """The peer's identity. It is read once, as each eviction looks at all connections."""
+        shown = self.shown
+        return _issued(shown) if shown is not None else None
 
     def end(self) -> None:
         """Make the next read or write fail. Replacing the methods avoids a check for each record of

@@ -1,7 +1,12 @@
-"""Reads and replaces the key and the certificate of an enrolled machine
-(strew.security.certificates.own)."""
+"""The key, the certificate and the authority of an enrolled machine
+(strew.security.certificates.own).
+
+What counts is in memory, and the files follow it. So a machine whose disk refuses a new
+certificate uses it all the same, and a file that is lost while the process runs is written again.
+"""
 
 import contextlib
+import threading
 from pathlib import Path
 
 from cryptography import x509
@@ -9,67 +14,177 @@ from cryptography.hazmat.primitives import serialization
 
 from strew import clocks
 from strew.errors import DeniedError, ProtocolError
-from strew.security.certificates.authority import new_key
-from strew.security.certificates.credentials import RENEW_AT_RATIO
+from strew.security.certificates.authority import (
+    is_issued_by,
+    is_signed_by,
+    new_key,
+    pem_of,
+    succeeds,
+)
 from strew.security.certificates.files import is_there, private_bytes
-from strew.security.certificates.identity import Certified
+from strew.security.certificates.identity import Certified, is_due, is_valid
 from strew.security.certificates.own import files_in
 from strew.security.certificates.parsing import UNREADABLE, certified_by
+from strew.security.certificates.pem import TlsBytes
 from strew.store.system.posix import as_disk_errors, write_whole
 from strew.store.system.private import make_private, make_private_folder
 
 
 class Holding:
-    """The files in one data folder. `certificate` is None if it is missing or damaged."""
+    """What one data folder has. Each part is None or empty if its file is missing or damaged.
+    `certificate` is also None if it does not fit the key or the authority."""
 
     def __init__(self, folder: Path) -> None:
         self.files = files_in(folder)
+        self.authority: x509.Certificate | None = None
         self.certificate: x509.Certificate | None = None
         self.certified: Certified | None = None
+        self.lineage: list[x509.Certificate] = []
+        """The certificates that lead from the authority to those that it has replaced."""
+        self.pem: TlsBytes | None = None
+        """What to present; None unless all three parts are there."""
+        self._key = b""
+        self._lock = threading.RLock()
+        self._stamp: tuple[object, ...] | None = self.files.stamp()
+        """That of the files when they were as the memory is; None if they are behind."""
+        with contextlib.suppress(OSError, *UNREADABLE):
+            self.authority = x509.load_pem_x509_certificate(self.files.ca.read_bytes())
         with contextlib.suppress(OSError, DeniedError, *UNREADABLE):
             make_private(self.files.key)  # Kubernetes opens the files of a volume to its group
-            certificate = x509.load_pem_x509_certificate(self.files.certificate.read_bytes())
-            _check(certificate, self.files.ca.read_bytes(), self.files.key.read_bytes())
-            self.certificate, self.certified = certificate, certified_by(certificate)
+            key = self.files.key.read_bytes()
+            serialization.load_pem_private_key(key, None)
+            self._key = key
+            chain = x509.load_pem_x509_certificates(self.files.certificate.read_bytes())
+            self._use(chain, self.authority, key)
+
+    @property
+    def has_key(self) -> bool:
+        """Whether the machine can prove who it is, given its certificate or its authority."""
+        return bool(self._key) and not (self.certificate is None and self.authority is None)
+
+    @property
+    def lineage_pem(self) -> bytes:
+        """The lineage in PEM."""
+        return b"".join(map(pem_of, self.lineage))
+
+    def is_endorsed(self, statement: bytes, signature: bytes) -> bool:
+        """Whether the authority, or one that it has replaced, has signed a statement."""
+        signers = (self.authority, *self.lineage) if self.authority is not None else ()
+        return any(is_signed_by(signer, statement, signature) for signer in signers)
 
     def is_valid(self) -> bool:
         """Whether there is a certificate that is valid now."""
-        own, now = self.certificate, clocks.utc_now()
-        return own is not None and own.not_valid_before_utc <= now < own.not_valid_after_utc
+        return self.certificate is not None and is_valid(self.certificate, clocks.utc_now())
 
     def is_due(self) -> bool:
         """Whether to ask for a certificate now."""
-        return self.certificate is None or is_due(self.certificate)
+        return (
+            self.pem is None
+            or self.certificate is None
+            or (is_due(self.certificate, clocks.utc_now()))
+        )
 
     def key(self) -> bytes:
-        """The private key in PEM, which the first call makes. Raises DiskError, and
-        ConfigurationError if it cannot be read."""
-        if not is_there(self.files.key):
-            _write(self.files.key, new_key())
-        make_private(self.files.key)
-        return private_bytes(self.files.key, "check its owner")
+        """The private key in PEM. One that is missing or damaged is made and saved. Raises
+        DiskError, and ConfigurationError if the file cannot be read."""
+        with self._lock:
+            if not self._key:
+                if is_there(self.files.key):
+                    self._key = _key_in(private_bytes(self.files.key, "check its owner"))
+                if not self._key:
+                    _write(self.files.key, key := new_key())
+                    self._key = key
+            return self._key
 
-    def keep(self, certificate: bytes, authority: bytes = b"", key: bytes = b"") -> Certified:
-        """Save a certificate, with a new authority and key if they are given. Raises ProtocolError,
-        and changes nothing, unless the three belong together. Raises DiskError."""
-        files = self.files
-        with as_disk_errors("read", files.ca):
-            issuer = authority or files.ca.read_bytes()
+    def take(self, chain: bytes, authority: bytes = b"", key: bytes = b"") -> Certified:
+        """Use a certificate, with a new authority and key if they are given. Raises ProtocolError,
+        and changes nothing, unless the three belong together."""
+        with self._lock:
+            before = self.pem
+            try:
+                root = x509.load_pem_x509_certificate(authority) if authority else self.authority
+                if root is None:
+                    raise ValueError("no authority")
+                certified = self._use(
+                    x509.load_pem_x509_certificates(chain), root, key or self.key()
+                )
+            except (DeniedError, *UNREADABLE):
+                raise _foreign() from None
+            if self.pem != before:
+                self._stamp = None
+            return certified
+
+    def take_renewed(self, chain: bytes, authority: bytes) -> None:
+        """`take` for an answer that anybody may have sent. Its authority counts only if it is the
+        known one or its successor, or has issued the present certificate."""
+        if not authority:  # a released tracker
+            self.take(chain)
+            return
         try:
-            own = x509.load_pem_x509_certificate(certificate)
-            _check(own, issuer, key or self.key())
-            certified = certified_by(own)
-        except (DeniedError, *UNREADABLE):
-            raise ProtocolError(
-                "the tracker sent a certificate for another key, or of another authority"
-            ) from None
-        if own != self.certificate:
-            for path, raw in ((files.key, key), (files.ca, authority)):
-                if raw:
+            root = x509.load_pem_x509_certificate(authority)
+            lineage = x509.load_pem_x509_certificates(chain)[1:]
+        except UNREADABLE:
+            raise _foreign() from None
+        if self.authority is not None:
+            is_known = succeeds(root, lineage, self.authority)
+        else:
+            own = self.certificate
+            makers = (each for each in (root, *lineage) if own and is_issued_by(own, each))
+            is_known = any(succeeds(root, lineage, maker) for maker in makers)
+        if not is_known:
+            raise _foreign()
+        self.take(chain, authority)
+
+    def is_saved(self) -> bool:
+        """Whether the files are as the memory is."""
+        return self.pem is None or self._stamp == self.files.stamp()
+
+    def save(self) -> None:
+        """Write the files that differ from the memory. Raises DiskError."""
+        with self._lock:
+            if self.pem is None:
+                return
+            files, pem = self.files, self.pem
+            # after a crash between two files, a renewal brings the part that does not fit
+            for path, raw in (
+                (files.key, pem.key),
+                (files.ca, pem.ca),
+                (files.certificate, pem.chain),
+            ):
+                if not _has(path, raw):
                     _write(path, raw)
-            _write(files.certificate, certificate)
-        self.certificate, self.certified = own, certified
-        return certified
+            self._stamp = files.stamp()
+
+    def _use(
+        self, chain: list[x509.Certificate], authority: x509.Certificate | None, key: bytes
+    ) -> Certified:
+        """Raises DeniedError or one of UNREADABLE unless the three belong together."""
+        own, *lineage = chain
+        if serialization.load_pem_private_key(key, None).public_key() != own.public_key():
+            raise ValueError("another key")
+        if authority is not None:
+            own.verify_directly_issued_by(authority)
+        self.certified = certified_by(own)
+        self.certificate, self.lineage, self.authority, self._key = own, lineage, authority, key
+        if authority is not None:
+            self.pem = TlsBytes(pem_of(authority), b"".join(map(pem_of, chain)), key)
+        return self.certified
+
+
+def _key_in(raw: bytes) -> bytes:
+    """The bytes, if they are a private key."""
+    try:
+        serialization.load_pem_private_key(raw, None)
+    except UNREADABLE:
+        return b""
+    return raw
+
+
+def _has(path: Path, raw: bytes) -> bool:
+    try:
+        return path.read_bytes() == raw
+    except OSError:  # writing it tells what is wrong
+        return False
 
 
 def _write(path: Path, raw: bytes) -> None:
@@ -78,15 +193,5 @@ def _write(path: Path, raw: bytes) -> None:
         write_whole(path, raw)
 
 
-def is_due(certificate: x509.Certificate) -> bool:
-    """Whether to renew a certificate. One that is not valid yet was made by a clock that was
-    ahead."""
-    since, until = certificate.not_valid_before_utc, certificate.not_valid_after_utc
-    return not since <= clocks.utc_now() < since + RENEW_AT_RATIO * (until - since)
-
-
-def _check(certificate: x509.Certificate, authority: bytes, key: bytes) -> None:
-    """Raises one of UNREADABLE unless the three belong together."""
-    certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(authority))
-    if serialization.load_pem_private_key(key, None).public_key() != certificate.public_key():
-        raise ValueError("another key")
+def _foreign() -> ProtocolError:
+    return ProtocolError("the tracker sent a certificate for another key, or of another authority")

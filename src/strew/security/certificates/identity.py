@@ -10,18 +10,25 @@ URIs with `strew:read:` and a percent-encoded pattern limit which names the hold
 (strew.security.access.reading).
 
 A certificate that a tracker has issued by itself also has `strew:zone:` and the percent-encoded
-zone of its machine, and `strew:enrolled:` with its `Enrolment`.
+zone of its machine, `strew:enrolled:` with its `Enrolment`, and perhaps `strew:ephemeral`.
 """
 
+from __future__ import annotations
+
 import asyncio
+import datetime
 import hashlib
 import secrets
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 import msgspec
 
 from strew.errors import DeniedError
 from strew.protocol.messages import PeerId
+
+if TYPE_CHECKING:
+    from cryptography import x509
 
 CERTIFIED = "strew certified"
 """Extra info of a transport with the peer's identity."""
@@ -31,6 +38,7 @@ USER_URI = "strew:user:"
 READ_URI = "strew:read:"
 ZONE_URI = "strew:zone:"
 ENROLLED_URI = "strew:enrolled:"
+EPHEMERAL_URI = "strew:ephemeral"
 
 NODE_HOST = "node.strew.internal"
 TRACKER_HOST = "tracker.strew.internal"
@@ -50,6 +58,10 @@ are a digest of that start and the machine's id, so no machine can reach the id 
 EVICTED_BACK_S = 1.0
 """Evictions are dated back by this time, so that a certificate issued right afterwards is valid.
 Certificates begin before they are issued, so none is missed."""
+
+RENEW_AT_RATIO = 2 / 3
+"""Share of its lifetime after which a certificate is renewed. Lower: more renewals; higher: less
+time to fix what prevents it (for a week's certificate it is two days and eight hours)."""
 
 
 class Enrolment(msgspec.Struct, frozen=True):
@@ -77,6 +89,7 @@ class Certified(msgspec.Struct, frozen=True):
     zone: str | None = None
     """None if the certificate says nothing about it."""
     enrolment: Enrolment | None = None
+    is_ephemeral: bool = False
 
     @property
     def is_node(self) -> bool:
@@ -110,6 +123,18 @@ class Certified(msgspec.Struct, frozen=True):
                 f"the certificate of {self.digits} is not valid for peer {peer[:NODE_DIGITS]!a}",
                 hint="each node needs a certificate of its own: strew key issue NAME --ca DIR",
             )
+
+
+def is_valid(certificate: x509.Certificate, now: datetime.datetime) -> bool:
+    """Whether a time lies within the dates of a certificate."""
+    return certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc
+
+
+def is_due(certificate: x509.Certificate, now: datetime.datetime) -> bool:
+    """Whether to renew a certificate. One that is not valid yet may have been made by a clock that
+    was ahead."""
+    since, until = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    return not since <= now < since + RENEW_AT_RATIO * (until - since)
 
 
 def certified_reads(transport: asyncio.BaseTransport | None) -> tuple[str, ...]:

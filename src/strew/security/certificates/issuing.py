@@ -3,7 +3,12 @@
 A machine with a join token gets a digest of its public key as its id, so it cannot choose that of
 another. A running node with the fleet key keeps its id, and the first key that asks for an id holds
 it from then on. A machine that proves the key of a certificate gets it renewed, however long ago it
-expired, unless it was evicted.
+expired, unless it was evicted or is ephemeral.
+
+A lock or a revocation ends a credential, and keeps the machines that came with it before. No clock
+decides which those are. The record is dated after all of them (`end_of`). And a tracker that learns
+of a record which it had lost, as after a restored backup, evicts the machines that it has let in
+without knowing it (`let_in_unawares`).
 
 The caller checks the token or the fleet key. All methods may block.
 """
@@ -14,113 +19,166 @@ from cryptography import x509
 from msgspec.structs import replace
 
 from strew import clocks
-from strew.errors import DeniedError, NotFoundError, UsageError
+from strew.errors import DatabaseAwayError, DeniedError, NotFoundError, UsageError
 from strew.security.access.tokens import Record
 from strew.security.certificates.authority import (
     ISSUED_FOR_S,
     LOOPBACK_HOSTS,
+    Applicant,
     Authority,
-    PublicKey,
+    applicant_in,
     digest_of,
-    key_in,
+    hosts_in,
     pem_of,
     pin_of_authority,
     request_of,
 )
 from strew.security.certificates.eviction import Evictions
 from strew.security.certificates.holders import Holder, Holders
-from strew.security.certificates.holding import Holding, is_due
+from strew.security.certificates.holding import Holding
 from strew.security.certificates.identity import (
     NODE_HOST,
     TRACKER_HOST,
     Certified,
     Enrolment,
     digits_of,
+    is_due,
 )
 from strew.security.certificates.parsing import UNREADABLE, certified_by
+
+EPHEMERAL_FOR_S = 30 * 86_400.0
+"""An ephemeral machine is no member any more this long after its last renewal. Lower: running ones
+need their join token after a shorter outage of the trackers; higher: the list of machines has more
+that are gone."""
 
 _AGAIN = "a new join token lets it in again: strew token new --role join"
 
 
 class Issuer:
-    """An authority, and the machines that it has enrolled."""
+    """An authority, which its successor may replace, and the machines that it has enrolled."""
 
     def __init__(self, authority: Authority, holders: Holders) -> None:
         self.authority = authority
         self.holders = holders
-        self.pem = pem_of(authority.certificate)
-        self.pin = pin_of_authority(authority.certificate)
         self.evictions = Evictions()
         """To be replaced by those of the process."""
+        self._let_in: dict[str, set[str]] | None = {}
+        """The machines of this run, by the credential that has let them in."""
 
-    def for_itself(self, holding: Holding, node: str, zone: str, hosts: Iterable[str]) -> None:
-        """Give this tracker a new certificate. Raises DiskError."""
-        public = key_in(request_of(holding.key()))
-        self.holders.claim(Holder(node, digest_of(public), zone, 0), replaces=True)
+    @property
+    def pem(self) -> bytes:
+        """The certificate of the authority."""
+        return pem_of(self.authority.certificate)
+
+    @property
+    def pin(self) -> bytes:
+        """What tokens have of the authority."""
+        return pin_of_authority(self.authority.certificate)
+
+    # --- certificates ----------------------------------------------------------------------------
+
+    def for_itself(
+        self, holding: Holding, node: str, zone: str, name: str, hosts: Iterable[str]
+    ) -> None:
+        """Give this tracker a new certificate, in memory. Raises DeniedError if it was evicted, and
+        DiskError if it has no key yet and cannot save one."""
+        self._refuse_evicted(node)
+        public = applicant_in(request_of(holding.key())).public
+        key, known = digest_of(public), self.holders.get_here(node)
+        holder = known if known is not None and known.key == key else Holder(node, key, zone, 0)
+        holder = replace(holder, zone=zone, name=name, is_tracker=True, renewed_s=_now_ms() // 1000)
+        self.holders.claim(holder, replaces=True)
         names = (TRACKER_HOST, NODE_HOST, *LOOPBACK_HOSTS, *hosts)
-        certified = Certified(node, zone=zone)
-        holding.keep(self.authority.certify(certified, public, names, clocks.utc_now()), self.pem)
+        own = self.authority.certify(Certified(node, zone=zone), public, names, clocks.utc_now())
+        holding.take(own + self.authority.lineage_pem, self.pem)
 
-    def newcomer(self, public: PublicKey, node: str, zone: str, token: str) -> Holder:
+    def newcomer(self, applicant: Applicant, node: str, zone: str, token: Record) -> Holder:
         """What a machine with a join token would be enrolled as. It keeps its id if its key holds
-        that already. Raises DeniedError if this key was evicted."""
-        key, known = digest_of(public), self.holders.get(node)
+        that already. Raises DeniedError if this key was evicted, or the token does not fit."""
+        if token.tracker and not applicant.is_tracker:
+            raise DeniedError(
+                f"join token {token.id} is for a tracker",
+                hint="give it to 'strew serve'; for a node, make one without --tracker",
+            )
+        if applicant.is_tracker and not token.tracker:
+            raise DeniedError(
+                f"join token {token.id} is for nodes",
+                hint="on a tracker's machine, run: strew token new --role join --tracker",
+            )
+        key, known = digest_of(applicant.public), self.holders.get(node)
         if known is None or known.key != key:
             node = digits_of(b"key", key)
             known = self.holders.get(node)
         self._refuse_evicted(node)
-        if known is not None and (known.key, known.zone, known.token) == (key, zone, token):
+        if known is not None and (known.key, known.zone, known.token) == (key, zone, token.id):
             return known
         has = (known.has or known.token) if known is not None else ""
-        return Holder(node, key, zone, _now_ms(), token, has)
+        holder = Holder(node, key, zone, _now_ms(), token.id, has)
+        return replace(holder, is_tracker=token.tracker, is_ephemeral=token.ephemeral)
 
-    def member(self, public: PublicKey, node: str, zone: str, has: str) -> Holder:
+    def member(self, applicant: Applicant, node: str, zone: str, has: str) -> Holder:
         """What a node with the fleet key would be enrolled as. Raises DeniedError if its id was
         evicted."""
         self._refuse_evicted(node)
-        key, known = digest_of(public), self.holders.get(node)
+        key, known = digest_of(applicant.public), self.holders.get(node)
         if known is not None and known.key == key:
-            return Holder(node, key, zone, known.at_ms, known.token, has or known.has)
+            return replace(known, zone=zone, has=has or known.has)
         return Holder(node, key, zone, _now_ms(), has=has)
 
-    def enrol(self, holder: Holder, public: PublicKey, source: str) -> bytes:
-        """The certificate of a machine at the address `source`. Raises DeniedError if another key
-        holds its id."""
-        self._claim(holder, source)
-        enrolment = Enrolment(holder.at_ms, holder.node, holder.token)
-        certified = Certified(holder.node, zone=holder.zone, enrolment=enrolment)
-        hosts = (NODE_HOST, *LOOPBACK_HOSTS, source)
-        return self.authority.certify(certified, public, hosts, clocks.utc_now())
+    def enrol(self, holder: Holder, applicant: Applicant, source: str) -> bytes:
+        """The first certificate of a machine at the address `source`. Raises DeniedError if another
+        key holds its id."""
+        known = self.holders.get(holder.node)
+        certificate = self._issue(holder, applicant, source)
+        if self._let_in is not None and (known is None or known.token != holder.token):
+            self._let_in.setdefault(holder.token, set()).add(holder.node)
+        return certificate
 
-    def renew(self, current: bytes, request: bytes, source: str) -> tuple[Certified, bytes]:
-        """The certificate that follows `current`, for a request signed by the same key. That is
-        `current` itself while it is young. Raises NotFoundError if it was not enrolled here,
-        DeniedError if it was evicted, and UsageError."""
-        public = key_in(request)
+    def renew(self, current: bytes, request: bytes, source: str) -> tuple[str, bytes]:
+        """The node id and the certificate that follows `current`, for a request signed by the same
+        key. That is `current` itself while it is young. Without `current`, the list of holders must
+        have the key. Raises NotFoundError if it was not enrolled here, DeniedError if it was
+        evicted, and UsageError."""
+        applicant = applicant_in(request)
+        key = digest_of(applicant.public)
+        if not current:
+            return self._by_key(self.holders.with_key(key), applicant, source)
         try:
             certificate = x509.load_pem_x509_certificate(current)
-            is_same = certificate.public_key() == public
+            is_same = certificate.public_key() == applicant.public
         except UNREADABLE:
             raise UsageError("not a certificate in PEM") from None
-        certified = certified_by(certificate) if self.authority.issued(certificate) else None
-        if certified is None or certified.enrolment is None or not certified.is_node:
-            raise NotFoundError("this certificate was not enrolled here", hint=_AGAIN)
+        if not self.authority.issued(certificate):
+            if is_same and self.authority.predecessor_issued(certificate):
+                # only the list counts, as a thief of that authority can issue any certificate
+                listed = self.holders.get(certified_by(certificate).digits)
+                return self._by_key(listed, applicant, source)
+            raise _not_enrolled()
+        certified = certified_by(certificate)
+        node, enrolment, zone = certified.digits, certified.enrolment, certified.zone or ""
+        known = self.holders.get(node) if certified.is_node else None
+        if not certified.is_node or (enrolment is None and not (known and known.key == key)):
+            raise _not_enrolled()
         if not is_same:
             raise DeniedError("the request is not signed by the key of this certificate")
-        node, enrolment = certified.digits, certified.enrolment
         self._refuse_evicted(node)
+        now = clocks.utc_now()
+        if enrolment is None:  # a command of a tracker whose disk has refused the new one
+            hosts = hosts_in(certificate)
+            return node, self.authority.certify(certified, applicant.public, hosts, now)
         if self.evictions.rejects(certificate):
-            raise DeniedError(f"{node} was let in after its credential had ended", hint=_AGAIN)
-        zone = certified.zone or ""
-        holder = Holder(node, digest_of(public), zone, enrolment.at_ms, enrolment.token)
-        known = self.holders.get(node)
-        is_current = True
-        if known is not None and known.key == holder.key:  # it may have enrolled again since
-            holder, is_current = known, (known.zone, known.at_ms) == (zone, enrolment.at_ms)
-        if is_current and not is_due(certificate):
-            self._claim(holder, source)
-            return certified, current
-        return certified, self.enrol(holder, public, source)
+            raise _too_late(node)
+        holder = replace(
+            Holder(node, key, zone, enrolment.at_ms, enrolment.token),
+            is_ephemeral=certified.is_ephemeral,
+            renewed_s=int(certificate.not_valid_before_utc.timestamp()),
+        )
+        if known is not None and known.key == key:  # it may have enrolled again since
+            holder = known
+        if (holder.zone, holder.at_ms) == (zone, enrolment.at_ms) and not is_due(certificate, now):
+            self._claim(holder, applicant, source)
+            return node, current
+        return node, self._next(holder, applicant, source)
 
     def for_token(self, record: Record, request: bytes) -> bytes:
         """A user's certificate for the holder of a valid token, with the id of that token. Raises
@@ -131,19 +189,96 @@ class Issuer:
         now = clocks.utc_now()
         left_s = record.expires_s - now.timestamp() if record.expires_s else ISSUED_FOR_S
         for_s = max(1.0, min(left_s, ISSUED_FOR_S))
-        return self.authority.certify(certified, key_in(request), (), now, for_s)
+        own = self.authority.certify(certified, applicant_in(request).public, (), now, for_s)
+        return own + self.authority.lineage_pem
 
-    def _claim(self, holder: Holder, source: str) -> None:
-        if not self.holders.claim(replace(holder, source=source)):
+    def _by_key(
+        self, holder: Holder | None, applicant: Applicant, source: str
+    ) -> tuple[str, bytes]:
+        if holder is None or holder.key != digest_of(applicant.public):
+            raise _not_enrolled()
+        self._refuse_evicted(holder.node)
+        if self.evictions.is_after_end(Enrolment(holder.at_ms, holder.node, holder.token)):
+            raise _too_late(holder.node)
+        return holder.node, self._next(holder, applicant, source)
+
+    def _next(self, holder: Holder, applicant: Applicant, source: str) -> bytes:
+        if has_lapsed(holder):
+            raise DeniedError(
+                f"{holder.node} is ephemeral, and has been away for too long", hint=_AGAIN
+            )
+        return self._issue(holder, applicant, source)
+
+    def _issue(self, holder: Holder, applicant: Applicant, source: str) -> bytes:
+        self._claim(replace(holder, renewed_s=_now_ms() // 1000), applicant, source)
+        enrolment = Enrolment(holder.at_ms, holder.node, holder.token)
+        certified = Certified(holder.node, (), holder.zone, enrolment, holder.is_ephemeral)
+        hosts = (NODE_HOST, *LOOPBACK_HOSTS, source)
+        return self.authority.certify(certified, applicant.public, hosts, clocks.utc_now())
+
+    def _claim(self, holder: Holder, applicant: Applicant, source: str) -> None:
+        if not self.holders.claim(
+            replace(holder, source=source, name=applicant.name or holder.name)
+        ):
             raise DeniedError(
                 f"the node id {holder.node} belongs to another key",
                 hint="if this data folder is a copy, or has lost its key, delete node.id and the "
                 "folder tls in it",
             )
 
+    def is_evicted(self, holder: str) -> bool:
+        """Whether a node id or a token has ended for good."""
+        return self.evictions.has(holder) or holder in self.authority.evicted()
+
     def _refuse_evicted(self, holder: str) -> None:
-        if self.evictions.has(holder) or holder in self.authority.evicted():
+        if self.is_evicted(holder):
             raise DeniedError(f"{holder} was evicted from this fleet", hint=_AGAIN)
+
+    # --- credentials that end --------------------------------------------------------------------
+
+    def end_of(self, token: str) -> float:
+        """This tracker ends a join token, or without an id the fleet key. Returns a unix time that
+        is after all enrolments with it, whatever the clock said at each of them."""
+        if self._let_in is not None:
+            self._let_in.pop(token, None)
+        try:
+            holders = self.holders.all()
+        except DatabaseAwayError:  # a lock must not wait for it
+            holders = Holders.all(self.holders)
+        times_ms = (holder.at_ms for holder in holders if holder.token == token)
+        return max(clocks.unix_s(), max(times_ms, default=0) / 1000)
+
+    def let_in_unawares(self) -> list[str]:
+        """The machines that this run has let in with a credential that had ended, and that are not
+        evicted yet. Does not block."""
+        evictions, let_in = self.evictions, dict(self._let_in or {})
+        ended = [sorted(let_in[token]) for token in let_in if evictions.has_ended(token)]
+        return [node for nodes in ended for node in nodes if not evictions.has(node)]
+
+    def has_fellows(self) -> None:
+        """Another tracker has the same tokens and machines. It may end a credential at any time,
+        and keeps this one from letting anybody in with it afterwards."""
+        self._let_in = None
+
+    def drop_lapsed(self) -> None:
+        """Remove the ephemeral machines that are no members any more."""
+        lapsed = {holder.node for holder in self.holders.all() if has_lapsed(holder)}
+        self.holders.drop(lapsed)
+        for nodes in list((self._let_in or {}).values()):
+            nodes -= lapsed
+
+
+def has_lapsed(holder: Holder) -> bool:
+    """Whether a machine is ephemeral, and has not renewed its certificate for too long."""
+    return holder.is_ephemeral and clocks.unix_s() > holder.renewed_s + EPHEMERAL_FOR_S
+
+
+def _not_enrolled() -> NotFoundError:
+    return NotFoundError("this certificate was not enrolled here", hint=_AGAIN)
+
+
+def _too_late(node: str) -> DeniedError:
+    return DeniedError(f"{node} was let in after its credential had ended", hint=_AGAIN)
 
 
 def _now_ms() -> int:

@@ -1,15 +1,16 @@
-"""The TLS contexts of a process or command that has no hand-made certificate.
+"""The TLS contexts of a process or command.
 
 It may have two identities: the one that follows from the fleet key
-(strew.security.certificates.derived), and its own, from the tracker's authority.
+(strew.security.certificates.derived), and its own, from the tracker's authority or made by hand.
 
     state      as a server it shows                  as a client it accepts
-    unlocked   the derived one if asked for it,      both
+    unlocked   a derived one if asked for it,        both
                else its own
     locked     its own, and asks for the client's    only certificates of the authority
 
-So the server decides, and a client need not know whether the fleet is locked. Contexts are made
-when they are first used.
+So the server decides, and a client need not know whether the fleet is locked. Only TLS 1.3 is used
+(RFC 8446). Sessions are not resumed, so each connection shows its certificate. Contexts are made
+when they are first used, and open connections keep theirs, so a renewal interrupts nothing.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import Awaitable, Callable
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError, StrewError
@@ -25,14 +26,12 @@ from strew.fleet_key import FleetKey
 from strew.protocol.addresses import parse_ip
 from strew.security.certificates import derived
 from strew.security.certificates.identity import TRACKER_HOST, Certified
-
-if TYPE_CHECKING:
-    from strew.security.certificates.credentials import TlsFiles
+from strew.security.certificates.pem import TlsBytes, TlsFiles
 
 FleetState = Literal["clear", "encrypted", "locked"]
 """It only moves on in this order. In a clear fleet, links between nodes are plain."""
 
-Certify = Callable[[Address], Awaitable["TlsFiles | None"]]
+Certify = Callable[[Address], Awaitable[TlsFiles | TlsBytes | None]]
 """Gets a command its certificate for the locked fleet at an address. Raises StrewError."""
 
 KEY_EXCHANGE, POST_QUANTUM_SINCE = "prime256v1", (3, 5)
@@ -62,7 +61,8 @@ def _canonical(host: str) -> str:
 class Keyring:
     """Without a `key`, only certificates of the authority are accepted. `pin` identifies that
     authority (strew.security.access.tokens). `holder` is whose certificate `certify` will give.
-    `recheck` asks the tracker about that holder, and raises its refusal."""
+    `recheck` asks the tracker about that holder, and raises its refusal. If the own certificate
+    `is_hand_made`, the process takes nothing without TLS, and no client without a certificate."""
 
     def __init__(
         self,
@@ -73,10 +73,13 @@ class Keyring:
         holder: Certified | None = None,
         certify: Certify | None = None,
         recheck: Callable[[Address], Awaitable[object]] | None = None,
+        is_hand_made: bool = False,
         new_context: Callable[[int], ssl.SSLContext] = ssl.SSLContext,
     ) -> None:
         self.key, self.state, self.pin, self.holder = key, state, pin, holder
-        self.files: TlsFiles | None = None
+        self.is_hand_made = is_hand_made
+        self._needs_certificate = is_hand_made
+        self.files: TlsBytes | None = None
         """The own certificate."""
         self.authority = ""
         """The certificate of the pinned authority in PEM, once it is known."""
@@ -101,23 +104,50 @@ class Keyring:
     @cached_property
     def pins_authority(self) -> bool:
         """Whether the pin tells more of a server than the fleet key does."""
-        return bool(self.pin) and (self.key is None or self.pin != derived.pin_of_derived(self.key))
+        return bool(self.pin) and all(self.pin != each.pin for each in self._derived)
 
     @cached_property
+    def _derived(self) -> tuple[derived.Derived, ...]:
+        key = self.key
+        return (derived.with_ed25519(key), derived.with_p256(key)) if key is not None else ()
+
+    @cached_property
+    def _usable(self) -> tuple[derived.Derived, ...]:
+        """The derived certificates that the TLS of this system takes, the preferred one first."""
+        return self._derived if derived.tls_has_ed25519() else self._derived[1:]
+
+    @property
     def derived(self) -> bytes:
-        """The derived certificate in DER; empty without a key."""
-        return derived.certificate_of(self.key) if self.key is not None else b""
+        """The derived certificate that all versions know, in DER; empty without a key."""
+        return self._derived[0].certificate if self._derived else b""
+
+    @property
+    def all_derived(self) -> tuple[bytes, ...]:
+        """The derived certificates in DER."""
+        return tuple(each.certificate for each in self._derived)
+
+    @property
+    def derived_pin(self) -> bytes:
+        """What the tokens of this process pin if it has no authority."""
+        return self._usable[0].pin
 
     def move_to(self, state: FleetState) -> None:
         """Use the contexts of another state for new connections."""
         self.state, self._client = state, None
 
-    def use(self, files: TlsFiles) -> None:
-        """Take an own certificate. Raises ConfigurationError, and changes nothing, if the files do
+    def use(self, files: TlsFiles | TlsBytes) -> None:
+        """Take an own certificate. Raises ConfigurationError, and changes nothing, if its parts do
         not fit together."""
-        own = self._context(ssl.PROTOCOL_TLS_SERVER, files)
-        own.verify_mode = ssl.CERT_OPTIONAL  # the gate admits tokens without a certificate
-        self._own, self._client, self.files = own, self._client_context(files), files
+        pem = files.read()
+        own = self._context(ssl.PROTOCOL_TLS_SERVER, pem)
+        # the gate admits tokens without a certificate
+        own.verify_mode = ssl.CERT_REQUIRED if self._needs_certificate else ssl.CERT_OPTIONAL
+        self._own, self._client, self.files = own, self._client_context(pem), pem
+
+    def admit_applicants(self) -> None:
+        """Take clients without a certificate also with a hand-made one, so that they can enrol."""
+        assert self._own is not None
+        self._needs_certificate, self._own.verify_mode = False, ssl.CERT_OPTIONAL
 
     def trust(self, authority: str) -> None:
         """Accept the certificates of the authority that has the pin."""
@@ -133,7 +163,7 @@ class Keyring:
         """The process at an address is locked. Returns whether there is an own certificate, which
         a command gets now. Connections from before the lock have not shown it, so there is a new
         client context. Raises StrewError."""
-        files = self.files
+        files: TlsFiles | TlsBytes | None = self.files
         if files is None and self._certify is not None:
             files = await self._certify(address)
         if files is not None:
@@ -178,32 +208,46 @@ class Keyring:
         return self._named[host, is_pinned][1]
 
     @property
+    def checking_client(self) -> ssl.SSLContext:
+        """`client_for` any address, with hand-made certificates: they must name that address."""
+        if self._named.get(("", False), (None,))[0] is not self.client:
+            context = self._client_context(self.files)
+            context.check_hostname = True
+            self._named["", False] = self.client, context
+        return self._named["", False][1]
+
+    @property
     def server_name(self) -> str | None:
         """What a client asks for."""
-        is_pinned = self.authority and derived.is_derived(ssl.PEM_cert_to_DER_cert(self.authority))
-        return derived.DERIVED_HOST if self.takes_derived or is_pinned else None
+        if self.takes_derived:
+            return derived.host_of(self._usable[0].certificate)
+        return derived.host_of(ssl.PEM_cert_to_DER_cert(self.authority)) if self.authority else None
 
     @cached_property
     def _unlocked_server(self) -> ssl.SSLContext:
         def choose(connection: ssl.SSLObject, name: str | None, _: object) -> None:
-            if name != derived.DERIVED_HOST and self._own is not None:
+            if name == derived.P256_HOST or (name != derived.ED25519_HOST and self._own is None):
+                connection.context = self._p256_server
+            elif name != derived.ED25519_HOST and self._own is not None:
                 connection.context = self._own  # this changes the certificate, and nothing else
 
-        assert self.key is not None
-        context = self._context(ssl.PROTOCOL_TLS_SERVER, None)
-        derived.load_into(context, self.key)
+        context = self._context(ssl.PROTOCOL_TLS_SERVER, self._usable[0].pem)
         context.sni_callback = choose
         return context
 
-    def _client_context(self, files: TlsFiles | None, *, is_pinned: bool = False) -> ssl.SSLContext:
+    @cached_property
+    def _p256_server(self) -> ssl.SSLContext:
+        return self._context(ssl.PROTOCOL_TLS_SERVER, self._derived[1].pem)
+
+    def _client_context(self, files: TlsBytes | None, *, is_pinned: bool = False) -> ssl.SSLContext:
         context = self._context(ssl.PROTOCOL_TLS_CLIENT, files)
         if self.takes_derived and not is_pinned:
-            context.load_verify_locations(cadata=self.derived)
+            context.load_verify_locations(cadata=b"".join(own.certificate for own in self._usable))
         if self.authority:
             context.load_verify_locations(cadata=self.authority)
         return context
 
-    def _context(self, protocol: int, files: TlsFiles | None) -> ssl.SSLContext:
+    def _context(self, protocol: int, files: TlsBytes | None) -> ssl.SSLContext:
         context = self._new_context(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False
@@ -214,10 +258,7 @@ class Keyring:
             context.set_ecdh_curve(KEY_EXCHANGE)
         if files is not None:
             try:
-                context.load_verify_locations(cafile=files.ca)
-                context.load_cert_chain(files.certificate, files.key)
-            except OSError as error:
-                raise ConfigurationError(
-                    f"cannot load the certificate {str(files.certificate)!r}: {error}"
-                ) from None
+                files.load_into(context)
+            except (OSError, ValueError) as error:
+                raise ConfigurationError(f"cannot load the certificate: {error}") from None
         return context

@@ -10,6 +10,7 @@ from cryptography.exceptions import InternalError, InvalidSignature, Unsupported
 from strew.errors import DeniedError
 from strew.security.certificates.identity import (
     ENROLLED_URI,
+    EPHEMERAL_URI,
     NODE_DIGITS,
     NODE_URI,
     READ_URI,
@@ -54,7 +55,8 @@ def certified_by(certificate: x509.Certificate) -> Certified:
                 hint=f"{NODE_URI} takes {NODE_DIGITS} hex digits, {USER_URI} {USER_DIGITS}",
             )
         zones = (unquote(uri.removeprefix(ZONE_URI)) for uri in uris if uri.startswith(ZONE_URI))
-        return Certified(digits, reads, next(zones, None), _enrolment_in(uris))
+        zone = next(zones, None)
+        return Certified(digits, reads, zone, _enrolment_in(uris), EPHEMERAL_URI in uris)
     if not list(certificate.subject):
         raise DeniedError(
             "the certificate has no identity: no strew URI and an empty subject",

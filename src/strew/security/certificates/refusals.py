@@ -9,6 +9,8 @@ import os
 import re
 import ssl
 
+import msgspec
+
 from strew.content.reference import Address
 from strew.errors import DeniedError, PeerError, UnavailableError
 from strew.security.access.tokens import id_of, is_token, pin_of
@@ -46,14 +48,31 @@ _WORDS = re.compile(r"\[SSL[^\]]*\] (.+?) \(_ssl\.c:\d+\)")
 """OpenSSL's own words in the text of Python's errors."""
 
 NO_HANDSHAKE = (
-    "perhaps the crypto policy or OPENSSL_CONF of one machine leaves out Ed25519, or something on "
-    "the way changes the traffic"
+    "perhaps the crypto policy or OPENSSL_CONF of one machine leaves out Ed25519, which an earlier "
+    "release needs, or something on the way changes the traffic"
 )
 
 NEEDS_TOKEN = (
     "give a command --token, and a node a join token, from 'strew token new'; with hand-made "
     "certificates give --profile strict with --tls-ca, --tls-cert and --tls-key"
 )
+
+_ONLY_TLS_BODY = msgspec.json.encode(
+    {
+        "type": f"urn:strew:{DeniedError.code}",
+        "title": "Forbidden",
+        "status": 403,
+        "detail": "this fleet uses profile strict: TLS 1.3 with client certificates only",
+        "code": DeniedError.code,
+        "hint": "give --profile strict with --tls-ca, --tls-cert and --tls-key",
+    }
+)
+
+ONLY_TLS = (
+    b"HTTP/1.1 403 Forbidden\r\nContent-Type: application/problem+json\r\n"
+    b"Content-Length: %d\r\nConnection: close\r\n\r\n%b" % (len(_ONLY_TLS_BODY), _ONLY_TLS_BODY)
+)
+"""What a process with a hand-made certificate answers to plain HTTP (RFC 9457)."""
 
 
 def refusal(error: BaseException, whence: str) -> PeerError | None:

@@ -8,7 +8,7 @@ while the database is away, and the folder can go on alone.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -20,9 +20,11 @@ from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.security.access.tokens import Record, Tokens
 from strew.security.audit import AuditLog
+from strew.security.certificates.authority import Authority
 from strew.security.certificates.files import is_there
 from strew.security.certificates.holders import HOLDERS_FILE, Holder, Holders, holder_decoder
 from strew.security.vault import FORMAT_VERSION, TOKENS_FILE, Saved, Vault
+from strew.settings.config import AUTHORITY_FILE
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
 from strew.telemetry.recording import MACHINES_MAX, Recording, decode_recording, encode_recording
@@ -103,12 +105,34 @@ def share_keys(
         raise DatabaseAwayError(error.message, hint=hint) from None
 
 
+def agree_on_authority(database: Database, folder: Path, own: Authority) -> Authority:
+    """Return the newer of an authority and that of the database, which has it afterwards. Of two
+    successors of one authority, the one in the database counts. Raises DatabaseAwayError."""
+    path = folder / AUTHORITY_FILE
+    with database.transaction() as cursor:
+        if stored_file(cursor, AUTHORITY_FILE) == own.file_content:
+            return own
+    with changing_files(database) as cursor:
+        if (content := stored_file(cursor, AUTHORITY_FILE)) is not None:
+            shared = Authority.parse(content, content, path, path)
+            if not own.succeeds(shared.certificate):
+                return shared
+        store_file(cursor, AUTHORITY_FILE, own.file_content)
+    return own
+
+
 def _adopt(path: Path, content: bytes | None) -> None:
     if content is None:
         return
     if not is_there(path):
         write_private(path, content)
-    elif path.read_bytes().strip() != content.strip():
+    elif (own := path.read_bytes()).strip() != content.strip():
+        if path.name == AUTHORITY_FILE:
+            here, shared = (Authority.parse(raw, raw, path, path) for raw in (own, content))
+            if shared.succeeds(here.certificate):  # it was replaced while this tracker was off
+                write_private(path, content)
+            if shared.succeeds(here.certificate) or here.succeeds(shared.certificate):
+                return
         raise ConfigurationError(
             f"{path} differs from that of the trackers on this database",
             hint="move it away to use theirs, or choose another database",
@@ -159,7 +183,7 @@ class SharedVault(Vault):
             return False
         in_database = _tokens_decoder.decode(content).tokens
         known = {record.id: record for record in self._tokens.records()}
-        records = tuple(_ended_as(token, known.get(token.id)) for token in in_database)
+        records = tuple(token.merged(known.get(token.id)) for token in in_database)
         self._ended += [
             token.id for token in records if token.revoked_s and not _was_revoked(known, token)
         ]
@@ -175,15 +199,6 @@ class SharedVault(Vault):
             saved = Saved(FORMAT_VERSION, tuple(self._tokens.records()))
             store_file(cursor, TOKENS_FILE, msgspec.json.encode(saved))
             notify(cursor, TOKENS)
-
-
-def _ended_as(record: Record, known: Record | None) -> Record:
-    """A record of the database, unless the token has ended since."""
-    if known is None or known.verifier != record.verifier:
-        return record
-    is_used_more = (known.joined, bool(known.used_s)) > (record.joined, bool(record.used_s))
-    revoked_s = record.revoked_s or known.revoked_s
-    return msgspec.structs.replace(known if is_used_more else record, revoked_s=revoked_s)
 
 
 def _was_revoked(known: dict[str, Record], record: Record) -> bool:
@@ -202,6 +217,21 @@ class SharedHolders(Holders):
         with self._database.transaction() as cursor:
             content = stored_file(cursor, f"{HOLDERS_FILE}/{node}")
         return holder_decoder.decode(content) if content is not None else super().get(node)
+
+    def all(self) -> list[Holder]:
+        with self._database.transaction() as cursor:
+            pattern = f"{HOLDERS_FILE}/%"
+            cursor.execute("SELECT content FROM strew.files WHERE name LIKE %s", (pattern,))
+            shared = [holder_decoder.decode(bytes(row[0])) for row in cursor.fetchall()]
+        holders = {holder.node: holder for holder in (*super().all(), *shared)}
+        return sorted(holders.values(), key=lambda holder: holder.at_ms)
+
+    def drop(self, nodes: Iterable[str]) -> None:
+        if nodes := list(nodes):
+            with changing_files(self._database) as cursor:
+                names = [f"{HOLDERS_FILE}/{node}" for node in nodes]
+                cursor.execute("DELETE FROM strew.files WHERE name = ANY(%s)", (names,))
+            super().drop(nodes)
 
     def claim(self, holder: Holder, *, replaces: bool = False) -> bool:
         """A tracker that starts `replaces` its own row, and does without the database."""

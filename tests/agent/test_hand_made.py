@@ -12,12 +12,17 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from strew.agent.trust import securing
+from strew import clocks
+from strew.agent.trust import hand_made
+from strew.agent.trust.hand_made import HandMade
+from strew.agent.trust.keeper import IdentityKeeper
 from strew.agent.trust.profile import require_valid_today
-from strew.agent.trust.securing import Security
-from strew.errors import ConfigurationError, NotFoundError, StrewError, UnavailableError
+from strew.agent.trust.protection import Protection
+from strew.agent.trust.trusting import trust_nobody
+from strew.errors import ConfigurationError, DiskError, NotFoundError, StrewError, UnavailableError
 from strew.security.certificates.authority import Authority
 from strew.security.certificates.files import write_public
+from strew.security.certificates.refusals import ONLY_TLS
 from strew.settings.config import load
 from tests.agent.gossiping_fleet import until
 from tests.security.certificates.issued import Issuer, utc
@@ -31,27 +36,31 @@ def issuer(tmp_path: Path) -> Issuer:
 
 
 @asynccontextmanager
-async def kept(security: Security, ask: Callable[[bytes], Awaitable[bytes]]) -> AsyncIterator[None]:
+async def kept(
+    own: HandMade, ask: Callable[[bytes], Awaitable[bytes]]
+) -> AsyncIterator[IdentityKeeper]:
     """While this lasts, the files are watched and the certificate is renewed."""
-    task = asyncio.ensure_future(security.keep(ask))
+    own.renewer = ask
+    keeper = IdentityKeeper(Protection(None, trust_nobody(), own, None, None, is_strict=True), own)
+    task = asyncio.ensure_future(keeper.run())
     try:
-        yield
+        yield keeper
     finally:
         task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await task
 
 
-async def looks_again(security: Security, monkeypatch: pytest.MonkeyPatch) -> None:
+async def looks_again(own: HandMade, monkeypatch: pytest.MonkeyPatch) -> None:
     """Wait until it has looked at its files and at the clock once more."""
-    look, looks = security._reload_if_changed, []
+    look, looks = own.has_news, []
 
-    def counted() -> None:
+    def counted() -> bool:
         looks.append(True)
-        look()
+        return look()
 
     with monkeypatch.context() as watched:
-        watched.setattr(security, "_reload_if_changed", counted)
+        watched.setattr(own, "has_news", counted)
         await until(lambda: len(looks) > 1)
 
 
@@ -59,53 +68,53 @@ async def nobody(_request: bytes) -> bytes:
     raise NotFoundError("no tracker is known that issues certificates")
 
 
-def serial(security: Security) -> int:
-    return security._credentials.certificate.serial_number
+def serial(own: HandMade) -> int:
+    return own.certificate.serial_number
 
 
 def test_lab_needs_nothing_and_takes_nothing(tmp_path: Path) -> None:
-    assert Security.from_settings(load({"data": str(tmp_path)}, environ={}).settings) is None
+    assert HandMade.from_settings(load({"data": str(tmp_path)}, environ={}).settings) is None
     for key in ("tls-ca", "tls-cert", "tls-key"):
         settings = load({key: str(tmp_path)}, environ={}).settings
         with pytest.raises(ConfigurationError, match=f"{key} is set, but only profile strict"):
-            Security.from_settings(settings)
+            HandMade.from_settings(settings)
 
 
 def test_an_issuer_must_have_issued_the_process_itself(issuer: Issuer, tmp_path: Path) -> None:
     files = issuer.files("serve")
-    assert Security(files, issuer.authority).authority is issuer.authority
+    assert HandMade(files, issuer.authority).authority is issuer.authority
     other = Authority.make(tmp_path / "other", "other", utc())
     with pytest.raises(ConfigurationError, match="not issued by the CA in --tls-issuer"):
-        Security(files, other)
+        HandMade(files, other)
 
 
-def test_a_client_without_tls_gets_an_answer_that_it_understands(issuer: Issuer) -> None:
-    head, _, body = Security(issuer.files("box"), None).plain_answer.partition(b"\r\n\r\n")
+def test_a_client_without_tls_gets_an_answer_that_it_understands() -> None:
+    head, _, body = ONLY_TLS.partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 403 ") and f"Content-Length: {len(body)}".encode() in head
     assert b'"code":"denied"' in body and b"--tls-cert" in body
 
 
 async def test_a_replaced_certificate_is_taken_for_new_connections(issuer: Issuer) -> None:
-    security = Security(issuer.files("box"), None)
-    before, context = serial(security), security.server
-    async with kept(security, nobody):
+    own = HandMade(issuer.files("box"), None)
+    before, context = serial(own), own.keyring.server
+    async with kept(own, nobody):
         issuer.files("box")
-        await until(lambda: serial(security) != before)
-        assert security.server is not context and security.for_met.context is security.met
+        await until(lambda: serial(own) != before)
+        assert own.keyring.server is not context
 
 
 async def test_half_of_a_replacement_waits_for_the_other_half(
     issuer: Issuer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    security = Security(issuer.files("box"), None)
-    before = serial(security)
-    async with kept(security, nobody):
+    own = HandMade(issuer.files("box"), None)
+    before = serial(own)
+    async with kept(own, nobody):
         issued = issuer.authority.issue("box", (), utc())
-        write_public(security.files.certificate, issued.certificate)
-        await looks_again(security, monkeypatch)
-        assert serial(security) == before, "the key does not belong to it"
+        write_public(own.files.certificate, issued.certificate)
+        await looks_again(own, monkeypatch)
+        assert serial(own) == before, "the key does not belong to it"
         issuer.put("box", issued.certificate, issued.key)
-        await until(lambda: serial(security) != before)
+        await until(lambda: serial(own) != before)
 
 
 async def test_it_is_renewed_when_a_third_of_its_life_is_left_and_not_before(
@@ -115,50 +124,49 @@ async def test_it_is_renewed_when_a_third_of_its_life_is_left_and_not_before(
 
     async def renew(request: bytes) -> bytes:
         requests.append(request)
-        return issuer.authority.renew(request, security._credentials.certificate, utc())
+        return issuer.authority.renew(request, own.certificate, utc())
 
-    security = Security(issuer.files("box", for_s=900, at_s=-560), None)
-    async with kept(security, renew):
-        await looks_again(security, monkeypatch)
+    own = HandMade(issuer.files("box", for_s=900, at_s=-560), None)
+    async with kept(own, renew):
+        await looks_again(own, monkeypatch)
         assert not requests
-    security = Security(issuer.files("box", for_s=900, at_s=-610), None)
-    before = serial(security)
-    async with kept(security, renew):
-        await until(lambda: serial(security) != before)
-        await looks_again(security, monkeypatch)
+    own = HandMade(issuer.files("box", for_s=900, at_s=-610), None)
+    before = serial(own)
+    async with kept(own, renew):
+        await until(lambda: serial(own) != before)
+        await looks_again(own, monkeypatch)
     assert len(requests) == 1
-    written = x509.load_pem_x509_certificate(security.files.certificate.read_bytes())
-    assert written.serial_number == serial(security)
-    assert not list(issuer.folder.glob("*.new"))
+    written = x509.load_pem_x509_certificate(own.files.certificate.read_bytes())
+    assert written.serial_number == serial(own)
 
 
 async def test_an_issuing_process_renews_its_own_and_asks_nobody(issuer: Issuer) -> None:
-    security = Security(issuer.files("serve", for_s=900, at_s=-610), issuer.authority)
-    before = serial(security)
-    async with kept(security, nobody):
-        await until(lambda: serial(security) != before)
+    own = HandMade(issuer.files("serve", for_s=900, at_s=-610), issuer.authority)
+    before = serial(own)
+    async with kept(own, nobody):
+        await until(lambda: serial(own) != before)
 
 
 async def test_an_issuing_process_renews_its_own_again_when_its_clock_is_set_back(
     issuer: Issuer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What it issued while its clock was ahead is not valid yet, so nobody could connect."""
-    security = Security(issuer.files("serve", for_s=900, at_s=-610), issuer.authority)
-    before = serial(security)
-    async with kept(security, nobody):
-        await until(lambda: serial(security) != before)
+    own = HandMade(issuer.files("serve", for_s=900, at_s=-610), issuer.authority)
+    before = serial(own)
+    async with kept(own, nobody):
+        await until(lambda: serial(own) != before)
         earlier = utc() - datetime.timedelta(seconds=200)
-        monkeypatch.setattr(securing.clocks, "utc_now", lambda: earlier)
+        monkeypatch.setattr(clocks, "utc_now", lambda: earlier)
         async with asyncio.timeout(10.0):  # without the pause that follows a failure
-            await until(lambda: security._credentials.certificate.not_valid_before_utc <= earlier)
+            await until(lambda: own.certificate.not_valid_before_utc <= earlier)
 
 
 @pytest.mark.parametrize("answer", ["nobody", "nonsense", "another node's", "another's key"])
 async def test_a_renewal_that_fails_leaves_everything_as_it_was(
     issuer: Issuer, answer: str
 ) -> None:
-    security = Security(issuer.files("box", for_s=900, at_s=-610), None)
-    before, raw = serial(security), security.files.certificate.read_bytes()
+    own = HandMade(issuer.files("box", for_s=900, at_s=-610), None)
+    before, raw = serial(own), own.files.certificate.read_bytes()
     tries = 0
 
     async def ask(request: bytes) -> bytes:
@@ -174,17 +182,44 @@ async def test_a_renewal_that_fails_leaves_everything_as_it_was(
         current = x509.load_pem_x509_certificate(other.certificate)
         return issuer.authority.renew(request, current, utc())
 
-    async with kept(security, ask):
+    async with kept(own, ask):
         await until(lambda: tries >= 2)
-    # A try that was begun ends in its thread, whoever stopped waiting for it.
-    await until(lambda: not list(issuer.folder.glob("*.new")))
-    assert serial(security) == before
-    assert security.files.certificate.read_bytes() == raw
+    assert serial(own) == before
+    assert own.files.certificate.read_bytes() == raw
+
+
+async def test_a_renewed_certificate_is_used_while_the_disk_refuses_it(
+    issuer: Issuer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise DiskError("no space left")
+
+    own = HandMade(issuer.files("serve", for_s=900, at_s=-610), issuer.authority)
+    raw = own.files.certificate.read_bytes()
+    async with kept(own, nobody) as keeper:
+        with monkeypatch.context() as full:
+            full.setattr(hand_made, "write_public", refuse)
+            await until(lambda: keeper.standing().problem == "no space left")
+            assert keeper.standing().is_usable and own.keyring.files.chain != raw
+            assert own.files.certificate.read_bytes() == raw
+        await until(lambda: not keeper.standing().problem)
+        assert own.files.certificate.read_bytes() == own.keyring.files.chain
+
+
+async def test_files_that_are_not_valid_yet_are_taken_when_their_time_has_come(
+    issuer: Issuer,
+) -> None:
+    own = HandMade(issuer.files("box"), None)
+    before = serial(own)
+    async with kept(own, nobody) as keeper:
+        issuer.files("box", at_s=305)
+        await until(lambda: "is not valid before" in keeper.standing().problem)
+        await until(lambda: serial(own) != before)
 
 
 async def test_only_a_process_with_an_authority_renews_for_others(issuer: Issuer) -> None:
     with pytest.raises(StrewError, match="issues no certificates"):
-        Security(issuer.files("box"), None).reissue(b"", asyncio.Transport())
+        HandMade(issuer.files("box"), None).reissue(b"", asyncio.Transport())
 
 
 @pytest.mark.parametrize(

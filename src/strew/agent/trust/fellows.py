@@ -1,0 +1,345 @@
+"""Keeps the trackers of a fleet alike, so that each can carry it alone.
+
+Each tracker asks each of its *fellows* for the authority, the tokens and the enrolled machines
+(strew.security.certificates.copying). The fellow answers when it has something newer than the
+request's cursor, so the next request confirms the last answer. Tokens and machines are merged by
+rules that need no order: what has ended at one tracker has ended at all.
+
+A tracker gives all that only to a machine that has enrolled with a token for trackers. Fleets of
+released versions copied the signing key by hand instead. So a machine also counts if it proves that
+key and has an address of this tracker's --join.
+
+Trackers on one database share through that, and ask each other nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import random
+import secrets
+import socket
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Never
+
+import msgspec
+from aiohttp import web
+from msgspec.structs import replace
+
+from strew import clocks
+from strew.agent.fleet.known_names import KnownNames
+from strew.agent.trust.custody import Custody
+from strew.agent.trust.issuers import issuers_in
+from strew.api.client.enrolling import copy_from, has_authority, without_certificate
+from strew.api.server.bodies import body_of
+from strew.api.server.gate import Handler, source_of
+from strew.api.server.responses import json_response
+from strew.content.reference import Address
+from strew.discovery.announce.protocol import decoded
+from strew.errors import DatabaseAwayError, DeniedError, NotFoundError, StrewError, UnavailableError
+from strew.limits.backoff import Backoff
+from strew.logs import Logger
+from strew.protocol.records import Issuing, Revocation, Spent
+from strew.security.access.joining import COPY_HELD_S, Cursor, SecretsRequest
+from strew.security.certificates import copying
+from strew.security.certificates.authority import Applicant, Authority, digest_of
+from strew.security.certificates.issuing import Issuer, has_lapsed
+from strew.security.trust.keys import SigningKey
+from strew.security.vault import Vault
+from strew.settings.settings import Settings
+from strew.tasks import Tasks, in_detached_thread, in_thread, next_beat
+
+if TYPE_CHECKING:
+    from strew.tracker.service import Tracker
+
+LOOK_EVERY_S = 1.0
+
+AGREE_EVERY_S = 5.0
+"""How often a tracker looks for a newer authority in its database."""
+
+RETRY = Backoff(1.0, 60.0)
+"""Pauses after a failed request. One of the other tracker ends the pause."""
+
+SETTLE_WITHIN_S = 2.0
+"""How long a change waits for the fellows to have it. Higher: a command takes that long just after
+a fellow has died."""
+
+SILENT_S = 2 * COPY_HELD_S
+"""A fellow that has not been heard for this long is not waited for."""
+
+REQUEST_BYTES_MAX = 8192
+
+_log = Logger(__name__)
+_request_decoder = msgspec.json.Decoder(SecretsRequest)
+
+
+@dataclass
+class _Fellow:
+    heard_s: float = -math.inf
+    has: int = -1
+    """The revision of this tracker that it has confirmed."""
+
+
+class Fellows:
+    """For the tracker with the id `node`, which signs versions with `signing`. `publish` signs and
+    spreads a record, unless the fleet has it."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        node: str,
+        custody: Custody,
+        tracker: Tracker,
+        vault: Vault,
+        names: KnownNames,
+        signing: SigningKey,
+        *,
+        address: Callable[[], Address],
+        is_locked: Callable[[], bool],
+        publish: Callable[[Issuing], Awaitable[None]],
+    ) -> None:
+        self._settings, self._node, self._custody = settings, node, custody
+        self._tracker, self._vault, self._names, self._signing = tracker, vault, names, signing
+        self._address, self._is_locked, self._publish = address, is_locked, publish
+        self._run = secrets.token_hex(8)
+        self._revision, self._state = 0, tuple[object, ...]()
+        self._fellows: dict[str, _Fellow] = {}
+        self._changed = asyncio.Event()
+        """Set, and replaced, when the revision has changed or a fellow has asked."""
+        self._called = asyncio.Event()
+        """The same when a fellow asks for the first time in its run or in this one."""
+        self._errors: dict[Address, StrewError] = {}
+        self._establishing = asyncio.Lock()
+        self._is_stopped = False
+
+    def problem(self) -> StrewError | None:
+        """Why this tracker of a locked fleet could not carry it alone."""
+        if self._custody.issuer is None and self._is_locked():
+            return DeniedError(
+                "this tracker has no authority, so the fleet ends a week after the other trackers",
+                hint="start it with the token of 'strew token new --role join --tracker'",
+            )
+        return next((e for e in self._errors.values() if isinstance(e, _OtherAuthorityError)), None)
+
+    # --- the first authority ---------------------------------------------------------------------
+
+    async def establish(self) -> None:
+        """Make an authority if the fleet has none. Raises DiskError, and UnavailableError if a
+        tracker of --join does not tell whether it has one."""
+        custody = self._custody
+        async with self._establishing:
+            is_known = custody.holding.authority is not None and self._is_locked()
+            if custody.issuer or custody.agree or is_known or issuers_in(self._names, self._node):
+                return
+            for address in self._settings.join:
+                try:
+                    if await has_authority(address):
+                        return
+                except UnavailableError as error:
+                    raise UnavailableError(
+                        f"{address} may have the authority of the fleet: {error.message}",
+                        hint="start that tracker; if it is gone, take it out of --join",
+                    ) from None
+            await custody.establish()
+            _log.info("this tracker has made the authority of its fleet")
+
+    # --- answering -------------------------------------------------------------------------------
+
+    def handlers(self, others: Mapping[str, Handler]) -> dict[str, Handler]:
+        """Its own handler, and those of the `others` whose changes the fellows must have before the
+        answer, as this tracker may be lost right after it."""
+
+        def settled(handler: Handler) -> Handler:
+            async def handle(request: web.Request) -> web.StreamResponse:
+                response = await handler(request)
+                await self.settle()
+                return response
+
+            return handle
+
+        changing = ("token-new", "token-revoke", "evict", "set-state")
+        return {"secrets": self._answer} | {op: settled(others[op]) for op in changing}
+
+    async def settle(self) -> None:
+        """Wait until the fellows that are in touch have all that this tracker has."""
+        self._note_changes()
+        revision, since_s = self._revision, clocks.monotonic_s() - SILENT_S
+        waited = [fellow for fellow in self._fellows.values() if fellow.heard_s > since_s]
+        try:
+            async with asyncio.timeout(SETTLE_WITHIN_S):
+                while any(fellow.has < revision for fellow in waited):
+                    await self._changed.wait()
+        except TimeoutError:
+            _log.warning("another tracker gets the last change only when it is back")
+
+    async def _answer(self, request: web.Request) -> web.Response:
+        body = await body_of(request, REQUEST_BYTES_MAX)
+        asked = decoded(body, _request_decoder, "request of a tracker")
+        applicant, source = copying.applicant_of(asked), source_of(request)
+        await self._admit(asked, applicant, source)
+        cursor = asked.cursor if asked.cursor.run == self._run else Cursor()
+        if not cursor.run:
+            self._tracker.gate.note(request, "tracker", node=asked.node)
+            self._called = _fired(self._called)
+        fellow = self._fellows.setdefault(asked.node, _Fellow())
+        fellow.heard_s, fellow.has = clocks.monotonic_s(), cursor.revision
+        self._note_changes()
+        self._changed = _fired(self._changed)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(COPY_HELD_S):
+                while cursor.revision == self._revision and not self._is_stopped:
+                    await self._changed.wait()
+        if self._is_stopped:
+            raise UnavailableError("this tracker is stopping")
+        issuer = await self._admit(asked, applicant, source)  # it may be evicted by now
+        self._note_changes()
+        copy = self._copy_after(cursor, issuer)
+        answer = await in_thread(copying.seal_copy, asked, applicant, issuer.authority, copy)
+        return json_response(answer)
+
+    async def _admit(self, asked: SecretsRequest, applicant: Applicant, source: str) -> Issuer:
+        """Raises DeniedError unless a tracker of this fleet has sent a request, and NotFoundError
+        if there is nothing to give."""
+        custody = self._custody
+        issuer, holder = custody.issuer, custody.holders.get_here(asked.node)
+        if issuer is None or custody.agree is not None or asked.node == self._node:
+            raise NotFoundError("this process has no authority to share")
+        if await in_thread(issuer.is_evicted, asked.node):
+            raise DeniedError(f"{asked.node} was evicted from this fleet")
+        if holder is not None and holder.key == digest_of(applicant.public):
+            has_key = copying.proves_signing_key(asked, self._signing.public)
+            if not holder.is_tracker and has_key and await in_thread(self._is_joined, source):
+                holder = replace(holder, is_tracker=True)
+                await in_thread(custody.holders.claim, holder)
+            if holder.is_tracker:
+                issuer.has_fellows()
+                return issuer
+        raise DeniedError(
+            f"{asked.node} has not joined as a tracker",
+            hint="start it with the token of 'strew token new --role join --tracker'",
+        )
+
+    def _is_joined(self, source: str) -> bool:
+        """Whether a host of --join has this address. Blocks."""
+        for host, port in self._settings.join:
+            with contextlib.suppress(OSError, UnicodeError):
+                found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+                if any(address[0] == source for *_, address in found):
+                    return True
+        return False
+
+    def _copy_after(self, cursor: Cursor, issuer: Issuer) -> copying.Copy:
+        changed = self._custody.holders.changed_since(cursor.serial)
+        some = changed[: copying.HOLDERS_AT_ONCE]
+        is_whole, serial = len(some) == len(changed), some[-1][0] if some else cursor.serial
+        return copying.Copy(
+            self._node,
+            Cursor(self._run, self._revision if is_whole else -1, serial),
+            issuer.authority.file_content,
+            self._signing.pem,
+            tuple(self._vault.records()) if cursor.revision != self._revision else (),
+            tuple(holder for _, holder in some),
+            is_whole,
+        )
+
+    def _note_changes(self) -> None:
+        issuer = self._custody.issuer
+        state = issuer and issuer.authority, self._custody.holders.serial, self._vault.records()
+        if state != self._state:
+            self._state, self._revision = state, self._revision + 1
+            self._changed = _fired(self._changed)
+
+    # --- asking ----------------------------------------------------------------------------------
+
+    async def run(self) -> Never:
+        """Keep this tracker recorded in the fleet, and follow each fellow, until cancelled."""
+        custody, agreed_s = self._custody, -math.inf
+        following: dict[Address, asyncio.Task[None]] = {}
+        async with Tasks() as tasks:
+            while True:
+                self._note_changes()
+                own = self._address()
+                others = {*self._settings.join, *issuers_in(self._names, self._node)} - {own}
+                if custody.issuer is not None and (others or self._is_locked()):
+                    await self._publish(Issuing(self._node, own))
+                if custody.agree is None:
+                    for address in sorted(others - following.keys()):
+                        following[address] = tasks.start(self._follow(address))
+                    for address in sorted(following.keys() - others):
+                        following.pop(address).cancel()
+                        self._errors.pop(address, None)
+                elif custody.issuer and clocks.monotonic_s() >= agreed_s + AGREE_EVERY_S:
+                    agreed_s, known = clocks.monotonic_s(), custody.issuer.authority
+                    with contextlib.suppress(DatabaseAwayError):  # the tracker reports that
+                        custody.adopt(await in_detached_thread(custody.agree, known))
+                await next_beat(LOOK_EVERY_S)
+
+    def stop(self) -> None:
+        """Answer the requests that wait, as the server does not stop before that."""
+        self._is_stopped, self._changed = True, _fired(self._changed)
+
+    async def _follow(self, address: Address) -> None:
+        cursor, failures, rng = Cursor(), 0, random.Random()
+        while True:
+            called = self._called
+            try:
+                if self._custody.holding.authority is None:  # it has not enrolled yet
+                    await next_beat(LOOK_EVERY_S)
+                    continue
+                async with without_certificate(address) as client:
+                    while True:
+                        copy, authority = await copy_from(
+                            client, self._node, self._custody.holding, cursor, self._signing
+                        )
+                        await self._take(address, copy, authority)
+                        cursor, failures = copy.cursor, 0
+                        self._errors.pop(address, None)
+            except StrewError as error:
+                if not failures and not isinstance(error, NotFoundError):
+                    _log.info("cannot follow a tracker", tracker=str(address), reason=error.message)
+                self._errors[address], failures = error, failures + 1
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(RETRY.pause_s(failures, rng)):
+                    await called.wait()
+
+    async def _take(self, address: Address, copy: copying.Copy, authority: Authority) -> None:
+        """Raises StrewError if the copy does not count, or cannot be saved."""
+        custody, gate = self._custody, self._tracker.gate
+        own = custody.issuer.authority if custody.issuer is not None else None
+        known = own.certificate if own is not None else custody.holding.authority
+        assert known is not None
+        if not authority.succeeds(known):
+            if own is not None and own.succeeds(authority.certificate):
+                raise UnavailableError(f"tracker {address} has not taken the new authority yet")
+            raise _OtherAuthorityError(
+                f"tracker {address} has another authority than this one",
+                hint="stop one of the two, and let it join again with an empty data folder",
+            )
+        if custody.issuer is not None and custody.issuer.evictions.has(copy.node):
+            raise DeniedError(f"tracker {address} was evicted from this fleet")
+        self._fellows.setdefault(copy.node, _Fellow()).heard_s = clocks.monotonic_s()
+        holders = [holder for holder in copy.holders if not has_lapsed(holder)]
+        await in_thread(custody.holders.merge, holders)
+        custody.adopt(authority)
+        assert custody.issuer is not None
+        custody.issuer.has_fellows()
+        spent = {token.id: self._spent(token.id) for token in copy.tokens}
+        for ended in await in_thread(self._vault.merge, copy.tokens, spent):
+            gate.end_streams(ended)
+        gate.tokens_changed()
+
+    def _spent(self, token: str) -> Spent:
+        found = self._names.index().find(Revocation, token)
+        return found.record.spent if found is not None else Spent()
+
+
+class _OtherAuthorityError(DeniedError):
+    """Two trackers have each made or replaced the authority."""
+
+
+def _fired(event: asyncio.Event) -> asyncio.Event:
+    """Wake all that wait for an event, and return the one to wait for next."""
+    event.set()
+    return asyncio.Event()

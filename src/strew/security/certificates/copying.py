@@ -1,0 +1,138 @@
+"""How one tracker gives another all that it needs to carry the fleet alone.
+
+    tracker -> fellow   its id, a certificate request, a nonce and a cursor, signed with its own key
+    fellow  -> tracker  a one-time public key, and the encrypted `Copy`, signed by the authority
+
+The copy is encrypted with AES-256-GCM, under a key that follows from the one-time key and the
+tracker's own (ECDH on P-256, then HKDF, RFC 5869). So only the machine that the fellow has in its
+list can read it, and a tracker that was evicted gets no new authority although it has the old one.
+Neither side needs a valid certificate or a right clock.
+"""
+
+from __future__ import annotations
+
+import secrets
+from typing import Annotated
+
+import msgspec
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+from strew.errors import DeniedError, ProtocolError
+from strew.security.access.joining import NONCE_BYTES, Cursor, SecretsAnswer, SecretsRequest
+from strew.security.access.tokens import Record
+from strew.security.certificates.authority import (
+    Applicant,
+    Authority,
+    applicant_in,
+    is_signed_by,
+    request_of,
+)
+from strew.security.certificates.holders import Holder
+from strew.security.certificates.parsing import UNREADABLE
+from strew.security.trust.keys import PublicKey, SigningKey
+
+HOLDERS_AT_ONCE = 5000
+"""Machines in one copy, about 1 MB. The next request brings the next ones."""
+
+_GCM_NONCE = bytes(12)
+"""Each key encrypts once."""
+
+_ECDSA = ec.ECDSA(hashes.SHA256())
+
+
+class Copy(msgspec.Struct, frozen=True):
+    """What has changed after the cursor of a request. `authority` and `signing_key` are in PEM.
+    `tokens` are all of them, and `is_whole` says that no further `holders` are waiting."""
+
+    node: str
+    cursor: Cursor
+    authority: bytes
+    signing_key: bytes
+    tokens: tuple[Record, ...] = ()
+    holders: Annotated[tuple[Holder, ...], msgspec.Meta(max_length=HOLDERS_AT_ONCE)] = ()
+    is_whole: bool = True
+
+    def __repr__(self) -> str:
+        return f"Copy({self.node})"
+
+
+_copy_decoder = msgspec.json.Decoder(Copy)
+
+
+def request_copy(
+    node: str, key: bytes, cursor: Cursor, signing: SigningKey | None
+) -> SecretsRequest:
+    """Make the request of the tracker with this private key in PEM. With the `signing` key of its
+    versions, it also proves that it has that."""
+    nonce = secrets.token_bytes(NONCE_BYTES)
+    asked = SecretsRequest(node, request_of(key).decode(), nonce, cursor, b"")
+    signature = _private(key).sign(_statement(asked), ec.ECDSA(hashes.SHA256()))
+    proof = signing.sign(_statement(asked)) if signing is not None else b""
+    return msgspec.structs.replace(asked, signature=signature, proof=proof)
+
+
+def applicant_of(asked: SecretsRequest) -> Applicant:
+    """Who has signed a request. Raises DeniedError or UsageError."""
+    applicant = applicant_in(asked.request.encode())
+    try:
+        if not isinstance(applicant.public, ec.EllipticCurvePublicKey):
+            raise ValueError("no key of a tracker")
+        applicant.public.verify(asked.signature, _statement(asked), _ECDSA)
+    except UNREADABLE:
+        raise DeniedError("the request is not signed by its key") from None
+    return applicant
+
+
+def proves_signing_key(asked: SecretsRequest, signer: PublicKey) -> bool:
+    """Whether the sender of a request has this signing key."""
+    return signer.verifies(asked.proof, _statement(asked))
+
+
+def seal_copy(
+    asked: SecretsRequest, applicant: Applicant, authority: Authority, copy: Copy
+) -> SecretsAnswer:
+    """Encrypt a copy for the sender of a request, and sign it."""
+    assert isinstance(applicant.public, ec.EllipticCurvePublicKey)
+    once = ec.generate_private_key(applicant.public.curve)
+    public = once.public_key().public_bytes(
+        serialization.Encoding.X962, serialization.PublicFormat.UncompressedPoint
+    )
+    cipher = _cipher(once.exchange(ec.ECDH(), applicant.public), asked)
+    sealed = cipher.encrypt(_GCM_NONCE, msgspec.json.encode(copy), public)
+    return SecretsAnswer(public, sealed, authority.sign(b"copy" + asked.nonce + public + sealed))
+
+
+def open_copy(asked: SecretsRequest, key: bytes, answer: SecretsAnswer) -> Copy:
+    """Decrypt a copy. Its sender is not checked yet: see `is_from`. Raises ProtocolError."""
+    private = _private(key)
+    try:
+        once = ec.EllipticCurvePublicKey.from_encoded_point(private.curve, answer.public)
+        cipher = _cipher(private.exchange(ec.ECDH(), once), asked)
+        return _copy_decoder.decode(cipher.decrypt(_GCM_NONCE, answer.sealed, answer.public))
+    except (InvalidTag, msgspec.DecodeError, *UNREADABLE):
+        raise ProtocolError("the answer of the other tracker cannot be read") from None
+
+
+def is_from(asked: SecretsRequest, answer: SecretsAnswer, authority: Authority) -> bool:
+    """Whether an authority has signed the answer to this request."""
+    statement = b"copy" + asked.nonce + answer.public + answer.sealed
+    return is_signed_by(authority.certificate, statement, answer.signature)
+
+
+def _statement(asked: SecretsRequest) -> bytes:
+    said = asked.node, asked.request, asked.nonce, asked.cursor
+    return b"strew copy 1\0" + msgspec.json.encode(said)
+
+
+def _cipher(shared: bytes, asked: SecretsRequest) -> AESGCM:
+    return AESGCM(HKDF(hashes.SHA256(), 32, asked.nonce, b"strew copy 1").derive(shared))
+
+
+def _private(key: bytes) -> ec.EllipticCurvePrivateKey:
+    private = serialization.load_pem_private_key(key, None)
+    assert isinstance(private, ec.EllipticCurvePrivateKey), "strew makes the keys of machines"
+    return private

@@ -1,0 +1,167 @@
+"""A tracker joins with one token and can carry its fleet alone, and the authority can be replaced.
+All processes start from strew's entry point, in the virtual world."""
+
+import shutil
+import time
+
+import pytest
+
+from strew.security.certificates.holding import Holding
+from tests.test_enrolling import DAY_S, TRACKER, Computer, computers, hears, shared_key
+from tests.test_identity import lock, readiness, skip
+
+pytestmark = pytest.mark.virtual
+
+__all__ = ["computers"]
+
+SECOND = "10.1.0.2:7300"
+BOTH = f"{TRACKER},{SECOND}"
+
+
+def push(sender: Computer, tag: int, *receivers: Computer, **env: str) -> None:
+    """Publish a version at the tracker that answers, which must reach these machines."""
+    (sender.machine.folder / "app").write_text(f"version {tag}")
+    sender.run("push", "app", f"app:{tag}", "--wait", f"--at={BOTH}", **env)
+    time.sleep(3)
+    for receiver in receivers:
+        assert (receiver.into / "app").read_text() == f"version {tag}", receiver.lines
+
+
+def join(second: Computer, first: Computer) -> None:
+    second.serve(f"--join={TRACKER}", STREW_JOIN_TOKEN=first.token("--tracker"))
+    time.sleep(4)
+    assert second.service is not None and second.service.is_alive, second.lines
+
+
+def authority_of(computer: Computer) -> bytes:
+    return (computer.data / "tls/ca.pem").read_bytes()
+
+
+def test_a_second_tracker_carries_a_locked_fleet_after_the_first_has_died(
+    computers: list[Computer],
+) -> None:
+    first, second, one, late, ci = computers
+    lock(first, one)  # `one` has only the first in --join
+    join(second, first)
+    for name in ("fleet.key", "publisher.key", "authority.key"):
+        assert (second.data / name).read_bytes() == (first.data / name).read_bytes()
+    revoked = first.token(role="publish")
+    first.admin("token", "revoke", revoked[:16])
+    image = first.token("--uses=9", "--for=90d")
+    ci.env |= {
+        "STREW_FLEET_KEY": first.key,
+        "STREW_TOKEN": first.token("--for=90d", role="publish"),
+    }
+    first.service.kill()
+    for day in range(0, 15, 5):
+        push(ci, day, one)
+        skip(5 * DAY_S, *computers)
+        time.sleep(25)
+    assert "revoked" in ci.run("rm", "app:0", f"--at={SECOND}", STREW_TOKEN=revoked, code=6)
+    second.stop()
+    second.serve(f"--join={TRACKER}")
+    late.service = late.start(*late.node_words(f"--join={SECOND}"), STREW_JOIN_TOKEN=image)
+    time.sleep(10)
+    push(second, 20, one, late)
+    old = shared_key(one)
+    second.admin("evict", late.machine.host)
+    time.sleep(15)
+    assert not hears(old, one) and readiness(late) == 503
+    push(ci, 21, one)
+
+
+def test_only_a_token_for_trackers_gives_the_secrets(computers: list[Computer]) -> None:
+    first, second, one, *_ = computers
+    lock(first)
+    serve = ("serve", f"--join={TRACKER}", f"--data={second.data}")
+    for_nodes, for_trackers = first.token(), first.token("--tracker")
+    assert "is for nodes" in second.run(*serve, STREW_JOIN_TOKEN=for_nodes, code=6)
+    assert "is for a tracker" in one.run(*one.node_words(), STREW_JOIN_TOKEN=for_trackers, code=6)
+    admin = ("token", "new", "--role=join", "--tracker", f"--at={TRACKER}")
+    assert "cannot let in" in one.run(*admin, STREW_TOKEN=first.token(role="admin"), code=6)
+    one.node(STREW_JOIN_TOKEN=for_nodes)
+    one.stop()
+    one.serve(f"--join={TRACKER}", f"--sign-with={first.data}/publisher.key")
+    time.sleep(5)
+    assert one.said("has no authority") and not (one.data / "authority.key").exists()
+
+
+def test_a_tracker_gets_lost_secrets_back_from_another(computers: list[Computer]) -> None:
+    first, second, *_ = computers
+    lock(first)
+    join(second, first)
+    second.stop()
+    token = first.token(role="read")
+    for name in ("authority.key", "publisher.key", "tokens.json"):
+        (second.data / name).unlink()
+    second.serve(f"--join={TRACKER}")
+    time.sleep(2)
+    assert token[:16] in second.admin("token", "ls")
+    assert (second.data / "authority.key").read_bytes() == (
+        first.data / "authority.key"
+    ).read_bytes()
+
+
+@pytest.mark.parametrize("locker", [0, 1])
+def test_a_lock_makes_the_authority_of_trackers_that_join_each_other(
+    computers: list[Computer], locker: int
+) -> None:
+    first, second, one, *_ = computers
+    key, signer = "ab" * 32, first.data / "publisher.key"
+    first.serve(f"--join={BOTH}", STREW_FLEET_KEY=key)
+    assert "may have the authority" in first.admin("lock", code=5)
+    second.serve(f"--join={BOTH}", f"--sign-with={signer}", STREW_FLEET_KEY=key)
+    one.node(f"--join={SECOND}", STREW_FLEET_KEY=key)
+    time.sleep(5)
+    assert not any((computer.data / "authority.key").exists() for computer in (first, second))
+    computers[locker].admin("lock")
+    time.sleep(8)
+    assert (second.data / "authority.key").read_bytes() == (
+        first.data / "authority.key"
+    ).read_bytes()
+    computers[locker].service.kill()
+    skip(8 * DAY_S, *computers)
+    time.sleep(20)
+    push(computers[1 - locker], 1, one, STREW_FLEET_KEY=key)
+
+
+def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
+    computers: list[Computer],
+) -> None:
+    first, second, one, off, ci = computers
+    lock(first, one, off)
+    join(second, first)
+    image, reader = first.token("--uses=9"), first.token("--scope=app:*", role="read")
+    ci.env |= {"STREW_FLEET_KEY": first.key, "STREW_TOKEN": first.token(role="publish")}
+    push(ci, 1, one, off)
+    off.stop()
+    old = authority_of(first)
+    assert "new authority" in first.admin("lock", "--new-authority")
+    push(ci, 2, one)
+    assert old != authority_of(first) == authority_of(second) == authority_of(one)
+
+    stolen, key = authority_of(second), shared_key(one)
+    first.admin("evict", second.certified.digits, "--off")
+    first.admin("lock", "--new-authority")
+    time.sleep(70)
+    assert stolen == authority_of(second) != authority_of(first) == authority_of(one)
+    assert not hears(key, one)
+    second.stop()
+    for name in ("node.id", "evicted", "names.json", "tracker.sqlite"):  # it issues itself a new id
+        (second.data / name).unlink(missing_ok=True)
+    shutil.rmtree(second.data / "tls")
+    second.serve()
+    time.sleep(2)
+    assert second.start("ls", f"--at={one.machine.host}:7301").wait(60) != 0
+    second.stop()
+
+    off.node()
+    assert authority_of(off) == authority_of(first)
+    push(ci, 3, one, off)
+    shutil.rmtree(second.data)
+    second.node(STREW_JOIN_TOKEN=image)
+    assert Holding(second.data).is_valid()
+    from_node = f"--from={one.machine.host}:7301"
+    ci.run(
+        "get", "app:3", "got", f"--at={TRACKER}", from_node, STREW_TOKEN=reader, STREW_FLEET_KEY=""
+    )
