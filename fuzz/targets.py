@@ -66,11 +66,12 @@ from strew.security.access.tokens import is_token, parse_token
 from strew.security.certificates.authority import Authority, request_of
 from strew.security.certificates.parsing import certified_by, certified_by_der
 from strew.security.credentials import Credentials
+from strew.security.fleet_state import TOKENS_FILE
 from strew.security.trust import dsse
 from strew.security.trust.keys import PublicKey, SigningKey, member_key
 from strew.security.trust.policy import Trust
 from strew.security.trust_file import TRUST_FILE, TrustFile, parse_anchor
-from strew.security.vault import TOKENS_FILE, Vault
+from strew.security.vault import Vault
 from strew.settings.config import load
 from strew.settings.keys import KEYS
 from strew.settings.quantity import parse_duration, parse_rate, parse_size

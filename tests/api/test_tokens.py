@@ -34,7 +34,8 @@ from strew.security.access.joining import (
 )
 from strew.security.access.tokens import id_of, verifier_of
 from strew.security.audit import AUDIT_FILE, AuditLog
-from strew.security.vault import ADMIN_FILE, TOKENS_FILE, Vault
+from strew.security.fleet_state import TOKENS_FILE
+from strew.security.vault import ADMIN_FILE, Vault
 from tests.machines import Fleet
 from tests.tracker.served import KEY, listening
 

@@ -121,7 +121,7 @@ def test_revoking_the_token_in_use_says_how_to_get_another(fleet: Fleet) -> None
     token = made(fleet, "--role", "admin")
     warning, ended = ask(fleet, "token", "revoke", token, "--token", token).events
     assert ended["state"] == "revoked"
-    assert warning["type"] == "warning" and "when it restarts" in warning["message"]
+    assert warning["type"] == "warning" and "admin.token within seconds" in warning["message"]
 
 
 def test_the_owner_of_the_data_folder_is_admin_and_nobody_else(

@@ -21,8 +21,8 @@ from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.security.audit import AuditLog
 from strew.security.certificates.identity import NODE_HOST, TRACKER_HOST
-from strew.security.fleet_state import STATE_FILE, keep_state
-from strew.security.vault import Vault
+from strew.security.fleet_state import STATE_FILE, TOKENS_FILE, keep_state, state_in
+from strew.security.vault import ADMIN_FILE, Vault
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder, remedy_for
@@ -60,12 +60,13 @@ async def open_guard(
 ) -> AsyncIterator[Guard]:
     """The access control of a long-running process, with the tokens and the audit log in its data
     folder, and in the `database` of a tracker that has one. The first start creates the admin
-    token. New tokens have the `pin` of the tracker's authority."""
+    token, or else strew.agent.trust.token_keeping does as soon as it can. New tokens have the `pin`
+    of the tracker's authority."""
     folder = settings.data_folder
     vault, audit = await in_thread(_access_files, folder, database)
-    vault.pin = pin
+    vault.pin = vault.owners_pin = pin
     try:
-        await in_thread(vault.own_admin_token)
+        await in_thread(_keep_tokens, settings, vault)
         rule = host_rule(NODE_HOST, TRACKER_HOST, *settings.allow_host)
         yield Guard(
             rule,
@@ -80,10 +81,33 @@ async def open_guard(
 
 def _access_files(folder: Path, database: Database | None) -> tuple[Vault, AuditLog]:
     if database is None:
+        _tell_of_lost_tokens(folder)
         return Vault(folder), AuditLog(folder)
     from strew.tracker.postgres.shared_files import SharedAudit, SharedVault
 
     return SharedVault(folder, database), SharedAudit(folder, database, peer_id_in(folder))
+
+
+def _tell_of_lost_tokens(folder: Path) -> None:
+    """Log an error if `tokens.json` is missing although this is not the first start."""
+    path = folder / TOKENS_FILE
+    if not path.exists() and any((folder / name).exists() for name in (ADMIN_FILE, TRACKER_FILE)):
+        _log.error(
+            "the file of tokens is missing, so the tokens that were made here do not work",
+            file=str(path),
+            hint="stop this process and restore the file, or make new tokens",
+        )
+
+
+def _keep_tokens(settings: Settings, vault: Vault) -> None:
+    """Bring the files of the tokens up to date. The process starts even if that fails."""
+    folder = settings.data_folder
+    vault.owner = peer_id_in(folder)
+    vault.is_locked |= settings.tls_cert is None and state_in(folder) == "locked"
+    try:
+        vault.keep()
+    except (DatabaseAwayError, DiskError) as error:
+        _log.warning("starting before the tokens are saved", reason=str(error))
 
 
 @asynccontextmanager

@@ -75,6 +75,7 @@ from strew.agent.trust.locking import Locking
 from strew.agent.trust.profile import security_for
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.revocations import Revocations
+from strew.agent.trust.token_keeping import TokenKeeper
 from strew.agent.trust.trusting import Trusting, trusting_of
 from strew.agent.trust.turning import Turning
 from strew.agent.volumes.keeping import Volumes
@@ -479,6 +480,7 @@ class Process:
         tracker, settings = self.tracker, self.settings
         self._clock = SteadyClock()
         self._revocations: Revocations | None = None
+        self._token_keeper: TokenKeeper | None = None
         clock = tracker.clock if tracker is not None else self._clock
         # a tracker saves its own followers
         folder = settings.data_folder if tracker is None and self.saved_names else None
@@ -626,6 +628,7 @@ class Process:
         }
         if vault is not None:
             handlers |= self._access_handlers(gate, vault)
+            self._token_keeper = TokenKeeper(self.settings, vault, gate, self.protection)
         return application(gate, handlers, running, feed)
 
     def _content_handlers(self, fleet: FleetView) -> Mapping[str, Handler]:
@@ -835,6 +838,8 @@ class Process:
             keep("names", self.saved_names.keep)
             await self._start_volumes()
             keep("retention", self.retention.run)
+            if self._token_keeper is not None:
+                keep("tokens", self._token_keeper.run)
         if self._revocations is not None:
             keep("revocations", partial(self._revocations.run, self.settings.join))
         if self.follower is not None:

@@ -3,6 +3,9 @@
 `tokens.json` has the keys with which requests are signed. It is replaced atomically and flushed
 before a change is reported, so a used join token stays used after a power loss. `admin.token` has
 the owner's admin token, created at the first start. Both files have mode 0600.
+
+`tokens.json` has the lowest version that earlier releases can read without harm
+(strew.security.access.tokens), or that of a locked folder (strew.security.fleet_state).
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ import msgspec
 
 from strew import clocks
 from strew.errors import ConfigurationError, DiskError, StrewError
+from strew.logs import Logger
 from strew.protocol.records import Spent
 from strew.security.access.tokens import (
     ID_BYTES,
@@ -30,18 +34,22 @@ from strew.security.access.tokens import (
     is_token,
     pin_of,
 )
+from strew.security.fleet_state import (
+    LOCKED_VERSION,
+    TOKENS_FILE,
+    is_locked_by,
+    lock_tokens,
+    read_if_there,
+)
 from strew.store.system.posix import disk_error, write_whole
 from strew.store.system.private import make_private_folder
 
-TOKENS_FILE = "tokens.json"
 ADMIN_FILE = "admin.token"
 
-FORMAT_VERSION = 2
-"""Version 1 is written as long as no read token has a scope, because strew 0.1.0 would ignore
-it."""
+FORMAT_VERSION = LOCKED_VERSION
+"""The highest version of `tokens.json` that this release reads."""
 
-FILE_BYTES_MAX = 4 << 20
-"""Several times the size of a full table; a larger file is not ours."""
+_log = Logger(__name__)
 
 
 class Saved(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -67,7 +75,14 @@ class Vault:
         self._path = folder / TOKENS_FILE
         self._clock = clock
         self._lock = threading.Lock()
-        self._tokens = Tokens(_load(self._path))
+        raw = read_if_there(self._path)
+        self._tokens = Tokens(() if raw is None else parse_saved(raw, str(self._path)).tokens)
+        self.is_locked = is_locked_by(raw or b"")
+        """Whether the tokens are saved as those of a locked fleet. It never becomes false."""
+        self.owner = ""
+        """The id of this process."""
+        self.owners_pin = b""
+        """The pin of the token in `admin.token`."""
         self.pin = b""
         """What new tokens have of the authority of this process, if it has one."""
 
@@ -100,7 +115,6 @@ class Vault:
         life_s: float | None = None,
         made_by: str = "",
         uses: int = 1,
-        is_owners: bool = False,
     ) -> tuple[Record, str]:
         """Create a token; see Tokens.make."""
         random_bytes = secrets.token_bytes(ID_BYTES + SECRET_BYTES)
@@ -115,7 +129,6 @@ class Vault:
                 made_by=made_by,
                 uses=uses,
                 pin=self.pin,
-                is_owners=is_owners,
             )
 
     def revoke(self, token_id: str) -> Record:
@@ -147,23 +160,79 @@ class Vault:
         with self._changing():
             return self._tokens.spend(token_id, spent, at_s, self._clock())
 
+    # --- keeping the files -----------------------------------------------------------------------
+
+    def stamp(self) -> object:
+        """A value that changes whenever `keep` may have work, as long as nobody else changes the
+        files."""
+        return self.records(), self._version()
+
+    def keep(self) -> None:
+        """Make `tokens.json` and `admin.token` what they must be now. Raises StrewError."""
+        try:
+            self.own_admin_token()
+        finally:
+            with self._lock:
+                self._save()
+
+    def lock(self) -> None:
+        """Save the tokens as those of a locked fleet. Raises StrewError."""
+        with self._lock:
+            lock_tokens(self._folder)
+            self.is_locked = True
+
     def own_admin_token(self) -> None:
-        """Create the owner's admin token, unless `admin.token` has a valid one. An invalid
-        one is revoked. So is one with the pin of another authority. Raises DiskError if the file
-        cannot be read: its token would stay valid, and its holder would lose it."""
+        """Make sure that `admin.token` has a valid token, and revoke those that it had before. One
+        with the pin of another authority is replaced too. Raises DiskError if the file cannot be
+        read, because its holder would lose it, or if a file cannot be written."""
+        with self._lock:  # a lost token ends now, even if that cannot be saved yet
+            own = self._own_record()
+            lost = [
+                record
+                for record in self.records()
+                if record.is_owners
+                and not record.revoked_s
+                and self._is_own(record)
+                and record.id != (own and own.id)
+            ]
+            for record in lost:
+                self._tokens.revoke(record.id, self._clock())
+                _log.warning("revoked a token that admin.token no longer has", token=record.id)
+        if lost or own is None or own.owner != self.owner:
+            with self._changing():
+                self._renew_own()
+
+    def _own_record(self) -> Record | None:
+        """The record of the token in `admin.token`, if that is valid."""
+        token = self._own_token()
+        is_valid = isinstance(self.check(token), Grant) and pin_of(token) in (b"", self.owners_pin)
+        return self.record(id_of(token)) if is_valid else None
+
+    def _own_token(self) -> str:
         path = self._folder / ADMIN_FILE
         try:
-            token = _token_in(path)
+            return _token_in(path) or ""
         except OSError as error:
             raise disk_error(error, "read", path) from None
-        if token is not None:
-            grant = self.check(token)
-            if isinstance(grant, Grant) and pin_of(token) in (b"", self.pin):
-                return
-            if self.record(id_of(token)) is not None:
-                self.revoke(id_of(token))
-        _, text = self.make("admin", life_s=0.0, is_owners=True)
-        _write(path, (text + "\n").encode())
+
+    def _is_own(self, record: Record) -> bool:
+        """Whether an owner's token is of this data folder. Earlier releases did not record that,
+        and shared tokens only through a database."""
+        return record.owner in (self.owner, "")
+
+    def _renew_own(self) -> None:
+        """Record the token in `admin.token` as that of this process, or replace an invalid one. The
+        file is written before the record, so that failed attempts leave no tokens behind."""
+        own, now = self._own_record(), self._clock()
+        if own is None:
+            if (replaced := self.record(id_of(self._own_token()))) is not None:
+                self._tokens.revoke(replaced.id, now)
+            random_bytes = secrets.token_bytes(ID_BYTES + SECRET_BYTES)
+            own, text = self._tokens.make(
+                "admin", now, random_bytes, life_s=0.0, pin=self.owners_pin, is_owners=True
+            )
+            _write(self._folder / ADMIN_FILE, (text + "\n").encode())
+        self._tokens.own(own.id, self.owner)
 
     @contextmanager
     def _changing(self) -> Iterator[None]:
@@ -173,13 +242,27 @@ class Vault:
             try:
                 yield
                 if self._tokens.records() != before:
-                    records = tuple(self._tokens.records())
-                    is_new = any(record.role == "read" and record.scope for record in records)
-                    saved = Saved(FORMAT_VERSION if is_new else 1, records)
-                    _write(self._path, msgspec.json.encode(saved))
+                    self._save_change()
             except StrewError:
                 self._tokens = Tokens(before)
                 raise
+
+    def _save_change(self) -> None:
+        self._save()
+
+    def _save(self) -> None:
+        """Write the file if it differs. A lock that `keep_state` has noted in it stays."""
+        present = read_if_there(self._path)
+        self.is_locked |= is_locked_by(present or b"")
+        content = msgspec.json.encode(self._saved())
+        if content != present:
+            _write(self._path, content)
+
+    def _saved(self) -> Saved:
+        return Saved(self._version(), tuple(self.records()))
+
+    def _version(self) -> int:
+        return LOCKED_VERSION if self.is_locked else self._tokens.version(self._clock())
 
 
 def read_token(path: Path) -> str | None:
@@ -199,26 +282,21 @@ def _token_in(path: Path) -> str | None:
     return text if is_token(text) else None
 
 
-def _load(path: Path) -> tuple[Record, ...]:
-    try:
-        with path.open("rb") as file:
-            raw = file.read(FILE_BYTES_MAX + 1)
-    except FileNotFoundError:
-        return ()
-    except OSError as error:
-        raise DiskError(f"{path}: {error.strerror}", hint="check owner and permissions") from None
+def parse_saved(raw: bytes, place: str) -> Saved:
+    """Decode the tokens that are saved at `place`. Raises ConfigurationError if they are of a newer
+    version, and DiskError if they are damaged."""
     try:
         version = msgspec.json.decode(_version_decoder.decode(raw)["version"], type=int)
         if version > FORMAT_VERSION:
             raise ConfigurationError(
-                f"{path} has version {version}; this version of strew reads up to {FORMAT_VERSION}",
+                f"{place} has version {version}; this strew reads up to {FORMAT_VERSION}",
                 hint="use the newer version of strew that wrote it",
             )
-        return _decoder.decode(raw).tokens
+        return _decoder.decode(raw)
     except (msgspec.DecodeError, KeyError, UnicodeDecodeError) as error:
         raise DiskError(
-            f"{path} is damaged: {' '.join(str(error).split())}",
-            hint="move it away and create new tokens; the old ones become invalid",
+            f"{place} is damaged: {' '.join(str(error).split())}",
+            hint="restore it, or move it away and create new tokens; the old ones become invalid",
         ) from None
 
 

@@ -16,9 +16,9 @@ from strew.discovery.announce.records import PutPublication
 from strew.errors import ConfigurationError, NotFoundError, UsageError, quoted
 from strew.protocol.envelope import is_history
 from strew.security.audit import AUDIT_FILE
+from strew.security.fleet_state import TOKENS_FILE
 from strew.security.key_files import PUBLISHER_FILE
 from strew.security.trust_file import TRUST_FILE
-from strew.security.vault import TOKENS_FILE
 from strew.settings.config import AUTHORITY_FILE, FLEET_KEY_FILE
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder

@@ -89,6 +89,8 @@ class Locking:
             enrolled = await in_thread(lambda: set(filter(self._has_enrolled, silent)))
             shut_out = tuple(self._shut_out(signer, nodes, enrolled))
         if not request.dry_run and (request.force or not shut_out):
+            if signer is not None and protection.keyring is not None and self._vault is not None:
+                await in_thread(self._vault.lock)  # first, so that earlier releases are refused
             protection.move_to(request.state, signer)
             await self._publish(Encryption() if signer is None else protection.lock_by(signer))
         return StateReport(state=protection.state, shut_out=shut_out)
@@ -148,8 +150,7 @@ class Locking:
 def _lacks_pin(token: Record) -> bool:
     """Whether a token is live, but its holder could not verify a locked tracker. That of the data
     folder's owner is used beside the tracker's certificate."""
-    is_owners = token.role == "admin" and not (token.expires_s or token.made_by)
-    return not (token.pinned or is_owners) and token.state(clocks.unix_s()) == "live"
+    return not (token.pinned or token.is_owners) and token.state(clocks.unix_s()) == "live"
 
 
 def _up_s(nodes: Iterable[NodeReport]) -> dict[str, float]:

@@ -150,7 +150,10 @@ class Protection:
         """Whether a record claims a lock without the signature of the authority that this process
         has enrolled with. It is not passed on, as it could take the place of the true one."""
         lock = decode(record)
-        if not isinstance(lock, Lock) or self.is_locked or self._folder is None:
+        return not self.is_locked and isinstance(lock, Lock) and self._is_false(record, lock)
+
+    def _is_false(self, record: Publication, lock: Lock) -> bool:
+        if self._folder is None:
             return False
         from cryptography import x509  # commands do without
 
@@ -199,9 +202,24 @@ class Protection:
         match decode(record):
             case Encryption():
                 asyncio.get_running_loop().call_soon(self._follow, "encrypted", None)
-            case Lock(key) if (signer := _signer_in(key)) is not None:
-                if is_trusted or signer.id in self._trusting.trust.key_ids:
-                    asyncio.get_running_loop().call_soon(self._follow, "locked", signer)
+            case Lock(key) as lock if (signer := _signer_in(key)) is not None:
+                trust = self._trusting.trust
+                if not self.is_locked:
+                    if is_trusted or signer.id in trust.key_ids:
+                        asyncio.get_running_loop().call_soon(self._follow, "locked", signer)
+                elif self.keyring and self._folder and not is_trusted:
+                    is_missed = not trust.anchors or signer.id in trust.key_ids
+                    if is_missed and not self._is_false(record, lock):
+                        asyncio.get_running_loop().call_soon(self._trust_tracker, signer)
+
+    def _trust_tracker(self, signer: PublicKey) -> None:
+        """Finish a lock that was saved without the tracker's key, because the disk was full."""
+        try:
+            self._trusting.distrust_members(signer)
+        except StrewError as error:
+            _log.error("cannot save the tracker's key", reason=error.message)
+        for changed in self.on_change:
+            changed()
 
     def _follow(self, state: FleetState, signer: PublicKey | None) -> None:
         try:
@@ -217,9 +235,11 @@ class Protection:
         keyring.move_to(state)
         _log.info("the state of the fleet has changed", state=state)
         try:
-            if state == "locked":
-                self._trusting.distrust_members(signer)
-            keep_state(folder, state)
+            try:
+                if state == "locked":
+                    self._trusting.distrust_members(signer)
+            finally:
+                keep_state(folder, state)
         finally:
             for changed in self.on_change:
                 changed()

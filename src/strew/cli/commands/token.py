@@ -27,6 +27,7 @@ from strew.client.machine.data_folders import is_loopback, listen_address
 from strew.client.machine.key_lookup import fleet_key
 from strew.errors import ProtocolError, UsageError, quoted
 from strew.security.access.tokens import TokenRole, check_name, check_uses, id_of, is_token
+from strew.security.vault import ADMIN_FILE
 from strew.settings.quantity import format_duration, parse_duration
 
 app = command_app(
@@ -166,7 +167,7 @@ async def revoke(
     if revoked.id == id_of(admin):
         out.warn(
             "that was the admin token of this command: "
-            f"the process at {address} creates a new one when it restarts"
+            f"the process at {address} has a valid one in {ADMIN_FILE} within seconds"
         )
     out.result(**_facts(revoked), also=revoked.also)
 

@@ -78,7 +78,8 @@ JOIN_LIFE_MAX_S = 7 * DAY_S
 last as long as other tokens, because it is built into their image."""
 
 TOKENS_MAX = 1000
-"""Maximum number of valid tokens; more is a mistake in a script."""
+"""Maximum number of valid tokens; more is a mistake in a script. Those of the owners of data
+folders do not count, because trackers that were replaced leave theirs in a database."""
 
 ENDED_MAX = 1000
 """Records of ended tokens that are kept, each about 250 bytes. The whole file is written at each
@@ -154,6 +155,13 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     used_from: Annotated[str, msgspec.Meta(max_length=64)] = ""
     pinned: bool = False
     """Whether it has a pin. Tokens of older releases have none."""
+    owner: Annotated[str, msgspec.Meta(max_length=32)] = ""
+    """The id of the process that has it in `admin.token`; empty with older releases."""
+
+    @property
+    def is_owners(self) -> bool:
+        """Whether it was made for the owner of a data folder. No other token lasts for ever."""
+        return self.role == "admin" and not (self.expires_s or self.made_by)
 
     def state(self, now: float) -> Literal["live", "used", "revoked", "expired"]:
         """Whether it is valid, or why not."""
@@ -166,6 +174,37 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def ended_s(self, now: float) -> float:
         """When it became invalid; `now` if it is valid."""
         return self.revoked_s or self.used_s or (self.expires_s if self.expires_s else now)
+
+
+FIELD_VERSIONS: Final[dict[str, int]] = {
+    **dict.fromkeys(("id", "role", "verifier", "made_s", "expires_s", "scope"), 1),
+    **dict.fromkeys(("revoked_s", "used_s", "used_from"), 1),
+    "made_by": 2,
+    **dict.fromkeys(("name", "uses", "joined", "tracker", "ephemeral"), 3),
+    "pinned": 1,
+    "owner": 1,
+}
+"""For each field of Record, the lowest version of the tokens' file whose readers all keep it. A
+release drops the fields that it does not know, and refuses a file of a higher version. strew 0.1.0
+reads version 1, and the builds up to 567ffc8b read version 2.
+
+Every new fleet has `pinned` and `owner`, and these two may be dropped. Without `pinned` a token
+works as before, and only `strew lock` asks to replace it. The next start restores `owner`."""
+
+_LATER_FIELDS: Final = tuple(
+    (field.name, field.default, FIELD_VERSIONS[field.name])
+    for field in msgspec.structs.fields(Record)
+    if FIELD_VERSIONS[field.name] > 1
+)
+
+_NEWEST_VERSION: Final = max(FIELD_VERSIONS.values())
+
+
+def _version_of(record: Record) -> int:
+    """The lowest version whose readers keep and obey all of a record. strew 0.1.0 ignores the scope
+    of a read token."""
+    used = [version for name, unset, version in _LATER_FIELDS if getattr(record, name) != unset]
+    return max([2 if record.role == "read" and record.scope else 1, *used])
 
 
 def is_token(text: str) -> bool:
@@ -247,6 +286,19 @@ class Tokens:
         """The record of a token."""
         return self._records.get(token_id)
 
+    def version(self, now: float) -> int:
+        """The lowest version of the file from which no release drops a field that is in use. In use
+        are the valid tokens, and those that they were made with, which can still revoke them. Other
+        tokens stay invalid without their fields."""
+        version, makers = 1, set()
+        for record in reversed(self.records()):  # a token comes before its maker
+            if record.id in makers or record.state(now) == "live":
+                makers.add(record.made_by)
+                version = max(version, _version_of(record))
+                if version == _NEWEST_VERSION:
+                    break
+        return version
+
     # --- making ----------------------------------------------------------------------------------
 
     def make(
@@ -292,8 +344,11 @@ class Tokens:
             raise DeniedError(
                 f"token {made_by} has expired or was revoked", hint="ask for another one"
             )
-        self.forget(now)
-        live = sum(record.state(now) == "live" for record in self._records.values())
+        if is_owners:  # nobody has asked for it, and the clock may be wrong
+            self._trim(now)
+        else:
+            self.forget(now)
+        live = sum(each.state(now) == "live" and not each.is_owners for each in self.records())
         if live >= TOKENS_MAX and not is_owners:
             raise DeniedError(
                 f"the limit of {TOKENS_MAX} valid tokens is reached",
@@ -319,6 +374,10 @@ class Tokens:
         )
         self._records[token_id] = record
         return record, text
+
+    def own(self, token_id: str, owner: str) -> None:
+        """Record which process has a token in its `admin.token`."""
+        self._records[token_id] = msgspec.structs.replace(self._records[token_id], owner=owner)
 
     # --- checking --------------------------------------------------------------------------------
 

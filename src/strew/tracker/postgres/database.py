@@ -30,7 +30,9 @@ Cursor = Any
 Work = Generator[Any, Any, Any]
 """What psycopg does on a connection: gives what it waits for, and takes whether that is ready."""
 
-SCHEMA_VERSION: Final = 1
+SCHEMA_VERSION: Final = 2
+"""Version 2 has the tables of version 1. It keeps earlier releases from starting on a database
+whose tokens they must not read (strew.tracker.postgres.shared_files)."""
 
 CHANNEL: Final = "strew"
 """The channel of LISTEN and NOTIFY."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -22,11 +22,12 @@ from strew.security.access.tokens import Record, Tokens
 from strew.security.audit import AuditLog
 from strew.security.certificates.files import is_there
 from strew.security.certificates.holders import HOLDERS_FILE, Holder, Holders, holder_decoder
-from strew.security.vault import FORMAT_VERSION, TOKENS_FILE, Saved, Vault
+from strew.security.fleet_state import LOCKED_VERSION, STATE_FILE, TOKENS_FILE
+from strew.security.vault import Saved, Vault, parse_saved
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
 from strew.telemetry.recording import MACHINES_MAX, Recording, decode_recording, encode_recording
-from strew.tracker.postgres.database import RUNNING, Cursor, Database, notify
+from strew.tracker.postgres.database import RUNNING, SCHEMA_VERSION, Cursor, Database, notify
 from strew.tracker.recordings.recording_files import (
     ALL_BYTES_MAX,
     FILES_MAX,
@@ -41,6 +42,9 @@ RECORDINGS: Final = "recordings"
 FLEET: Final = "fleet"
 """The row with the fingerprint of the fleet key."""
 
+RELEASED_VERSION: Final = 2
+"""The highest version of the tokens that earlier releases can read."""
+
 AUDIT_LINES_MAX: Final = 1_000_000
 """Lines of the audit log in the database, some 200 MB; the oldest are deleted."""
 
@@ -48,7 +52,6 @@ AUDIT_WAITING_MAX: Final = 10_000
 """Lines that wait for the database; those beyond are in `audit.log` of the tracker alone."""
 
 _log = Logger(__name__)
-_tokens_decoder = msgspec.json.Decoder(Saved)
 
 
 def stored_file(cursor: Cursor, name: str) -> bytes | None:
@@ -65,6 +68,18 @@ def store_file(cursor: Cursor, name: str, content: bytes) -> None:
         " ON CONFLICT (name) DO UPDATE SET content = excluded.content",
         (name, content),
     )
+
+
+def store_tokens(cursor: Cursor, saved: Saved) -> None:
+    """Replace the tokens. Earlier releases ignore their version in a database, and check only that
+    of the tables, which therefore follows it. A lock also gets a row of its own, because such a
+    tracker may still be running, and writes the tokens with its own version."""
+    store_file(cursor, TOKENS_FILE, msgspec.json.encode(saved))
+    if saved.version == LOCKED_VERSION:
+        store_file(cursor, STATE_FILE, b"locked")
+    is_closed = saved.version > RELEASED_VERSION or stored_file(cursor, STATE_FILE) is not None
+    before, version = (1, SCHEMA_VERSION) if is_closed else (SCHEMA_VERSION, 1)
+    cursor.execute("UPDATE strew.state SET version = %s WHERE version = %s", (version, before))
 
 
 @contextmanager
@@ -126,12 +141,14 @@ def write_private(path: Path, content: bytes) -> None:
 
 class SharedVault(Vault):
     """The tokens of all trackers. Raises DatabaseAwayError if one is to be changed without an
-    answer."""
+    answer. The file in the data folder is a copy, so a full disk holds back no change."""
 
     def __init__(self, folder: Path, database: Database) -> None:
         super().__init__(folder)
         self._database = database
         self._ended: list[str] = []
+        self._stored: Saved | None = None
+        """What the database had when it last answered."""
         try:
             self.refresh()
         except DatabaseAwayError as error:
@@ -139,10 +156,8 @@ class SharedVault(Vault):
 
     def refresh(self) -> None:
         """Take over what other trackers changed, and write again what the database has lost."""
-        with self._database.transaction() as cursor:
-            content = stored_file(cursor, TOKENS_FILE)
-            with super()._changing():  # which saves it here
-                is_behind = self._take(content)
+        with self._database.transaction() as cursor, super()._changing():  # which saves it here
+            is_behind = self._take(cursor)
         if is_behind:
             with self._changing():
                 pass
@@ -152,14 +167,43 @@ class SharedVault(Vault):
         ended, self._ended = self._ended, []
         return ended
 
-    def _take(self, content: bytes | None) -> bool:
-        """Returns whether a token has ended that lives by the database: it was a replica that was
-        behind."""
-        if content is None:
+    def stamp(self) -> object:
+        return super().stamp(), self._stored
+
+    def keep(self) -> None:
+        try:
+            if self._saved() != self._stored:
+                with self._changing():
+                    pass
+        finally:
+            super().keep()
+
+    def lock(self) -> None:
+        with changing_files(self._database) as cursor, super()._changing():
+            self._take(cursor)
+            store_tokens(cursor, Saved(LOCKED_VERSION, tuple(self.records())))
+            notify(cursor, TOKENS)
+        super().lock()
+
+    def _is_own(self, record: Record) -> bool:
+        """A token without an owner may be that of a tracker of an earlier release."""
+        return bool(record.owner) and record.owner == self.owner
+
+    def _save_change(self) -> None:
+        with suppress(DiskError):  # `keep` tries again, and reports it
+            self._save()
+
+    def _take(self, cursor: Cursor) -> bool:
+        """Take over the tokens of the database. Returns whether it has lost something: it was a
+        replica that was behind, or an earlier release has written it."""
+        content = stored_file(cursor, TOKENS_FILE)
+        self.is_locked |= stored_file(cursor, STATE_FILE) is not None
+        self._stored = parse_saved(content, "the database's list of tokens") if content else None
+        if self._stored is None:
             return False
-        in_database = _tokens_decoder.decode(content).tokens
+        in_database = self._stored.tokens
         known = {record.id: record for record in self._tokens.records()}
-        records = tuple(_ended_as(token, known.get(token.id)) for token in in_database)
+        records = tuple(_completed(token, known.get(token.id)) for token in in_database)
         self._ended += [
             token.id for token in records if token.revoked_s and not _was_revoked(known, token)
         ]
@@ -170,20 +214,30 @@ class SharedVault(Vault):
     def _changing(self) -> Iterator[None]:
         with changing_files(self._database) as cursor:
             with super()._changing():
-                self._take(stored_file(cursor, TOKENS_FILE))
+                self._take(cursor)
                 yield
-            saved = Saved(FORMAT_VERSION, tuple(self._tokens.records()))
-            store_file(cursor, TOKENS_FILE, msgspec.json.encode(saved))
+            saved = self._saved()
+            store_tokens(cursor, saved)
             notify(cursor, TOKENS)
+        self._stored = saved
 
 
-def _ended_as(record: Record, known: Record | None) -> Record:
-    """A record of the database, unless the token has ended since."""
-    if known is None or known.verifier != record.verifier:
+def _completed(record: Record, known: Record | None) -> Record:
+    """A record of the database, with what this tracker knows besides: that the token has ended or
+    was used since, and the fields that an earlier release has dropped. No field that is set ever
+    returns to its default."""
+    if known is None or known == record or known.verifier != record.verifier:
         return record
-    is_used_more = (known.joined, bool(known.used_s)) > (record.joined, bool(record.used_s))
-    revoked_s = record.revoked_s or known.revoked_s
-    return msgspec.structs.replace(known if is_used_more else record, revoked_s=revoked_s)
+    fields = {
+        field.name: getattr(known, field.name)
+        for field in msgspec.structs.fields(Record)
+        if getattr(record, field.name) == field.default
+    }
+    if known.joined > record.joined:
+        fields["joined"] = known.joined
+        if not record.used_s:
+            fields["used_from"] = known.used_from
+    return msgspec.structs.replace(record, **fields)
 
 
 def _was_revoked(known: dict[str, Record], record: Record) -> bool:

@@ -7,6 +7,8 @@ from pathlib import Path
 
 from strew.errors import ConfigurationError
 from strew.fleet_key import FleetKey
+from strew.security.fleet_state import TOKENS_FILE
+from strew.security.vault import parse_saved
 from strew.settings.config import FLEET_KEY_FILE
 from strew.settings.setting import parse_database
 from strew.telemetry.recording import Recording, decode_recording, encode_recording
@@ -15,6 +17,7 @@ from strew.tracker.postgres.shared_files import (
     FLEET,
     changing_files,
     store_file,
+    store_tokens,
     stored_file,
     write_audit,
     write_recording,
@@ -56,7 +59,10 @@ class DatabasePlace:
                     )
                 store_file(cursor, FLEET, mark)
             for name, content in files.items():
-                store_file(cursor, name, content)
+                if name == TOKENS_FILE:
+                    store_tokens(cursor, parse_saved(content, name))
+                else:
+                    store_file(cursor, name, content)
 
     def recordings(self) -> Iterator[Recording]:
         with self._database.transaction() as cursor:

@@ -1,0 +1,83 @@
+"""Keeps `tokens.json`, `admin.token` and `fleet.state` as the running process needs them.
+
+The files may be deleted or damaged, the disk may have been full when they changed, and a token may
+have ended. So they are compared with the process all the time, and written again.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Never
+
+from strew.agent.trust.protection import Protection
+from strew.api.server.gate import Gate
+from strew.errors import StrewError
+from strew.logs import Logger
+from strew.security.fleet_state import STATE_FILE, TOKENS_FILE, keep_state
+from strew.security.vault import ADMIN_FILE, Vault
+from strew.settings.settings import Settings
+from strew.tasks import in_thread, next_beat
+
+LOOK_EVERY_S = 2.0
+"""How often the files are checked, by three `stat` calls. Higher: a lost admin token stays valid
+for longer."""
+
+_log = Logger(__name__)
+
+
+class TokenKeeper:
+    """The keeper of a long-running process, whose `gate` checks the tokens of `vault`."""
+
+    def __init__(
+        self, settings: Settings, vault: Vault, gate: Gate, protection: Protection
+    ) -> None:
+        self._folder = settings.data_folder
+        self._saves_state = settings.tls_cert is None
+        """Hand-made certificates lock only the process, and earlier releases can use them too."""
+        self._vault = vault
+        self._gate = gate
+        self._protection = protection
+
+    async def run(self) -> Never:
+        """Keep the files until cancelled. Each error is logged once."""
+        kept: object = None
+        logged = ""
+        while True:
+            found = self._look()
+            if found != kept:
+                try:
+                    await self._keep()
+                except StrewError as error:
+                    if str(error) != logged:
+                        _log.error("cannot save tokens or state, trying again", reason=str(error))
+                    logged = str(error)
+                else:
+                    kept, logged = found, ""
+            await next_beat(LOOK_EVERY_S)
+
+    def _look(self) -> object:
+        """A value that changes whenever a file may have to be written."""
+        stamps = [_stamp(self._folder / name) for name in (TOKENS_FILE, ADMIN_FILE, STATE_FILE)]
+        return stamps, self._protection.state, self._vault.stamp()
+
+    async def _keep(self) -> None:
+        """Raises StrewError if a file cannot be written. The others are tried all the same."""
+        vault, gate, state = self._vault, self._gate, self._protection.state
+        live = [each.id for each in vault.records() if each.is_owners and not each.revoked_s]
+        vault.is_locked |= self._saves_state and state == "locked"
+        try:
+            await in_thread(vault.keep)
+        finally:
+            for record in map(vault.record, live):
+                if record is not None and record.revoked_s:
+                    gate.end_streams(record.id)
+            if self._saves_state and state != "clear" and state == self._protection.state:
+                keep_state(self._folder, state)  # on the loop, like every other writer of the file
+
+
+def _stamp(path: Path) -> tuple[int, ...]:
+    try:
+        found = path.stat()
+    except OSError:
+        return ()
+    return found.st_ctime_ns, found.st_size, found.st_ino
