@@ -92,7 +92,8 @@ def test_a_folder_that_the_last_release_has_locked_is_closed_at_the_start(virtua
 
 def test_hand_made_certificates_close_no_folder(virtual: World, tmp_path: Path) -> None:
     files = Issuer(tmp_path / "ca").files("serve")
-    tracker = Host(virtual, "tracker").start("serve", *shown(files))
+    tracker = Host(virtual, "tracker")
+    tracker.start("serve", "--profile=strict", f"--tls-ca={files.ca}", *shown(files))
     time.sleep(5)
     assert (version_of(tracker), tracker.state) == (1, "encrypted")
 
