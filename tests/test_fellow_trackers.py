@@ -108,6 +108,7 @@ def test_a_lock_makes_the_authority_of_trackers_that_join_each_other(
 ) -> None:
     first, second, one, *_ = computers
     key, signer = "ab" * 32, first.data / "publisher.key"
+    first.env["STREW_FLEET_KEY"] = second.env["STREW_FLEET_KEY"] = key
     first.serve(f"--join={BOTH}", STREW_FLEET_KEY=key)
     assert "may have the authority" in first.admin("lock", code=5)
     second.serve(f"--join={BOTH}", f"--sign-with={signer}", STREW_FLEET_KEY=key)

@@ -146,7 +146,7 @@ def test_a_node_gets_back_what_it_can_prove_and_names_what_it_cannot(
     one.stop()
     for name in ("tls/own.key", "fleet.key"):
         (one.data / name).rename(one.data / "aside")
-        assert name in one.run(*one.node_words(), code=3)
+        assert name in one.run(*one.node_words(), code=9)
         (one.data / "aside").rename(one.data / name)
     (one.data / "tls/own.key").unlink()
     one.node(STREW_JOIN_TOKEN=tracker.token())
@@ -161,7 +161,7 @@ def test_a_tracker_that_has_lost_a_secret_names_it_and_does_not_start(
     tracker.stop()
     for name in ("authority.key", "publisher.key", "fleet.key"):
         (tracker.data / name).rename(tracker.data / "aside")
-        assert f"has lost '{tracker.data / name}'" in tracker.admin("serve", code=3)
+        assert f"has lost '{tracker.data / name}'" in tracker.admin("serve", code=9)
         (tracker.data / "aside").rename(tracker.data / name)
     tracker.serve()
     (tracker.data / "authority.key").unlink()

@@ -274,7 +274,7 @@ class Process:
                 holding,
                 trackers,
                 self.clients,
-                self._issuers,
+                partial(issuers_in, self.names, self.identity.node),
                 self._is_locked,
             )
         self.keeper = IdentityKeeper(
@@ -314,11 +314,6 @@ class Process:
             await self._establish()
         except UnavailableError as error:
             _log.warning("a new token pins no authority", reason=error.message, hint=error.hint)
-
-    def _issuers(self) -> list[Address]:
-        """The trackers at which to renew: those of the settings, then the recorded ones."""
-        recorded = issuers_in(self.names, self.identity.node)
-        return list(dict.fromkeys((*self.settings.join, *recorded)))
 
     def _connect_metrics(self) -> None:
         """What is read when somebody scrapes."""
@@ -605,10 +600,10 @@ class Process:
 
         def unheard() -> list[NodeClient]:
             """A node gets the key from the tracker that it listens to, and else from any other."""
-            if self.tracker is not None:
-                return [client_at(address) for address in self._issuers()]
-            recorded = [] if self.trackers.is_listening else issuers_in(self.names, "")
-            return [client_at(address) for address in recorded if address not in self.settings.join]
+            joined = self.settings.join
+            recorded = [] if self.trackers.hears_others else issuers_in(self.names, "")
+            others = [address for address in recorded if address not in joined]
+            return list(map(client_at, (*joined, *others) if self.tracker is not None else others))
 
         if self.issuer is not None:
             turning.make_with(self.issuer)
@@ -806,6 +801,8 @@ class Process:
     def _why_not_ready(self) -> str:
         if self.node is None:
             return "starting"
+        if (obstacle := self.keeper.obstacle()) is not None:
+            return obstacle.message
         return "refused by the fleet" if self.trackers.is_denied else ""
 
     def _anchors(self) -> tuple[str, ...]:

@@ -167,7 +167,7 @@ def shake_hands(credentials: TlsCredentials) -> None:
     """A node meets another one with the same files."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = credentials.keyring.client.wrap_bio(to_client, to_server)
-    server = credentials.server.wrap_bio(to_server, to_client, server_side=True)
+    server = credentials.keyring.server.wrap_bio(to_server, to_client, server_side=True)
     for end in (client, server, client, server):
         with contextlib.suppress(ssl.SSLWantReadError):
             end.do_handshake()

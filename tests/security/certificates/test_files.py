@@ -52,12 +52,12 @@ def test_a_disk_that_fails_costs_no_key_and_no_eviction(
     def fail(*_: object, **__: object) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    path, holding = tmp_path / "authority.key", Holding(tmp_path)
+    path, holding, unread = tmp_path / "authority.key", Holding(tmp_path), Holding(tmp_path)
     authority = Authority.in_file(path, "fleet")
     before = path.read_bytes(), holding.key()
     with monkeypatch.context() as patch:
         patch.setattr(os, "lstat", fail)
-        for work in (lambda: Authority.in_file(path, "fleet"), authority.evicted, holding.key):
+        for work in (lambda: Authority.in_file(path, "fleet"), authority.evicted, unread.key):
             with pytest.raises(DiskError, match="Input/output error"):
                 work()
     assert (path.read_bytes(), holding.key()) == before

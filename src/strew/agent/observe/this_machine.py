@@ -64,7 +64,6 @@ class ThisMachine:
             trusts=keys if is_listed else (),
             wire=self._protection.state,
             certified=self._protection.is_certified,
-            takes_successor=True,
         )
 
     def _read_disks(self) -> None:

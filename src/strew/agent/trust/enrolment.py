@@ -40,7 +40,7 @@ _log = Logger(__name__)
 
 
 class Enrolled:
-    """See the module. `issuers` gives the addresses to ask."""
+    """See the module. `recorded` gives the addresses of the recorded issuers."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class Enrolled:
         holding: Holding,
         trackers: Trackers,
         clients: Clients,
-        issuers: Callable[[], Sequence[Address]],
+        recorded: Callable[[], Sequence[Address]],
         is_locked: Callable[[], bool],
     ) -> None:
         self._settings = settings
@@ -59,7 +59,8 @@ class Enrolled:
         self._holding = holding
         self._trackers = trackers
         self._clients = clients
-        self._issuers = issuers
+        self._recorded = recorded
+        self._knows_issuer = False
         self._is_locked = is_locked
         self._streams = 0
         """How many event streams had been opened at the last request."""
@@ -87,7 +88,11 @@ class Enrolled:
         self._holding.save()
 
     def has_news(self) -> bool:
-        """Whether a tracker was reached anew, or none has let this node listen for a while."""
+        """Whether a tracker was reached anew, none has let this node listen for a while, or the
+        fleet has got its first authority."""
+        if self._holding.pem is None and not self._knows_issuer and self._recorded():
+            self._knows_issuer = True
+            return True
         if self._trackers.hears_others:
             self._listened_s = clocks.monotonic_s()
         since_s = self._listened_s if self._holding.has_key else None
@@ -109,7 +114,7 @@ class Enrolled:
         is_moved = certified is not None and certified.zone != self._settings.zone
         errors: list[StrewError] = []
         if is_own and (is_locked or not is_moved):
-            for address in self._issuers():
+            for address in dict.fromkeys((*self._settings.join, *self._recorded())):
                 try:
                     async with self._client(address) as client:
                         await renew(client, holding)

@@ -133,11 +133,13 @@ class Locking:
                 hint="run 'strew lock' first, at a tracker",
             )
         self._custody.require_replaceable()
-        reason = "runs a version that cannot take a new authority: upgrade it"
+        # released versions cannot follow, and their requests for certificates have no host name
+        able = {each.node for each in await in_thread(self._custody.holders.all) if each.name}
+        reason = "has not shown a version that can take a new authority: upgrade and start it"
         shut_out = tuple(
-            ShutOut("machine", node.machine.name or node.id[:12], node.host, reason)
+            ShutOut("machine", _name_of(node), node.host, reason)
             for node in await self._machines()
-            if node.machine is not None and not node.machine.takes_successor
+            if node.id not in able and (node.machine is not None or node.away_s)
         )
         is_replaced = not request.dry_run and (request.force or not shut_out)
         if is_replaced:
@@ -188,8 +190,7 @@ class Locking:
     ) -> Iterator[ShutOut]:
         for node in nodes:
             if node.id != self._peer and (reason := _obstacle(node, signer, enrolled)):
-                name = node.machine.name if node.machine is not None else ""
-                yield ShutOut("machine", name or node.id[:12], node.host, reason)
+                yield ShutOut("machine", _name_of(node), node.host, reason)
         for host, program, way in self._callers.shut_out(clocks.monotonic_s(), _up_s(nodes)):
             yield ShutOut("client", program, host, _CLIENTS[way])
         for token in self._vault.records() if self._vault is not None else ():
@@ -202,6 +203,10 @@ class Locking:
             if signer.id not in trust.signers(record):
                 reason = "is signed only with the fleet key: push it again, to the tracker"
                 yield ShutOut("version", record.reference, "", reason)
+
+
+def _name_of(node: NodeReport) -> str:
+    return (node.machine.name if node.machine is not None else "") or node.id[:12]
 
 
 def _lacks_pin(token: Record) -> bool:

@@ -158,8 +158,6 @@ class MachineFacts(msgspec.Struct, frozen=True, kw_only=True):
     versions."""
     certified: bool = False
     """Whether it has a certificate of its own."""
-    takes_successor: bool = False
-    """Whether it can follow its fleet to a new authority, which released versions cannot."""
     plain_payload: bool = False
     """Whether it exchanges chunks unencrypted with others that do."""
     addresses: Hosts = ()
