@@ -93,7 +93,7 @@ class Computer:
     @property
     def certified(self) -> Certified:
         holding = Holding(self.data)
-        assert holding.certified is not None and holding.is_valid(), self.lines
+        assert holding.certified is not None and holding.is_valid(), "\n".join(self.lines)
         return holding.certified
 
     def said(self, text: str) -> bool:

@@ -55,7 +55,7 @@ def test_a_second_tracker_carries_a_locked_fleet_after_the_first_has_died(
     first.service.kill()
     for day in range(0, 15, 5):
         push(ci, day, one)
-        skip(5 * DAY_S, *computers)
+        skip(5 * DAY_S, computers)
         time.sleep(25)
     assert "revoked" in ci.run("rm", "app:0", f"--at={SECOND}", STREW_TOKEN=revoked, code=6)
     second.stop()
@@ -121,7 +121,7 @@ def test_a_lock_makes_the_authority_of_trackers_that_join_each_other(
         first.data / "authority.key"
     ).read_bytes()
     computers[locker].service.kill()
-    skip(8 * DAY_S, *computers)
+    skip(8 * DAY_S, computers)
     time.sleep(20)
     push(computers[1 - locker], 1, one, STREW_FLEET_KEY=key)
 
@@ -157,6 +157,7 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     second.stop()
 
     off.node()
+    time.sleep(15)
     assert authority_of(off) == authority_of(first)
     push(ci, 3, one, off)
     shutil.rmtree(second.data)

@@ -27,9 +27,9 @@ def lock(tracker: Computer, *nodes: Computer) -> None:
     time.sleep(2)
 
 
-def skip(seconds: float, *together: Computer) -> None:
-    for computer in together:
-        computer.machine.skip(seconds)
+def skip(seconds: float, computers: list[Computer]) -> None:
+    for machine in computers[0].world.network.machines.values():
+        machine.skip(seconds)
 
 
 def readiness(computer: Computer, port: int = 7301) -> int:
@@ -48,7 +48,7 @@ def test_a_tracker_with_a_full_disk_renews_from_memory(computers: list[Computer]
     before = (tracker.data / "tls/own.pem").read_bytes()
     tracker.machine.disk.size_bytes = used_bytes(tracker.machine) // 2
     for _ in range(3):
-        skip(5 * DAY_S, *computers)
+        skip(5 * DAY_S, computers)
         time.sleep(15)
     assert (tracker.data / "tls/own.pem").read_bytes() == before and one.certified
     assert tracker.said("certificate in trouble") and readiness(tracker, 7300) == 200
@@ -57,7 +57,7 @@ def test_a_tracker_with_a_full_disk_renews_from_memory(computers: list[Computer]
     tracker.machine.disk.size_bytes = None
     tracker.serve()
     tracker.machine.disk.size_bytes = used_bytes(tracker.machine) // 2
-    skip(5 * DAY_S, *computers)
+    skip(5 * DAY_S, computers)
     time.sleep(3)
     tracker.machine.disk.size_bytes = None
     time.sleep(3)
@@ -95,7 +95,7 @@ def test_an_ended_credential_keeps_the_machines_of_a_clock_that_was_ahead(
     time.sleep(10)
     tracker.admin("lock")
     tracker.admin("token", "revoke", token[:16])
-    skip(6 * DAY_S, *computers)
+    skip(6 * DAY_S, computers)
     time.sleep(15)
     push(tracker, 1, one)
 
@@ -110,7 +110,7 @@ def test_a_restored_tracker_evicts_whom_it_has_let_in_with_a_revoked_token(
     tracker.stop()
     backup = shutil.copytree(tracker.data, tracker.data.with_name("backup"))
     tracker.serve()
-    skip(100, *computers)
+    skip(100, computers)
     time.sleep(5)
     tracker.admin("token", "revoke", token[:16])
     for computer in (tracker, one):

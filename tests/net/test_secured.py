@@ -310,7 +310,7 @@ async def pair(issuer: Issuer) -> AsyncIterator[Pair]:
     loop = asyncio.get_running_loop()
     one, other = Recorder(), Recorder()
     server = await loop.create_server(
-        lambda: SecuredTransport(issuer.credentials("a").server, one, server_side=True),
+        lambda: SecuredTransport(issuer.credentials("a").keyring.server, one, server_side=True),
         *("127.0.0.1", 0),
     )
     context = issuer.credentials("b").keyring.client

@@ -54,7 +54,9 @@ class Line:
         if tls is None:
             self.sender = ChunkSender(loop, self.near, self.buckets, self.report, self.lost.append)
         else:
-            self._tls = tls.credentials("far").met.wrap_bio(self._incoming, self._outgoing)
+            self._tls = tls.credentials("far").keyring.client.wrap_bio(
+                self._incoming, self._outgoing
+            )
 
     @classmethod
     async def opened(cls, tls: Issuer | None, rate: float | None = None) -> Line:
@@ -64,7 +66,7 @@ class Line:
             return line
         loop = asyncio.get_running_loop()
         begun = Begun()
-        near = SecuredTransport(tls.credentials("near").server, begun, server_side=True)
+        near = SecuredTransport(tls.credentials("near").keyring.server, begun, server_side=True)
         await loop.connect_accepted_socket(lambda: near, line.near)
         while True:
             try:

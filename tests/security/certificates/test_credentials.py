@@ -20,6 +20,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from strew.errors import ConfigurationError
 from strew.security.certificates.credentials import TlsCredentials, load
 from strew.security.certificates.files import write_private, write_public
+from strew.security.certificates.identity import is_due
 from strew.security.certificates.pem import TlsFiles
 from tests.security.certificates.issued import WEEK_S, Issuer, company, utc
 
@@ -41,8 +42,9 @@ def test_good_files_make_contexts_that_want_certificates_and_tls_1_3(issuer: Iss
 
 def test_it_is_renewed_at_two_thirds_of_its_life(issuer: Issuer) -> None:
     found = load(issuer.files("box"), utc())
-    left_s = found.ends_s - found.renew_at_s
-    assert left_s == pytest.approx((WEEK_S + 300) / 3, abs=1)
+    due_s = WEEK_S - (WEEK_S + 300) / 3
+    assert not is_due(found.certificate, utc(due_s - 60))
+    assert is_due(found.certificate, utc(due_s + 1))
 
 
 def spoil_mode(files: TlsFiles, issuer: Issuer) -> TlsFiles:

@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from strew.agent.trust.custody import Custody
     from strew.security.certificates.issuing import Issuer
 
-ENROL_LOOKS, ENROL_LOOK_S = 14, 0.5
-"""A lock that has made the authority waits up to 7 s for the machines to enrol. A command waits
+ENROL_WITHIN_S, ENROL_LOOK_S = 7.0, 1.0
+"""A lock that has made the authority waits this long for the machines to enrol. A command waits
 10 s for its answer."""
 
 _CLIENTS: dict[Way, str] = {
@@ -119,9 +119,11 @@ class Locking:
     async def _first_authority(self) -> None:
         """Make an authority if the fleet has none, and give its machines the time to enrol."""
         await self._establish()
-        for _ in range(ENROL_LOOKS if self._issuer is not None else 0):
+        end_s = clocks.monotonic_s() + ENROL_WITHIN_S
+        while self._issuer is not None and clocks.monotonic_s() < end_s:
             await asyncio.sleep(ENROL_LOOK_S)
-            machines = [node.machine for node in self._fleet.nodes() if node.machine]
+            nodes = await self._fleet.deployments(self._clients)
+            machines = [node.machine for node in nodes if node.machine is not None]
             if all(machine.certified or not machine.wire for machine in machines):
                 return
 

@@ -19,14 +19,12 @@ from strew.agent.data_folder import TRACKER_FILE, open_guard, open_tracker, peer
 from strew.agent.fleet.tracker_copies import TrackerCopies
 from strew.agent.process import Process, open_process
 from strew.agent.supervision import is_restarting, supervised
-from strew.agent.trust.custody import Custody, make_authority, require_secrets
 from strew.agent.trust.issuers import issuers_in
 from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import Trusting, open_trusting
 from strew.api.formats.values import ProbeRequest
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import join_as_tracker
-from strew.cli.inputs.enrolment import restore_id
 from strew.cli.inputs.flags import (
     ConfigFlags,
     FleetFlags,
@@ -73,7 +71,8 @@ from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import in_detached_thread, in_thread, next_beat
 
-if TYPE_CHECKING:  # the driver is an extra
+if TYPE_CHECKING:  # slow to import, and the driver is an extra
+    from strew.agent.trust.custody import Custody
     from strew.tracker.postgres.database import Database
 
 app = command_app(
@@ -119,7 +118,6 @@ async def _serve(source: SettingsSource, out: Output) -> int:
     folder = settings.data_folder
     disk = await in_thread(DiskStore, folder, keep_free=settings.keep_free)
     try:
-        await in_thread(restore_id, settings)
         await join_as_tracker(dataclasses.replace(found, settings=settings))
         async with _database(settings) as database:
             key = await in_thread(_shared_key, settings, database)
@@ -275,6 +273,8 @@ async def _warn_of_other_signers(
 
 def _custody(settings: Settings, database: Database | None) -> Custody:
     """The authority of this tracker. Raises ConfigurationError or DiskError."""
+    from strew.agent.trust.custody import Custody
+
     folder = settings.data_folder
     if database is None:
         return Custody(settings, peer_id_in(folder), Holders(folder))
@@ -286,6 +286,8 @@ def _custody(settings: Settings, database: Database | None) -> Custody:
 
 def _shared_key(settings: Settings, database: Database | None) -> FleetKey:
     """The fleet key. Trackers on one database have the same one, and sign with the same key."""
+    from strew.agent.trust.custody import make_authority, require_secrets
+
     if database is None:
         require_secrets(settings)
         return serving_key(settings)

@@ -85,9 +85,10 @@ async def join_as_tracker(found: Configuration) -> None:
     """Get what the data folder of a tracker lacks from the trackers of --join: with its join token
     at its first start, and later with its certificate. A tracker that was given the signing key by
     hand also starts without them, and may have a token for nodes. Raises StrewError."""
-    from strew.cli.inputs.enrolment import copy_secrets, enrolled
+    from strew.cli.inputs.enrolment import copy_secrets, enrolled, restore_id
 
     settings = found.settings
+    restore_id(settings)
     token, folder = settings.join_token, settings.data_folder
     can_sign = settings.sign_with is not None or is_there(folder / PUBLISHER_FILE)
     is_by_hand = (settings.tls_cert, settings.tls_issuer, settings.state) != (None,) * 3
