@@ -1,12 +1,15 @@
-"""`strew push --wait --deadline` outlasts a link that is away, wherever that link is."""
+"""`strew push --wait --deadline` outlasts a link that is away, wherever that link is, and any
+push the restart of its tracker."""
 
+import random
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.cli.processes import until
-from tests.test_locking import FIRST, with_key
+from tests.test_locking import FIRST, Host, with_key
 from tests.virtual.machines import Site
 
 pytestmark = pytest.mark.virtual
@@ -68,3 +71,42 @@ def test_a_link_may_go_while_the_hook_runs(virtual, layout, has_deadline, hook_c
     done = first.push(1, "--expect=1", *["--deadline=3m"] * has_deadline)
     assert done.code == (0 if has_deadline and not hook_code else 8), done.final
     assert (time.monotonic() - began_s > 80) == has_deadline
+
+
+@pytest.mark.parametrize("is_locked", [pytest.param(False, marks=pytest.mark.long), True])
+def test_no_push_fails_while_the_only_tracker_restarts(virtual, is_locked):
+    """Each upload takes 2 s. The tracker stops 4 s after the first has begun, for 12 s."""
+
+    def push(number, after_s):
+        time.sleep(after_s)
+        (builder.home / f"file-{number}").write_bytes(random.Random(number).randbytes(100_000))
+        flags = ["--rate-up=50kB", "--pack=never", *["--wait"] * (number % 2)]
+        return builder.run("push", f"file-{number}", f"secret-app:{number}", *flags)
+
+    tracker = Host(virtual, "tracker").start("serve")
+    Host(virtual, "node", STREW_JOIN_TOKEN=tracker.token("join")).join()
+    builder = Host(virtual, "builder", STREW_TOKEN=tracker.token("publish"))
+    if is_locked:
+        tracker.result("lock")
+    moments_s = (0, 1.5, 2, 2.5, 3, 3.9, 3.99, 4, 4.01, 5, 10, 15.9, 16.01, 17)
+    with ThreadPoolExecutor(len(moments_s)) as pool:
+        pushes = [pool.submit(push, *each) for each in enumerate(moments_s)]
+        time.sleep(4)
+        tracker.stop()
+        time.sleep(12)
+        tracker.start()
+        ended = [each.result() for each in pushes]
+    assert [done.final for done in ended if done.code] == []
+    assert "trying again for 60 s" in ended[4].out and "trying again for 20 s" in ended[9].out
+    assert len(builder.result("ls")["names"]) == len(moments_s)
+
+
+@pytest.mark.parametrize("command", ["push file", "activate", "rollback", "rm", "forget"])
+def test_a_command_that_changes_something_waits_only_for_the_time_of_a_restart(virtual, command):
+    host = with_key(virtual, "first")
+    (host.home / "file").write_text("content")
+    for at, waits_s in ((FIRST, 20), ("127.0.0.1:7399", 0)):
+        began_s = time.monotonic()
+        done = host.run(*command.split(), "app:1", f"--at={at}")
+        assert (done.code, done.out.count("trying again for 20 s")) == (5, bool(waits_s))
+        assert waits_s <= time.monotonic() - began_s < waits_s + 2

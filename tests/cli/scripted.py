@@ -145,7 +145,7 @@ class Tracker(NodeClient):
         self._clock.now_s = now_s
 
         @asynccontextmanager
-        async def connected(*_: object) -> AsyncIterator[NodeClient]:
+        async def connected(*_: object, **__: object) -> AsyncIterator[NodeClient]:
             yield self
 
         folder = "push" if words[0] == "push" else "release"

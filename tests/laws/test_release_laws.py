@@ -437,7 +437,7 @@ def run_seeds(
         return work(*arguments)
 
     @contextlib.asynccontextmanager
-    async def connected(*_: object) -> AsyncIterator[World]:
+    async def connected(*_: object, **__: object) -> AsyncIterator[World]:
         yield worlds[-1]
 
     async def run(seed: int) -> None:

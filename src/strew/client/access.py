@@ -1,4 +1,8 @@
-"""How a download reaches a fleet: with the fleet key, or with only a token for reading."""
+"""How a command that moves chunks reaches a fleet: with the fleet key, or with only a token.
+
+Peers prove the fleet key to each other, so a tracker lends it to the holder of a publish token. It
+is kept only in memory. With any other token, chunks come over HTTP.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +19,17 @@ from strew.api.client.connection import CONNECT_WITHIN_S, NoAnswerError
 from strew.api.formats.values import NodeSnapshot
 from strew.client.connection import connected, trackers_of
 from strew.client.keyring import tls_for
-from strew.client.machine.key_lookup import fleet_key
+from strew.client.machine.key_lookup import key_unless_token
 from strew.client.machine.local_nodes import nodes_here
+from strew.client.output.text import one_line
 from strew.content.reference import Address, Reference
-from strew.errors import ConfigurationError, DatabaseAwayError, DeniedError, StrewError
+from strew.errors import (
+    ConfigurationError,
+    DatabaseAwayError,
+    DeniedError,
+    NotFoundError,
+    StrewError,
+)
 from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.settings.settings import Settings
@@ -29,10 +40,45 @@ SILENT_S: Final = 60.0
 """How long this machine answers in place of trackers that have not answered in time. Lower: a
 program that opens many files waits more often; higher: it learns later that a tag has moved."""
 
+LENT_S: Final = 60.0
+"""How long a program reuses a tracker's answer about the fleet key. Lower: more requests; higher:
+it notices later that its token was revoked."""
+
 _T = TypeVar("_T")
+
+_lent: BoundedMap[tuple[object, ...], tuple[float, FleetKey | str]] = BoundedMap(64)
+"""By token and trackers: until when an answer holds, and the key or the reason for its lack."""
 
 _silent: BoundedMap[tuple[Address, ...], tuple[float, StrewError]] = BoundedMap(64)
 """Until when these trackers are asked last, and their error."""
+
+
+async def member_key(settings: Settings, tracker: NodeClient, purpose: str) -> FleetKey:
+    """The fleet key of a command that has to be a node: its own, or the one that the tracker lends
+    it. Raises ConfigurationError, which names the `purpose`, if it gets none."""
+    key = key_unless_token(settings, *settings.at) or await _lent_by(tracker, settings)
+    if isinstance(key, str):
+        raise ConfigurationError(
+            f"a token with role publish is needed {purpose}: {one_line(key)}",
+            hint="'strew token new --role publish' makes one; or also set STREW_FLEET_KEY",
+        )
+    return key
+
+
+def _last_lent(settings: Settings) -> FleetKey | str | None:
+    until_s, answer = _lent.get((settings.token, *settings.at), (0.0, None))
+    return answer if clocks.monotonic_s() < until_s else None
+
+
+async def _lent_by(tracker: NodeClient, settings: Settings) -> FleetKey | str:
+    """The fleet key for the token of the settings, or the reason why it gets none."""
+    if (answer := _last_lent(settings)) is None:
+        try:
+            answer = await tracker.fleet_key()
+        except NotFoundError:
+            answer = f"{tracker.address} runs an earlier version of strew, where no token is enough"
+        _lent[settings.token, *settings.at] = clocks.monotonic_s() + LENT_S, answer
+    return answer
 
 
 @dataclass(slots=True)
@@ -47,6 +93,8 @@ class Access:
     """Keeps the connection to the tracker open for later requests."""
     void_key: FleetKey | None = None
     """The former `key`, once a locked fleet has given no certificate for it."""
+    is_lent: bool = False
+    """Whether the `key` is from `borrow_key`."""
     _kept: NodeClient | None = field(default=None, init=False, compare=False)
 
     @classmethod
@@ -54,24 +102,46 @@ class Access:
         """The access to the fleet of a reference. Raises ConfigurationError if there is neither a
         key nor a token."""
         settings = structs.replace(settings, at=trackers_of(settings, reference))
-        try:
-            return cls(settings, fleet_key(settings, *settings.at))
-        except ConfigurationError:
-            if settings.token and settings.fleet_key is None:
-                return cls(settings, None)
-            raise
+        return cls(settings, key_unless_token(settings, *settings.at))
+
+    @property
+    def own_key(self) -> FleetKey | None:
+        """The key, unless it is lent. A lent key serves only to reach other machines: the tracker
+        is still shown the token, and the same signatures count as without a key."""
+        return None if self.is_lent else self.key
+
+    async def borrow_key(self) -> None:
+        """Take the fleet key from a tracker, if there is only a token and it allows that. During an
+        outage the access stays without it. Raises DeniedError if the token is refused."""
+
+        async def none(outage: StrewError) -> str:
+            return outage.message
+
+        if self.key is None and self.void_key is None:
+            answer = _last_lent(self.settings)
+            if answer is None:
+                answer = await self.ask(lambda tracker: _lent_by(tracker, self.settings), none)
+            if isinstance(answer, FleetKey):
+                self.key, self.is_lent = answer, True
+
+    async def require_key(self, purpose: str) -> FleetKey:
+        """The fleet key, also if it has to be lent. Raises as `member_key`."""
+        if self.key is None:
+            self.key = await self.ask(lambda tracker: member_key(self.settings, tracker, purpose))
+            self.is_lent = True
+        return self.key
 
     @property
     def fleet(self) -> str:
         """Tells this fleet from others in the records of this machine."""
-        if (key := self.key or self.void_key) is not None:
+        if (key := self.own_key or self.void_key) is not None:
             return key.fingerprint()
         return ",".join(sorted(map(str, self.settings.at)))
 
     @asynccontextmanager
     async def tracker(self) -> AsyncIterator[NodeClient]:
         """A client of the first tracker that answers."""
-        connecting = connected(self.settings, by_token=self.key is None)
+        connecting = connected(self.settings, by_token=self.own_key is None)
         if self.keeper is None:
             async with connecting as client:
                 yield client
@@ -109,11 +179,11 @@ class Access:
                 result = await work(client)
             except DeniedError as error:
                 others = tuple(at for at in self.settings.at if at != client.address)
-                if self.key is not None or not others:
+                if self.own_key is not None or not others:
                     raise
                 refusal = error
             else:
-                if self.key is not None and client.lacks_certificate:
+                if self.own_key is not None and client.lacks_certificate:
                     self.key, self.void_key = None, self.key
                 return result
         try:

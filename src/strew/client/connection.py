@@ -6,30 +6,41 @@ take as long as most commands (tests/cli/test_start.py)."""
 from __future__ import annotations
 
 import asyncio
+import math
 import secrets
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, NamedTuple
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import aiohttp
 import msgspec
 
 from strew import clocks
 from strew.api.client.client import NodeClient
+from strew.api.client.connection import NoAnswerError
 from strew.api.client.failover import FailoverClient, TrackerChoice
+from strew.client.fleet import waiting
 from strew.client.keyring import tls_for
-from strew.client.machine.data_folders import is_loopback
-from strew.client.machine.key_lookup import fleet_key
+from strew.client.machine.data_folders import folders_listening_at, is_loopback
+from strew.client.machine.key_lookup import fleet_key, key_unless_token
 from strew.client.output.text import short_id
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Link, Name, Reference
-from strew.errors import ConfigurationError, DeadlineExceededError, IntegrityError, UsageError
+from strew.errors import (
+    ConfigurationError,
+    DeadlineExceededError,
+    IntegrityError,
+    StrewError,
+    UnavailableError,
+    UsageError,
+)
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.paths import small_socket
 from strew.protocol.publication import Publication
 from strew.settings.config import Configuration
-from strew.settings.settings import Settings
+from strew.settings.settings import TRACKER_PORT, Settings
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
@@ -38,6 +49,8 @@ if TYPE_CHECKING:
     from strew.api.client.connection import ClientTls
     from strew.api.client.negotiating import Negotiator
     from strew.client.output.listener import Listener
+
+_T = TypeVar("_T")
 
 
 class Found(NamedTuple):
@@ -60,13 +73,19 @@ def trackers_of(settings: Settings, reference: Reference | None) -> tuple[Addres
 
 @asynccontextmanager
 async def connected(
-    settings: Settings, reference: Reference | None = None, *, by_token: bool = False
+    settings: Settings,
+    reference: Reference | None = None,
+    *,
+    by_token: bool = False,
+    waits: Listener | None = None,
 ) -> AsyncIterator[NodeClient]:
     """A client for the process that knows `reference`, with the access token of --token if given.
-    Of several the first that answers, and another one if it dies. Raises ConfigurationError if no
-    fleet key is found, unless it is `by_token` alone."""
+    Of several the first that answers, and another one if it dies. Raises ConfigurationError if
+    there is neither a fleet key nor a token; `by_token` leaves out the key.
+
+    A command that `waits` outlasts the restart of its tracker, and says so to that listener."""
     addresses = trackers_of(settings, reference)
-    key = None if by_token else fleet_key(settings, *addresses)
+    key = None if by_token else key_unless_token(settings, *addresses)
     tls = _tls(settings, key, settings.token or "", *addresses)
     async with _session() as session:
         clients = [
@@ -80,12 +99,45 @@ async def connected(
             )
             for address in addresses
         ]
-        if len(clients) == 1:
-            yield clients[0]
-            return
-        trackers = TrackerChoice(clients)
-        await trackers.choose()
-        yield FailoverClient(trackers)
+        trackers, is_one = TrackerChoice(clients), len(clients) == 1
+        greet = partial(_greet, clients[0]) if is_one else trackers.choose
+        if waits is not None and any(map(_may_restart, addresses)):
+            await until_answered(greet, waits, waiting.RESTART_S)
+        elif waits is not None or not is_one:  # later steps wait for a tracker that has answered
+            await greet()
+        yield clients[0] if is_one else FailoverClient(trackers)
+
+
+def _may_restart(address: Address) -> bool:
+    """False for an unusual port of this machine at which no process is known to have listened."""
+    is_usual = not is_loopback(address) or address.port == TRACKER_PORT
+    return is_usual or bool(folders_listening_at(address))
+
+
+async def _greet(client: NodeClient) -> None:
+    """Raises NoAnswerError unless a process answers. It need not be ready."""
+    try:
+        await client.greet()
+    except UnavailableError as error:
+        if isinstance(error, NoAnswerError):
+            raise
+
+
+async def until_answered(
+    work: Callable[[], Awaitable[_T]], out: Listener, within_s: float = math.inf
+) -> _T:
+    """The result of `work`, which begins again whenever the tracker gives no answer. Raises
+    NoAnswerError after `within_s`; without it, only the caller's deadline ends that."""
+    has_warned = False
+
+    def warn(error: StrewError) -> None:
+        nonlocal has_warned
+        if not has_warned:
+            limit = "until the deadline" if math.isinf(within_s) else f"for {within_s:.0f} s"
+            out.warn(f"{error.message}: trying again {limit}")
+        has_warned = True
+
+    return await waiting.retrying(work, (NoAnswerError,), within_s, on_error=warn)
 
 
 async def at_one(found: Configuration) -> Configuration:
@@ -106,11 +158,18 @@ async def at_one(found: Configuration) -> Configuration:
 
 @asynccontextmanager
 async def connected_to(
-    settings: Settings, address: Address, key: FleetKey, token: str = "", *, large: bool = False
+    settings: Settings,
+    address: Address,
+    key: FleetKey | None,
+    token: str = "",
+    *,
+    large: bool = False,
 ) -> AsyncIterator[NodeClient]:
     """A client for the process at `address`. `large` keeps the default segment size, to test
-    whether full-size packets pass. Raises ConfigurationError if the profile's certificates are
-    missing."""
+    whether full-size packets pass. Without a `key` it shows the token of the settings. Raises
+    ConfigurationError if the profile's certificates are missing."""
+    if key is None:
+        token = token or settings.token or ""
     security = tls_for(settings, key, token or settings.token or "", address, are_trackers=False)
     async with _session(large=large) as session:
         yield NodeClient(
@@ -161,19 +220,14 @@ def _tls(
     return security.for_named if security is not None else None
 
 
-async def resolve(
-    client: NodeClient, reference: Reference, trusting: Trusting | None = None
-) -> Found:
-    """Resolve a reference. With `trusting`, the name must have a trusted signature, and older
-    versions of it are rejected from then on. NotFoundError, UnavailableError, DeniedError;
-    IntegrityError if the signature is not trusted."""
+async def resolve(client: NodeClient, reference: Reference) -> Found:
+    """Resolve a reference, without a check of its signature. NotFoundError, UnavailableError,
+    DeniedError; IntegrityError if the answer is for another name."""
     if isinstance(reference, Name | Link):
         name = reference.name if isinstance(reference, Link) else reference
         publication = await client.resolve(name)
         if publication.reference != str(name):
             raise IntegrityError(f"{client.address} answered with {publication.reference}")
-        if trusting is not None:
-            await in_thread(trusting.require, publication, clocks.unix_s())
         return Found(publication.artifact, publication.reference, publication)
     return Found(reference, "", None)
 
@@ -195,12 +249,11 @@ async def require_trusted(
     publication: Publication, settings: Settings, key: FleetKey | None
 ) -> None:
     """Accept a name, and reject its older versions from then on. Raises IntegrityError if its
-    signature is not trusted. The signatures of members cannot be checked without the fleet key, so
-    then only a trusted key in the settings is obeyed."""
+    signature is not trusted."""
 
     def require() -> None:
-        with open_trust(settings, key or FleetKey(secrets.token_bytes(SECRET_BYTES))) as trusting:
-            if key is not None or trusting.trust.anchors:
+        with open_trust(settings, key) as trusting:
+            if trusting is not None:
                 trusting.require(publication, clocks.unix_s())
 
     await in_thread(require)
@@ -225,7 +278,19 @@ def warn_of_node_certificate(agent: Process, out: Listener) -> None:
 
 
 @contextmanager
-def open_trust(settings: Settings, key: FleetKey) -> Iterator[Trusting]:
+def open_trust(settings: Settings, key: FleetKey | None) -> Iterator[Trusting | None]:
+    """The trusted publishers of a command. The signatures of members cannot be checked without the
+    fleet key, so then it is None unless the settings name a trusted key."""
+    with _open_trust(settings, key or _nobodys_key()) as trusting:
+        yield trusting if key is not None or trusting.trust.anchors else None
+
+
+def _nobodys_key() -> FleetKey:
+    return FleetKey(secrets.token_bytes(SECRET_BYTES))
+
+
+@contextmanager
+def _open_trust(settings: Settings, key: FleetKey) -> Iterator[Trusting]:
     """The trusted publishers of a command, with minimum versions kept in its state folder."""
     from strew.agent.trust.trusting import open_trusting, trusting_of
     from strew.client.machine.state_folder import state_folder
@@ -244,12 +309,12 @@ def open_trust(settings: Settings, key: FleetKey) -> Iterator[Trusting]:
             copy_floors(data, trusting.records.floors())
 
 
-def display_trust(settings: Settings, key: FleetKey) -> Trusting:
+def display_trust(settings: Settings, key: FleetKey | None) -> Trusting:
     """The trusted publishers of a command that only displays signatures. In profile strict, there
     need be none."""
     from strew.agent.trust.trusting import trusting_of
 
-    return trusting_of(msgspec.structs.replace(settings, profile="lab"), key)
+    return trusting_of(msgspec.structs.replace(settings, profile="lab"), key or _nobodys_key())
 
 
 class Reached(NamedTuple):

@@ -17,6 +17,7 @@ import aiohttp
 from strew import clocks
 from strew.agent.trust.profile import lacks_certificate, security_for
 from strew.api.client.client import FleetTls, NodeClient
+from strew.api.client.failover import FailoverClient, TrackerChoice
 from strew.api.client.negotiating import Negotiator
 from strew.client.machine.data_folders import (
     folders_joined_by,
@@ -26,7 +27,7 @@ from strew.client.machine.data_folders import (
 )
 from strew.client.machine.key_lookup import KEY_FILE, read_key
 from strew.content.reference import Address
-from strew.errors import ConfigurationError
+from strew.errors import ConfigurationError, NotFoundError, UnavailableError
 from strew.fleet_key import FleetKey
 from strew.net.paths import small_socket
 from strew.security.access.tokens import id_of, pin_of
@@ -152,7 +153,7 @@ async def _of_token(
     address: Address,
     reused_s: float = REUSED_S,
 ) -> TlsFiles:
-    """The certificate for a token. Raises StrewError."""
+    """The certificate for a token, which the process at `address` wants. Raises StrewError."""
     from strew.security.certificates.authority import new_key, request_of
     from strew.security.certificates.credentials import TlsFiles
 
@@ -161,12 +162,26 @@ async def _of_token(
         if 0 <= clocks.unix_s() - path.stat().st_mtime < reused_s:
             return TlsFiles(path, path, path)
     keyring, key = Keyring(None, "locked", pin=pin_of(token)), new_key()
-    tracker = address if address in trackers or not trackers else trackers[0]
+    asked = sorted(trackers or (address,), key=lambda tracker: tracker != address)
     connector = aiohttp.TCPConnector(socket_factory=small_socket)
     async with aiohttp.ClientSession(connector=connector) as session:
-        client = NodeClient(
-            session, tracker, None, token, tls=Negotiator(keyring, [tracker], [tracker])
-        )
-        certificate = await client.user_certificate(request_of(key))
+        tls = Negotiator(keyring, asked, asked)
+        clients = [NodeClient(session, tracker, None, token, tls=tls) for tracker in asked]
+        certificate = await _issued_by_any(clients, request_of(key))
     await in_thread(write_private, path, key + certificate + keyring.authority.encode())
     return TlsFiles(path, path, path)
+
+
+async def _issued_by_any(clients: list[NodeClient], request: bytes) -> bytes:
+    """The certificate from the first of these trackers that answers and has the authority. Raises
+    NotFoundError if only trackers without it answer, and any other StrewError."""
+    if len(clients) == 1:
+        return await clients[0].user_certificate(request)
+    trackers = TrackerChoice(clients)
+    try:
+        return await FailoverClient(trackers).user_certificate(request)
+    except NotFoundError:
+        others = [client for client in clients if client is not trackers.present]
+        with suppress(UnavailableError):
+            return await _issued_by_any(others, request)
+        raise

@@ -16,7 +16,7 @@ from strew import clocks
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import UPLOAD_MAX_S
 from strew.client.fleet.waiting import NO_ANSWER, retrying
-from strew.client.machine.key_lookup import fleet_key
+from strew.client.machine.key_lookup import key_unless_token
 from strew.client.output.listener import Listener
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -51,14 +51,18 @@ _T = TypeVar("_T")
 
 
 def own_signatory(settings: Settings) -> Signatory | None:
-    """The key of --sign-with; None if the process at --at signs."""
+    """The key of --sign-with; None if the process at --at signs. With only a token, the key of all
+    members does not sign beside it."""
     if settings.sign_with is None:
         return None
     from strew.agent.trust.trusting import signatory_of
     from strew.security.key_files import read_signing_key
+    from strew.security.trust.signing import Signatory
 
     publisher = read_signing_key(settings.sign_with)
-    return signatory_of(settings, fleet_key(settings, *settings.at), publisher)
+    if (key := key_unless_token(settings, *settings.at)) is None:
+        return Signatory([publisher], settings.name_life_s)
+    return signatory_of(settings, key, publisher)
 
 
 class PublishedName(msgspec.Struct, frozen=True):
@@ -189,8 +193,8 @@ async def withdraw(
     except UsageError:
         from strew.agent.trust.trusting import signatory_of
 
-        member = signatory_of(settings, fleet_key(settings, *settings.at), None)
-        if not member.keys:
+        key = key_unless_token(settings, *settings.at)
+        if key is None or not (member := signatory_of(settings, key, None)).keys:
             raise
         return await _hand_in_withdrawal(process, present, member)
 

@@ -12,7 +12,10 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
+from msgspec import structs
+
 from strew.api.formats.places import signature_of
+from strew.client.access import Access
 from strew.client.connection import Deadline, connected
 from strew.client.machine.local_nodes import OnDisk
 from strew.client.read.reading import FileReading, Located, find_on_disk, locate
@@ -271,7 +274,8 @@ async def _read_model(settings: Settings, ref: str, out: Reporter, limit: Deadli
     """Have the fleet read a model from the hub, if it has not yet."""
 
     async def read() -> ArtifactId:
-        async with connected(settings) as origin:
+        key = await Access.of(settings).require_key("for a model at the hub")
+        async with connected(structs.replace(settings, fleet_key=key.text)) as origin:
             return await Import(origin, ref).finish(out)
 
     return await patiently(read, settings.at, limit)

@@ -44,6 +44,7 @@ Event = Literal[
     "join",
     "member",
     "certificate",
+    "fleet-key",
     "evicted",
     "state",
     "token-made",

@@ -222,7 +222,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "token",
             parse_token,
-            "access token for publishing, downloading or managing tokens, or a file with it",
+            "access token, or a file with it; it is enough for all that its role allows",
             unit="token or file",
             secret=True,
         ),

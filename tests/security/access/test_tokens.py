@@ -90,7 +90,7 @@ def test_a_join_token_lives_an_hour_and_is_no_bearer(random_bytes: Callable[[], 
     assert LIFE_S["join"] == HOUR_S
     tokens = Tokens()
     _, text = tokens.make("join", NOW, random_bytes())
-    assert tokens.check(text, NOW) is Fault.UNKNOWN
+    assert tokens.check(text, NOW) is Fault.JOINS
 
 
 def test_a_join_token_is_good_once(random_bytes: Callable[[], bytes]) -> None:

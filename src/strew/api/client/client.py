@@ -30,7 +30,7 @@ from strew.api.client.connection import (
     timeout_of,
 )
 from strew.api.client.negotiating import Negotiator
-from strew.api.client.proving import Servers
+from strew.api.client.proving import Servers, signer_of
 from strew.api.formats import places
 from strew.api.formats.mirror_values import (
     ImportReport,
@@ -71,6 +71,7 @@ from strew.api.formats.values import (
     CheckRequest,
     EvictionReport,
     EvictionRequest,
+    FleetKeyAnswer,
     HistoryReport,
     HistoryRequest,
     MachineView,
@@ -125,7 +126,7 @@ from strew.security.access.joining import (
     prove,
     unseal,
 )
-from strew.security.access.node_tokens import Readers
+from strew.security.access.node_tokens import TOKEN_SALT, Readers
 from strew.security.access.signing import SIGNATURE, RequestKey, open_sealed
 from strew.security.access.tokens import TokenRole, id_of, verifier_of
 from strew.security.trust import dsse
@@ -715,6 +716,20 @@ class NodeClient(Connection):
                 hint="upgrade it first",
             ) from None
         return self._decode(body, StateReport)
+
+    async def fleet_key(self) -> FleetKey | str:
+        """The fleet key for this client's token, or the reason why the token gets none.
+        NotFoundError from a released version."""
+        timeout = timeout_of(ANSWER_WITHIN_S, None)
+        async with self._answer(
+            "GET", "/api/v1/fleet-key", self._token, None, timeout, "application/json"
+        ) as answer:
+            said = self._decode(await self._body(answer, CONTROL_BODY_BYTES_MAX), FleetKeyAnswer)
+        if not said.sealed:
+            return said.reason
+        token = bearer_of(self._token[hdrs.AUTHORIZATION])
+        signer = signer_of(token, answer.headers.get(TOKEN_SALT, ""))
+        return FleetKey.parse(open_sealed(signer, answer.request_info.headers, said.sealed))
 
     async def user_certificate(self, request: bytes) -> bytes:
         """The certificate for this client's token, for a request in PEM."""

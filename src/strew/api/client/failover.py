@@ -7,14 +7,15 @@ the next one is asked too, and the first answer counts, as RFC 8305 does it for 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar
 
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.content.reference import Address
 from strew.errors import DatabaseAwayError, PeerError, StrewError, UnavailableError
+from strew.fleet_key import FleetKey
 from strew.tasks import Tasks
 
 NEXT_AFTER_S = 1.0
@@ -22,6 +23,8 @@ NEXT_AFTER_S = 1.0
 
 SILENT_S = 2.0
 """After so long without an answer the client checks whether the tracker still answers anything."""
+
+_T = TypeVar("_T")
 
 
 class MovedError(PeerError):
@@ -76,21 +79,23 @@ class FailoverClient(NodeClient):
     async def _exchange(
         self, method: str, path: str, headers: dict[str, str], **more: Any
     ) -> bytes:
+        return await self._at_present(
+            lambda tracker: tracker._exchange(method, path, headers, **more)
+        )
+
+    async def _at_present(self, ask: Callable[[NodeClient], Coroutine[Any, Any, _T]]) -> _T:
+        """The answer of the present tracker, or of the next one if that dies."""
         while True:
             tracker = self.trackers.present
             if self._bound_to not in (None, tracker):
                 raise MovedError(f"tracker {self.address} does not answer any more")
             try:
-                return await self._while_answering(
-                    tracker, tracker._exchange(method, path, headers, **more)
-                )
+                return await self._while_answering(tracker, ask(tracker))
             except (NoAnswerError, DatabaseAwayError):  # others may have the database
                 if not await self.trackers.leave(tracker):
                     raise
 
-    async def _while_answering(
-        self, tracker: NodeClient, exchange: Coroutine[Any, Any, bytes]
-    ) -> bytes:
+    async def _while_answering(self, tracker: NodeClient, exchange: Coroutine[Any, Any, _T]) -> _T:
         """The answer; NoAnswerError if only another tracker answers meanwhile."""
         async with Tasks() as tasks:
             request = tasks.submit(exchange)
@@ -98,6 +103,9 @@ class FailoverClient(NodeClient):
                 if await self.trackers.leave(tracker):
                     raise NoAnswerError(f"tracker {tracker.address} does not answer any more")
             return request.result()
+
+    async def fleet_key(self) -> FleetKey | str:
+        return await self._at_present(lambda tracker: tracker.fleet_key())
 
     def _answer(self, *exchange: Any) -> Any:
         return self.trackers.present._answer(*exchange)

@@ -128,9 +128,7 @@ class Prover:
                 if self._key is not None and role is not None:
                     signer = RequestKey.from_fleet_key(self._key, role)
                 else:
-                    signer = RequestKey.from_token(token)
-                    if is_reader and salt:
-                        signer = RequestKey(signer.id, derive(signer.secret, salt))
+                    signer = signer_of(token, salt if is_reader else "")
                 target, random_bytes = URL(url).raw_path_qs, secrets.token_bytes(RANDOM_BYTES)
                 shown = {k: v for k, v in headers.items() if k != hdrs.AUTHORIZATION}
                 shown |= sign(signer, method, target, data or b"", nonce, random_bytes)
@@ -209,6 +207,12 @@ class Prover:
                 f"something between here and {whence} changes its answers",
                 hint="connect without a proxy, or have it pass on the header Replay-Nonce",
             )
+
+
+def signer_of(token: str, salt: str) -> RequestKey:
+    """The key with which a token signs, at a process that names this salt or none."""
+    signer = RequestKey.from_token(token)
+    return RequestKey(signer.id, derive(signer.secret, salt)) if salt else signer
 
 
 def bearer(token: str) -> dict[str, str]:

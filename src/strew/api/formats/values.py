@@ -16,7 +16,6 @@ from strew.protocol.history import History
 from strew.protocol.history_changes import NameChange
 from strew.protocol.packing import PackMode
 from strew.protocol.publication import (
-    PATTERN_CHARS_MAX,
     SIGNATURES_MAX,
     ArtifactText,
     Count,
@@ -607,10 +606,18 @@ class TokenRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     `uses` is the number of machines that a join token lets in."""
 
     role: TokenRole
-    scope: Annotated[str, msgspec.Meta(max_length=PATTERN_CHARS_MAX)] = ""
+    scope: str = ""
     seconds: Annotated[float, msgspec.Meta(gt=0)] | None = None
     uses: int = 1
     name: TokenName = ""
+
+
+class FleetKeyAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Answer to GET /api/v1/fleet-key: the key, encrypted for the signer of the request
+    (strew.security.access.signing), or the `reason` why the caller does not get it."""
+
+    sealed: bytes = b""
+    reason: str = ""
 
 
 class TokenReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -7,7 +7,7 @@ from typing import Protocol
 import msgspec
 from aiohttp import web
 
-from strew.api.formats.values import PEM, StateReport, StateRequest
+from strew.api.formats.values import PEM, FleetKeyAnswer, StateReport, StateRequest
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Gate, Handler, shown_by
 from strew.api.server.responses import json_response
@@ -50,6 +50,7 @@ class StateHandlers:
             "set-state": self._change,
             "authority": self._authority,
             "certify-user": self._certify,
+            "fleet-key": self._fleet_key,
         }
 
     async def _state(self, _request: web.Request) -> web.Response:
@@ -65,13 +66,31 @@ class StateHandlers:
 
     async def _certify(self, request: web.Request) -> web.Response:
         """A command is a node while it transfers, and so needs a certificate in a locked fleet."""
-        body, vault = await body_of(request, REQUEST_BYTES_MAX), self._gate.guard.vault
-        token = vault.record(shown_by()) if vault is not None else None
+        body, token = await body_of(request, REQUEST_BYTES_MAX), self._token_shown()
         if token is None:
             raise UsageError("only a token earns a certificate, not the fleet key")
         certificate = await self._states.certify(token, body)
         self._gate.note(request, "certificate", node=token.id)
         return web.Response(body=certificate, content_type=PEM)
+
+    async def _fleet_key(self, request: web.Request) -> web.Response:
+        """Give a command the fleet key, which it needs as a node in every fleet. A command does not
+        know the role of its token, so one that gets no key is answered and not refused."""
+        token = self._token_shown()
+        if token is None or token.role != "publish":
+            reason = f"this token has role {token.role if token is not None else 'read'}"
+        elif not token.gets_key:
+            reason = f"token {token.id} is of an earlier version of strew"
+        elif (sealed := self._gate.sealed_key(request)) is None:
+            reason = "the request must be signed, and use TLS"
+        else:
+            self._gate.note(request, "fleet-key")
+            return json_response(FleetKeyAnswer(sealed))
+        return json_response(FleetKeyAnswer(reason=reason))
+
+    def _token_shown(self) -> Record | None:
+        vault = self._gate.guard.vault
+        return vault.record(shown_by()) if vault is not None else None
 
     async def _authority(self, _request: web.Request) -> web.Response:
         return web.Response(body=self._states.authority(), content_type=PEM)

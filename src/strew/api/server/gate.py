@@ -42,10 +42,11 @@ from strew.fleet_key import FleetKey, Role, bearer_of, same_text
 from strew.logs import Logger
 from strew.net.web import WebConnection
 from strew.protocol.addresses import is_same_machine
-from strew.protocol.envelope import reference_for
+from strew.protocol.envelope import reference_for, subject_in
 from strew.protocol.history import SavedHistory
 from strew.protocol.history_changes import Author
 from strew.protocol.name_index import NameIndex
+from strew.protocol.records import Forgetting
 from strew.security.access.budgets import Budgets
 from strew.security.access.callers import Callers, Way
 from strew.security.access.confinement import OPERATIONS, Confinement
@@ -97,7 +98,7 @@ _FAULTS: Final[dict[Fault, tuple[int, str, str]]] = {
     Fault.UNKNOWN: (
         401,
         "a valid token of this fleet is required",
-        "use the same --fleet-key as this process, or give a --token",
+        "give a token of this fleet in STREW_TOKEN, or its key in STREW_FLEET_KEY",
     ),
     Fault.EXPIRED: (401, "this token has expired", "ask for another one"),
     Fault.REVOKED: (401, "this token was revoked", "ask for another one"),
@@ -105,6 +106,12 @@ _FAULTS: Final[dict[Fault, tuple[int, str, str]]] = {
         403,
         "publishing here needs a token, not only the fleet key",
         "create one with 'strew token new --role publish' and give it with --token",
+    ),
+    Fault.JOINS: (
+        401,
+        "token role join only lets machines in",
+        "a command needs role read to look, role publish to change versions, or role admin to "
+        "manage access: 'strew token new' makes such a token",
     ),
     Fault.UNREADABLE: (
         401,
@@ -263,6 +270,10 @@ class Gate:
     def is_confined(self) -> bool:
         """Whether callers may only read one artifact."""
         return self.guard.confinement is not None and self.guard.confinement.artifact is not None
+
+    def sealed_key(self, request: web.Request) -> bytes | None:
+        """The fleet key, encrypted for the caller; None unless the request is signed and in TLS."""
+        return sealed_for_caller(self._key.text) if _is_secured(request) else None
 
     def names(self) -> NameIndex:
         """The names that this process knows."""
@@ -433,10 +444,7 @@ class Gate:
             shown = self._shown_by(request)
             self._charge(request, self._members)
             self._check_lock(request, shown.grant)
-            if shown.grant.role not in row.admits:
-                role = shown.grant.role.name.lower()
-                reason = f"token role {role} does not allow {row.op}"
-                raise HttpRefusal(403, DeniedError.code, reason, _remedy_for(row.admits))
+            _check_role(row, request, shown.grant.role)
             is_scrape = self._is_locked and row.op == "metrics"  # no other token is valid there
             if shown.grant.only_downloads and row.op not in DOWNLOADING and not is_scrape:
                 reason = f"at a node, the token of a tracker does not allow {row.op}"
@@ -651,11 +659,23 @@ def _locked_out(reason: str) -> HttpRefusal:
     return HttpRefusal(403, DeniedError.code, detail, NEEDS_TOKEN, {FLEET_STATE: NEEDS_CERTIFICATE})
 
 
+def _check_role(row: Route, request: web.Request, role: Role) -> None:
+    """Refuse a request whose role the route does not admit."""
+    assert isinstance(row.admits, frozenset)
+    if role in row.admits:
+        return
+    if row.forgets and role is Role.ADMIN and subject_in(Forgetting, reference_of(request)):
+        return
+    reason = f"token role {role.name.lower()} does not allow {row.op}"
+    raise HttpRefusal(403, DeniedError.code, reason, _remedy_for(row.admits))
+
+
 def _remedy_for(roles: frozenset[Role]) -> str:
     """Where to get what admits one of these roles."""
+    if min(roles) is Role.NODE:
+        return "use the fleet key"
     role = min(roles).name.lower()
-    is_key = Role.NODE in roles
-    return "use the fleet key" if is_key else f"make one that does: strew token new --role {role}"
+    return f"that needs role {role}: 'strew token new --role {role}' makes such a token"
 
 
 def limit_of_caller() -> Limit | None:

@@ -55,6 +55,7 @@ from strew.api.formats.values import (
     EvictionReport,
     EvictionRequest,
     FetchRequest,
+    FleetKeyAnswer,
     HistoryReport,
     HistoryRequest,
     MachineView,
@@ -307,6 +308,10 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "authority": DescribedOperation("The certificates that verify this process.", PEM),
     "state": DescribedOperation("Whether the fleet is clear, encrypted or locked.", StateReport),
     "set-state": DescribedOperation("Encrypt or lock the fleet.", StateReport, StateRequest),
+    "fleet-key": DescribedOperation(
+        "The fleet key for the holder of a publish token, who signs the request and uses TLS.",
+        FleetKeyAnswer,
+    ),
     "certify-user": DescribedOperation("A certificate for the holder of a token.", PEM, BYTES),
     "evict": DescribedOperation("Evict a machine from the fleet.", EvictionReport, EvictionRequest),
     "join-challenge": DescribedOperation(

@@ -353,6 +353,9 @@ def _fleet_key(settings: Settings) -> Iterator[Finding]:
         detail = "not here yet: the first start of the node gets it with the join token"
         yield Finding("fleet key", "ok", detail)
         return
+    if settings.token is not None and not settings.join:
+        yield Finding("fleet key", "ok", "not needed: commands use the token")
+        return
     yield Finding("fleet key", "warning", "not set: trackers will reject this node", remedy)
 
 

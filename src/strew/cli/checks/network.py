@@ -15,6 +15,8 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec import structs
+
 from strew import __version__, clocks
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
@@ -23,11 +25,11 @@ from strew.api.handlers.dialback import probe_datagram
 from strew.cli.checks.machine import CLOCK_SKEW_MAX_S, Finding, answers
 from strew.cli.checks.node import shares_in_its_site
 from strew.cli.inputs.packaged import trusted_by
+from strew.client.access import Access
 from strew.client.connection import connected_to
-from strew.client.machine.key_lookup import fleet_key
 from strew.content.reference import Address
 from strew.discovery.announce.address import is_behind_nat
-from strew.errors import ConfigurationError, DeniedError, NotFoundError, ProtocolError, StrewError
+from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError
 from strew.fleet_key import FleetKey
 from strew.net.hosts import announced_hosts, first_host
 from strew.net.listening import datagram_socket, stream_sockets
@@ -49,10 +51,11 @@ def check_network(settings: Settings) -> Iterator[Finding]:
     reports: dict[Address, ProbeReport] = {}
     for address in settings.join[:PROCESSES_MAX]:
         try:
-            key = fleet_key(settings, address, *settings.join)
-        except ConfigurationError:
-            detail = "not checked whether others reach this machine: this command has no fleet key"
-            yield Finding("reached", "warning", detail, "give --fleet-key, or STREW_FLEET_KEY")
+            at = tuple(dict.fromkeys((address, *settings.join)))
+            key = asyncio.run(Access.of(structs.replace(settings, at=at)).require_key("for that"))
+        except StrewError as error:
+            detail = f"not checked whether others reach this machine: {error.message}"
+            yield Finding("reached", "warning", detail, error.hint)
             return
         findings, report = asyncio.run(_findings(settings, address, key))
         yield from findings

@@ -9,11 +9,12 @@ from strew.api.formats.values import Fallback, NodeSnapshot
 from strew.cli.checks.machine import Finding, answers
 from strew.cli.views.openness import PLAIN_PAYLOAD, what_is_open
 from strew.client.connection import connected_to
-from strew.client.machine.key_lookup import fleet_key
+from strew.client.machine.key_lookup import fleet_key, key_unless_token
 from strew.client.output.text import counted, one_line
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import LIVES_THERE, OWN_FOLDER
 from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewError
+from strew.fleet_key import FleetKey
 from strew.protocol.prefetches import DELETED
 from strew.settings.quantity import MIB, format_duration, format_size
 from strew.settings.settings import Settings
@@ -60,8 +61,14 @@ async def shares_in_its_site(settings: Settings) -> bool:
     return False
 
 
+def _key_for(settings: Settings, address: Address) -> FleetKey | None:
+    """The fleet key, or None if the token will do, which only the processes of --at know. Raises
+    ConfigurationError."""
+    return (key_unless_token if address in settings.at else fleet_key)(settings, address)
+
+
 async def _snapshot(settings: Settings, address: Address) -> NodeSnapshot:
-    key = fleet_key(settings, address)
+    key = _key_for(settings, address)
     async with asyncio.timeout(ASK_WITHIN_S), connected_to(settings, address, key) as client:
         return await client.node()
 
@@ -70,7 +77,7 @@ async def _check_lock(settings: Settings) -> Finding | None:
     """What the fleet leaves open; None if no process says so."""
     for address in dict.fromkeys((*settings.at, settings.listen)):
         with suppress(StrewError, TimeoutError):
-            key = fleet_key(settings, address)
+            key = _key_for(settings, address)
             async with (
                 asyncio.timeout(ASK_WITHIN_S),
                 connected_to(settings, address, key) as client,

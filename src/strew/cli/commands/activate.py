@@ -9,7 +9,6 @@ from strew.cli.inputs.flags import (
     AWAY_FLAG,
     ClientFlags,
     ConfigFlags,
-    PublishFlags,
     SigningFlags,
     Text,
     configuration,
@@ -73,7 +72,6 @@ async def activate(
     fail_if_away: Annotated[bool, AWAY_FLAG] = False,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
     client: ClientFlags = ClientFlags(),
-    publisher: PublishFlags = PublishFlags(),
     signing: SigningFlags = SigningFlags(),
     file: ConfigFlags = ConfigFlags(),
     out: Output = Output(),
@@ -88,6 +86,6 @@ async def activate(
         fail_if_away=fail_if_away,
         rollback_on_failure=rollback_on_failure,
     )
-    settings = configuration("client", file, client, publisher, signing).settings
+    settings = configuration("client", file, client, signing).settings
     async with interruptible(), deadline(deadline_in(within)) as limit:
         return await run_activate(request, settings, out, limit)

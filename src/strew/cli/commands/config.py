@@ -15,7 +15,6 @@ from strew.cli.inputs.flags import (
     FleetFlags,
     FollowFlags,
     JoinFlags,
-    PublishFlags,
     RateFlags,
     StoreFlags,
     configuration,
@@ -43,7 +42,6 @@ def show(
     file: ConfigFlags = ConfigFlags(),
     rates: RateFlags = RateFlags(),
     client: ClientFlags = ClientFlags(),
-    publisher: PublishFlags = PublishFlags(),
     join: JoinFlags = JoinFlags(),
     fleet: FleetFlags = FleetFlags(),
     follow: FollowFlags = FollowFlags(),
@@ -52,7 +50,7 @@ def show(
     out: Output = Output(),
 ) -> None:
     """Show the value of every setting of a node, from flags, environment and file."""
-    groups = (file, rates, client, publisher, join, fleet, follow, store, agent)
+    groups = (file, rates, client, join, fleet, follow, store, agent)
     found = configuration("node", *groups)
     rows: list[tuple[str, ...]] = [("SETTING", "VALUE", "ORIGIN")]
     settings: dict[str, dict[str, str]] = {}

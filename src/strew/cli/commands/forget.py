@@ -10,7 +10,6 @@ from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ClientFlags,
     ConfigFlags,
-    PublishFlags,
     SigningFlags,
     configuration,
 )
@@ -40,7 +39,6 @@ async def forget(
         Parameter(name="HOST", help="Host name, address or peer id, as 'strew status' shows them."),
     ],
     client: ClientFlags = ClientFlags(),
-    publisher: PublishFlags = PublishFlags(),
     signing: SigningFlags = SigningFlags(),
     file: ConfigFlags = ConfigFlags(),
     out: Output = Output(),
@@ -48,9 +46,9 @@ async def forget(
     """Forget machines that are away. If one of them is not, none is forgotten."""
     if not hosts:
         raise UsageError("no machine given", hint="strew forget HOST; 'strew status' lists them")
-    settings = configuration("client", file, client, publisher, signing).settings
+    settings = configuration("client", file, client, signing).settings
     signatory = own_signatory(settings)
-    async with interruptible(), connected(settings) as process:
+    async with interruptible(), connected(settings, waits=out) as process:
         nodes = [*await process.nodes(deployments=True), *await process.away()]
         nodes += with_addresses(nodes, process.address)  # as `strew status` prints them
         retired = {node.id: node for host in hosts for node in _retired(host, nodes)}

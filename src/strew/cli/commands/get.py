@@ -14,7 +14,6 @@ from strew.cli.inputs.flags import (
     ConfigFlags,
     DataFlags,
     DiskFlags,
-    PublishFlags,
     RateFlags,
     SelectionFlags,
     SiteFlags,
@@ -93,7 +92,6 @@ async def get(
     store: DataFlags = DataFlags(),
     keep_free: Annotated[Text, setting("keep-free")] = None,
     client: ClientFlags = ClientFlags(),
-    access: PublishFlags = PublishFlags(),
     rates: RateFlags = RateFlags(),
     background: Annotated[bool | None, setting("background")] = None,
     file: ConfigFlags = ConfigFlags(),
@@ -102,7 +100,7 @@ async def get(
     """Download what the reference names."""
     disks = DiskFlags(data=store.data, keep_free=keep_free)
     site = SiteFlags(background=background)
-    found = configuration("client", file, client, access, rates, disks, site, transfers=True)
+    found = configuration("client", file, client, rates, disks, site, transfers=True)
     configure_logs(found, quiet=True)
     named = _addresses(sources or [])
     output = STANDARD_OUTPUT if output in _ITS_FILES else output

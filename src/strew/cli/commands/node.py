@@ -31,7 +31,7 @@ from strew.cli.service import (
 from strew.cli.signals import EXIT_BY_SIGNAL, hangup_signal, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
-from strew.cli.views.join_commands import STRICT, dashboard_address, join_command, push_command
+from strew.cli.views.join_commands import HAND_MADE, dashboard_address, welcome_lines
 from strew.client.machine.data_folders import is_loopback, record_address
 from strew.client.machine.key_lookup import serving_key
 from strew.client.machine.running_node import telling_settings
@@ -122,13 +122,11 @@ async def _run(source: SettingsSource, out: Output) -> int:
                     welcome = _welcome(settings, address)
                     out.note(welcome)
                     if not settings.join:
-                        command = join_command(key, address, trusting)
-                        out.line(f"  to join, on each machine:\n    {command}")
-                        out.line(f"  to publish:\n    {push_command(key, address)}")
+                        out.lines(welcome_lines(settings, address))
                         token = link_token(key, clocks.unix_s())
                         out.line(f"  dashboard: {dashboard_address(settings, address, token)}")
                         if settings.tls_cert is not None:
-                            out.note(STRICT)
+                            out.note(HAND_MADE)
                     async with supervised(welcome):
                         number = await stop_or_failure(stopped, agent)
                 await hand_over(agent, out)

@@ -11,7 +11,6 @@ from strew.cli.inputs.flags import (
     AWAY_FLAG,
     ClientFlags,
     ConfigFlags,
-    PublishFlags,
     RateFlags,
     SelectionFlags,
     SigningFlags,
@@ -164,7 +163,6 @@ async def push(
     files: FileFlags = FileFlags(),
     signing: SigningFlags = SigningFlags(),
     client: ClientFlags = ClientFlags(),
-    publisher: PublishFlags = PublishFlags(),
     rates: RateFlags = RateFlags(),
     file: ConfigFlags = ConfigFlags(),
     out: Output = Output(),
@@ -191,7 +189,7 @@ async def push(
         wave=wave,
         base=base,
     )
-    found = configuration("client", file, client, publisher, rates, signing, transfers=True)
+    found = configuration("client", file, client, rates, signing, transfers=True)
     configure_logs(found, quiet=True)
     async with interruptible(), deadline(deadline_in(within)) as limit:
         return await run_push(request, found.settings, out, limit)

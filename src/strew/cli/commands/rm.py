@@ -10,7 +10,6 @@ from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ClientFlags,
     ConfigFlags,
-    PublishFlags,
     SigningFlags,
     configuration,
 )
@@ -18,16 +17,17 @@ from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.client.connection import connected
 from strew.client.fleet.status import names_of_image
-from strew.client.machine.key_lookup import fleet_key
+from strew.client.machine.key_lookup import key_unless_token
 from strew.client.naming import own_signatory, withdraw
 from strew.content.digest import ArtifactId
 from strew.content.image import parse_image
 from strew.content.reference import Name, parse_name
 from strew.errors import NotFoundError, StrewError, UsageError
+from strew.fleet_key import FleetKey
 from strew.protocol.prefetches import is_image_address, is_image_name
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
-from strew.security.trust.keys import KeyId, member_key
+from strew.security.trust.keys import member_key
 
 NAMES_SHOWN_MAX = 5
 
@@ -45,7 +45,6 @@ async def rm(
         str, Parameter(name="NAME:TAG", help="Version, from 'strew ls', or oci://IMAGE.")
     ],
     client: ClientFlags = ClientFlags(),
-    publisher: PublishFlags = PublishFlags(),
     signing: SigningFlags = SigningFlags(),
     file: ConfigFlags = ConfigFlags(),
     out: Output = Output(),
@@ -56,13 +55,13 @@ async def rm(
     # parse all before withdrawing any
     images = [parse_image(text) for text in names if is_image_address(text)]
     wanted = list(dict.fromkeys(parse_name(text) for text in names if not is_image_address(text)))
-    found = configuration("client", file, client, publisher, signing)
+    found = configuration("client", file, client, signing)
     settings = found.settings
-    key = fleet_key(settings, *settings.at)
+    key = key_unless_token(settings, *settings.at)
     signatory = own_signatory(settings)
     withdrawals: list[Publication] = []
     failures: list[StrewError] = []
-    async with interruptible(), connected(settings) as process:
+    async with interruptible(), connected(settings, waits=out) as process:
         for image in images:
             try:
                 wanted += [
@@ -89,7 +88,7 @@ async def rm(
             elif others and not is_pointer(present.reference):
                 shown = ", ".join(others[:NAMES_SHOWN_MAX])
                 out.note(f"its files stay at the origin, and on machines that follow {shown}")
-            _warn_of_signers(present, withdrawals[-1], member_key(key).public.id, out)
+            _warn_of_signers(present, withdrawals[-1], key, out)
     for failure in failures:
         out.failure(failure)
     if failures:
@@ -122,14 +121,12 @@ async def _other_names(process: NodeClient, withdrawn: Publication) -> tuple[str
 
 
 def _warn_of_signers(
-    present: Publication, withdrawal: Publication, member: KeyId, out: Output
+    present: Publication, withdrawal: Publication, key: FleetKey | None, out: Output
 ) -> None:
     """Warn if the new signer differs: machines that trust only the old one ignore the
-    withdrawal."""
-    before, now = (
-        {signature.key for signature in record.signatures} - {member}
-        for record in (present, withdrawal)
-    )
+    withdrawal. Without the fleet key, any signer of both records may be that of all members."""
+    before, now = ({each.key for each in record.signatures} for record in (present, withdrawal))
+    before -= {member_key(key).public.id} if key is not None else now
     if before and not before & now:
         out.warn(
             f"{present.reference} was signed by key {', '.join(sorted(before))}: machines that "

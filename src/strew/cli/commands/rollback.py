@@ -9,7 +9,6 @@ from strew.cli.inputs.flags import (
     AWAY_FLAG,
     ClientFlags,
     ConfigFlags,
-    PublishFlags,
     SigningFlags,
     Text,
     configuration,
@@ -48,7 +47,6 @@ async def rollback(
     fail_if_away: Annotated[bool, AWAY_FLAG] = False,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
     client: ClientFlags = ClientFlags(),
-    publisher: PublishFlags = PublishFlags(),
     signing: SigningFlags = SigningFlags(),
     file: ConfigFlags = ConfigFlags(),
     out: Output = Output(),
@@ -61,7 +59,7 @@ async def rollback(
             hint=f"name the version to leave: strew rollback {version.name}:TAG",
         )
     tag = version.tag if ":" in name else ""
-    settings = configuration("client", file, client, publisher, signing).settings
+    settings = configuration("client", file, client, signing).settings
     async with interruptible(), deadline(deadline_in(within)) as limit:
         return await run_rollback(
             version.name, settings, out, limit, fails_if_away=fail_if_away, further=further, tag=tag

@@ -42,12 +42,12 @@ from strew.cli.signals import EXIT_BY_SIGNAL, hangup_signal, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.views.join_commands import (
-    STRICT,
+    HAND_MADE,
     dashboard_address,
     join_command,
-    push_command,
     reachable,
     token_command,
+    welcome_lines,
 )
 from strew.cli.views.openness import PLAIN_PAYLOAD, what_is_open
 from strew.client.connection import connected_to
@@ -305,9 +305,12 @@ def _print_welcome(
     trusting: Trusting,
     out: Output,
 ) -> None:
-    """Print the commands to join and publish, which contain the fleet key."""
+    """Print how to join and publish. Only the event has the fleet key, while that is enough."""
     own = trusting.signatory.keys[0].text
-    join, publish = join_command(key, address, trusting), push_command(key, address)
+    needs_tokens = agent.protection.is_locked and settings.tls_cert is None
+    join = (
+        token_command(settings, address) if needs_tokens else join_command(key, address, trusting)
+    )
     page = dashboard_address(settings, address, link_token(key, clocks.unix_s()))
     out.event(
         "listening",
@@ -321,23 +324,15 @@ def _print_welcome(
     data = shlex.quote(str(settings.data_folder))
     out.line(f"tracker and origin at {address}, data in {data}")
     out.line()
-    if agent.protection.is_locked and settings.tls_cert is None:
-        tokens = token_command(settings, address)
-        out.line(f"  the fleet is locked; to add machines, run here:\n    {tokens} --uses 10")
-        out.line(f"  to publish, run here:\n    strew push PATH NAME:TAG --at {reachable(address)}")
+    out.lines(welcome_lines(settings, address))
+    out.line(f"  versions are signed with {own}")
+    if needs_tokens:
         out.line(f"  dashboard, with a read token: https://{reachable(address)}/")
-        out.line()
-        return
-    out.line("  to join, on each machine:")
-    out.line(f"    {join}")
-    out.line("  to publish:")
-    out.line(f"    {publish}")
-    out.line("  to watch:")
-    out.line(f"    dashboard: {page}")
-    out.line("  to add a machine with a one-time token instead of that key, run here:")
-    out.line(f"    {token_command(settings, address)}")
+    else:
+        out.line("  to watch:")
+        out.line(f"    dashboard: {page}")
     if settings.tls_cert is not None:
-        out.note(STRICT)
+        out.note(HAND_MADE)
     out.line()
     if not agent.protection.is_locked:
         out.note("not locked: " + "; ".join(what_is_open(agent.protection.state, settings)))

@@ -38,9 +38,10 @@ from strew.cli.views.signers import (
     shown,
     stored_signatures,
 )
+from strew.client.access import Access
 from strew.client.connection import Found, connected, display_trust, resolve, trackers_of
 from strew.client.fleet.status import reference_in
-from strew.client.machine.key_lookup import fleet_key
+from strew.client.machine.key_lookup import key_unless_token
 from strew.client.output.text import counted
 from strew.client.release.history import read_changes, read_history
 from strew.content.listing import Entry, encoded
@@ -49,7 +50,6 @@ from strew.content.paths import printable
 from strew.content.reference import Address, Link, Name, Reference
 from strew.discovery.announce.patterns import name_of
 from strew.errors import DiskError, NotFoundError, UsageError
-from strew.fleet_key import FleetKey
 from strew.protocol.history_changes import NameChange, has_made
 from strew.protocol.prefetches import image_size_in
 from strew.protocol.publication import Publication
@@ -105,14 +105,15 @@ async def show(
     if report or recording is not None:
         await _show_report(settings, wanted, recording, out)
         return
-    key = fleet_key(settings, *trackers_of(settings, wanted))
+    key = key_unless_token(settings, *trackers_of(settings, wanted))
     async with connected(settings, wanted) as tracker:
         found = await resolve(tracker, wanted)
         manifest = Manifest.parse(await tracker.manifest(found.artifact))
         signatures = await stored_signatures(tracker, found.artifact)
         change = await _change_behind(tracker, found.publication)
         is_locked = url and await _is_locked(settings, tracker)
-        addresses = _addresses(manifest, tracker.address, key, is_locked) if url else []
+        token = await _files_token(Access.of(settings, wanted), found, tracker) if url else ""
+        addresses = _addresses(manifest, tracker.address, token, is_locked) if url else []
     trusting = display_trust(settings, key)
     signed = _Signed(
         name_signers(found.publication, trusting, key),
@@ -241,9 +242,18 @@ def _print_addresses(
             out.note(f"  aria2c -x 2 -o FILE {shlex.quote(addresses[0])}")
 
 
-def _addresses(manifest: Manifest, address: Address, key: FleetKey, is_locked: bool) -> list[str]:
+async def _files_token(access: Access, found: Found, tracker: NodeClient) -> str:
+    """The token that reads only the files of this artifact. Raises DeniedError."""
+    await access.borrow_key()
+    if access.key is not None:
+        return access.key.read_token(found.artifact)
+    from strew.client.chunks.reader import files_token_at  # slow to import
+
+    return await files_token_at(found, tracker)
+
+
+def _addresses(manifest: Manifest, address: Address, token: str, is_locked: bool) -> list[str]:
     """URLs of all regular files, with a token that only reads this artifact."""
-    token = key.read_token(manifest.id)
     scheme = "https" if is_locked else "http"
     return [
         f"{scheme}://{address}/files/{manifest.id}/{quote(encoded(entry.path))}?token={token}"

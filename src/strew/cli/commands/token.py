@@ -1,5 +1,6 @@
 """`strew token`: creates, lists and revokes access tokens."""
 
+import asyncio
 from datetime import UTC, datetime
 from typing import Annotated
 
@@ -21,13 +22,30 @@ from strew.cli.inputs.flags import (
 )
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
-from strew.cli.views.join_commands import HAND_MADE, join_by_token_command, reachable
-from strew.client.connection import at_one, connected_by_token
+from strew.cli.views.join_commands import HAND_MADE, join_by_token_command, push_command, reachable
+from strew.client.connection import at_one, connected, connected_by_token
 from strew.client.machine.data_folders import is_loopback, listen_address
 from strew.client.machine.key_lookup import fleet_key
-from strew.errors import ProtocolError, UsageError, quoted
-from strew.security.access.tokens import TokenRole, check_name, check_uses, id_of, is_token
+from strew.errors import (
+    ConfigurationError,
+    DeniedError,
+    NotFoundError,
+    ProtocolError,
+    StrewError,
+    UsageError,
+    quoted,
+)
+from strew.security.access.tokens import (
+    TokenRole,
+    check_name,
+    check_uses,
+    id_of,
+    is_token,
+    parse_scope,
+)
+from strew.security.certificates.refusals import NEEDS_TOKEN
 from strew.settings.quantity import format_duration, parse_duration
+from strew.settings.settings import Settings
 
 app = command_app(
     "token",
@@ -35,6 +53,9 @@ app = command_app(
     "A token is valid at the process that issued it (--at). On the machine of that process, the "
     "admin token is found automatically; elsewhere, give one with --token.",
 )
+
+ASK_WITHIN_S = 3.0
+"""How long `strew token read` waits to hear whether the fleet is locked."""
 
 
 @app.command
@@ -73,6 +94,7 @@ async def new(
     life_s = read_flag("--for", life, parse_duration, None)
     if life_s == 0.0:
         raise UsageError("--for must be greater than 0", hint="for example 24h")
+    scope = scope and parse_scope(scope)  # a released tracker blames a long one on the versions
     check_name(name)
     check_uses(role, uses)
     found = await at_one(configuration("client", file, where, data))
@@ -90,11 +112,15 @@ async def new(
     scoped = f"{role} {created.scope}" if created.scope else role
     times = f" {uses} times" if uses > 1 else ""
     out.note(f"token {created.id} to {scoped}{times}, valid for {lasts}")
+    reached = listen_address(address)
     if role == "join":
-        reached = listen_address(address)
         out.note(
             f"  on the machine that joins:\n    {join_by_token_command(created.token, reached)}"
         )
+    elif role == "publish":
+        out.note(f"  to publish:\n    STREW_TOKEN={created.token} {push_command(reached)}")
+        out.note("  until the fleet is locked, it gives its holder the fleet key, with all rights")
+    if role in ("join", "publish"):
         if found.settings.tls_cert is not None:
             out.note(HAND_MADE)
         if is_loopback(reachable(reached)):
@@ -103,7 +129,7 @@ async def new(
 
 
 @app.command
-def read(
+async def read(
     *,
     client: ClientFlags = ClientFlags(),
     data: DataFlags = DataFlags(),
@@ -111,12 +137,39 @@ def read(
     out: Output = Output(),
 ) -> None:
     """Print the fleet's own token to read state and metrics, for Prometheus. It is valid at all
-    processes, until the fleet key is replaced."""
+    processes, until the fleet is locked or its key is replaced."""
     settings = configuration("client", file, client, data).settings
-    token = fleet_key(settings, *settings.at).viewer_token()
+    remedy = "make a token with 'strew token new --role read'"
+    try:
+        token = fleet_key(settings, *settings.at).viewer_token()
+    except ConfigurationError as error:
+        raise ConfigurationError(
+            error.message, hint=remedy if settings.token else error.hint
+        ) from None
+    if settings.tls_cert is None and await _is_locked(settings, out):
+        raise ConfigurationError("the fleet is locked, so it refuses its own token", hint=remedy)
     out.line(token)
     out.note("it cannot be revoked: for people, use 'strew token new --role read'")
     out.result(token=token)
+
+
+async def _is_locked(settings: Settings, out: Output) -> bool:
+    """Whether the fleet is known to be locked. Says so if no process tells that."""
+    if settings.profile == "strict":
+        return True
+    try:
+        async with asyncio.timeout(ASK_WITHIN_S), connected(settings) as client:
+            return (await client.state()).state == "locked"
+    except NotFoundError:  # a released version
+        return False
+    except TimeoutError:
+        reason = "no process has answered"
+    except StrewError as error:
+        if isinstance(error, DeniedError) and error.hint == NEEDS_TOKEN:
+            return True
+        reason = error.message
+    out.note(f"not checked whether the fleet is locked, and so refuses this token: {reason}")
+    return False
 
 
 @app.command

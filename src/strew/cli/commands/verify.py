@@ -3,10 +3,10 @@
 import os
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
-import msgspec
 from cyclopts import Parameter
 
 from strew.api.client.client import NodeClient
@@ -39,13 +39,14 @@ from strew.client.connection import (
     deadline,
     display_trust,
     open_trust,
+    require_trusted,
     resolve,
     trackers_of,
 )
 from strew.client.get.download import Job, download
-from strew.client.get.ways import Way
+from strew.client.get.get import way_of
 from strew.client.machine.data_folders import is_loopback
-from strew.client.machine.key_lookup import fleet_key, listens
+from strew.client.machine.key_lookup import key_unless_token, listens
 from strew.client.output.listener import run_with_progress
 from strew.client.output.text import counted
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
@@ -180,9 +181,11 @@ async def _subject_at(
         return recorded
     name = _name_of(path)
     settings = found.settings
-    with open_trust(settings, fleet_key(settings, *settings.at)) as trusting:
+    with open_trust(settings, key_unless_token(settings, *settings.at)) as trusting:
         async with connected(settings) as tracker:
-            named = [p for p in await tracker.names() if p.name == name and trusting.admits(p)]
+            named = [record for record in await tracker.names() if record.name == name]
+            if trusting is not None:
+                named = list(filter(trusting.admits, named))
             if not named:
                 raise NotFoundError(
                     f"no local store knows {str(path)!r}, and no trusted publisher has published "
@@ -224,16 +227,18 @@ def _record_at(path: Path) -> Record:
 
 async def _believed(found: Configuration, tracker: NodeClient, reference: Reference) -> Found:
     """Resolve a reference; its name must have a trusted signature."""
-    settings = found.settings
-    with open_trust(settings, fleet_key(settings, *trackers_of(settings, reference))) as trusting:
-        return await resolve(tracker, reference, trusting)
+    settings, meant = found.settings, await resolve(tracker, reference)
+    if meant.publication is not None:
+        key = key_unless_token(settings, *trackers_of(settings, reference))
+        await require_trusted(meant.publication, settings, key)
+    return meant
 
 
 def _signers(found: Configuration, subject: _Subject) -> tuple[ShownSignature, ...]:
-    """Signers of the manifest; none without a fleet key."""
+    """Signers of the manifest; none without a fleet key or a token."""
     settings = found.settings
     try:
-        key = fleet_key(settings, *trackers_of(settings, subject.reference))
+        key = key_unless_token(settings, *trackers_of(settings, subject.reference))
     except ConfigurationError:
         return ()
     raw = subject.manifest.raw
@@ -268,15 +273,17 @@ async def _repair(
     trackers = trackers_of(settings, subject.reference)
     if found.origins["at"].source is Precedence.DEFAULT and not isinstance(subject.reference, Link):
         _require_process(trackers)
-    access = Access(msgspec.structs.replace(settings, at=trackers), fleet_key(settings, *trackers))
+    access = Access.of(settings, subject.reference)
+    await access.borrow_key()
     shown = Found(subject.manifest.id, str(subject.path), None)
-    job = Job(
-        way=Way(access=access, found=shown, manifest=subject.manifest, awaits_intact_copy=True),
-        target=subject.path,
-        rules=MergeRules(deletes="none", reads_all=True, replaces=True, only_over=inode),
-    )
-    async with download(job, out) as outcome:
-        pass
+    async with way_of(access, shown, subject.manifest) as way:
+        job = Job(
+            way=replace(way, awaits_intact_copy=True),
+            target=subject.path,
+            rules=MergeRules(deletes="none", reads_all=True, replaces=True, only_over=inode),
+        )
+        async with download(job, out) as outcome:
+            pass
     for note in outcome.notes:
         out.warn(note)
     sent = format_size(outcome.fetched_bytes - outcome.saved_bytes)

@@ -252,15 +252,9 @@ class ClientFlags(TlsFlags):
     """The flags for clients of a tracker or a node."""
 
     at: Annotated[Texts, setting("at")] = None
+    token: Annotated[Text, setting("token")] = None
     fleet_key: Annotated[Text, setting("fleet-key")] = None
     trust: Annotated[Texts, setting("trust")] = None
-
-
-@_settings_group
-class PublishFlags:
-    """The token of a command that publishes or downloads, in addition to ClientFlags."""
-
-    token: Annotated[Text, setting("token")] = None
 
 
 @_settings_group
@@ -402,7 +396,6 @@ FlagGroup = (
     | RateFlags
     | TlsFlags
     | JoinFlags
-    | PublishFlags
     | SigningFlags
     | FollowFlags
     | DataFlags

@@ -9,33 +9,46 @@ from strew.content.reference import Address
 from strew.fleet_key import FleetKey
 from strew.net.hosts import first_host
 from strew.net.listening import ALL_V4, ALL_V6
+from strew.security.access.tokens import TokenRole
 from strew.settings.config import default_data_folder
 from strew.settings.settings import NODE_PORT, Settings
 
 HAND_MADE = (
     "  with these flags: --profile strict --tls-ca CA.pem --tls-cert NAME.pem --tls-key NAME.key"
 )
-STRICT = f"{HAND_MADE}\n  to publish, also: --token TOKEN, from 'strew token new --role publish'"
-"""Hints for hand-made certificates, with which each machine and user has its own files."""
+"""The hint for hand-made certificates, with which each machine and user has its own files."""
 
 _FOLLOWING = "--follow '*' --into DIR"
 
 
+def welcome_lines(settings: Settings, address: Address) -> list[str]:
+    """How to join and publish at the process with these settings. The lines may end up in a log, so
+    they have no secret, but the commands that make tokens."""
+    return [
+        "  to add machines, run here; it prints the command for them:",
+        f"    {token_command(settings, address)} --uses 10",
+        "  to publish from here:",
+        f"    {push_command(address)}",
+        "  to publish from another machine, run here; it prints the command for that:",
+        f"    {token_command(settings, address, 'publish')}",
+    ]
+
+
 def join_command(key: FleetKey, address: Address, trusting: Trusting) -> str:
-    """The command that joins through the process at `address`. It contains the fleet key and the
-    trusted publishers of this process."""
+    """The command for scripts that joins through the process at `address`. It contains the fleet
+    key and the trusted publishers of this process."""
     trust = "".join(f" --trust {shlex.quote(str(key_id))}" for key_id in trusting.shared_anchors())
-    return f"{_secret(key)} {_join(address)}{trust} {_FOLLOWING}"
+    return f"STREW_FLEET_KEY={key.text} {_join(address)}{trust} {_FOLLOWING}"
 
 
 def join_by_token_command(token: str, address: Address) -> str:
-    """The command that joins with a one-time token instead of the fleet key."""
+    """The command that joins with a token."""
     return f"STREW_JOIN_TOKEN={token} {_join(address)} {_FOLLOWING}"
 
 
-def push_command(key: FleetKey, address: Address) -> str:
-    """The command that publishes to the process at `address`. It contains the fleet key."""
-    return f"{_secret(key)} strew push PATH NAME:TAG --at {_word(reachable(address))}"
+def push_command(address: Address) -> str:
+    """The command that publishes to the process at `address`."""
+    return f"strew push PATH NAME:TAG --at {_word(reachable(address))}"
 
 
 def dashboard_address(settings: Settings, address: Address, token: str) -> str:
@@ -45,9 +58,8 @@ def dashboard_address(settings: Settings, address: Address, token: str) -> str:
     return f"{scheme}://{reachable(address)}/#token={token}"
 
 
-def token_command(settings: Settings, address: Address) -> str:
-    """The command that creates a join token on this machine, for the process with these
-    settings."""
+def token_command(settings: Settings, address: Address, role: TokenRole = "join") -> str:
+    """The command that creates a token on this machine, for the process with these settings."""
     every = address.host in ALL_INTERFACES
     target = (
         Address("::1" if ":" in address.host else "127.0.0.1", address.port) if every else address
@@ -55,7 +67,7 @@ def token_command(settings: Settings, address: Address) -> str:
     usual = default_data_folder(os.environ, "serve")
     found = is_loopback(target) and settings.data_folder == usual
     data = "" if found else f" --data {shlex.quote(str(settings.data_folder.absolute()))}"
-    return f"strew token new --role join --at {_word(target)}{data}"
+    return f"strew token new --role {role} --at {_word(target)}{data}"
 
 
 def _join(address: Address) -> str:
@@ -69,10 +81,6 @@ def _join(address: Address) -> str:
 def _word(address: Address) -> str:
     """A shell takes the brackets of IPv6 for a pattern."""
     return shlex.quote(str(address))
-
-
-def _secret(key: FleetKey) -> str:
-    return f"STREW_FLEET_KEY={key.text}"
 
 
 def reachable(address: Address) -> Address:

@@ -32,7 +32,7 @@ class ShownSignature(msgspec.Struct, frozen=True):
 
 
 def name_signers(
-    publication: Publication | None, trusting: Trusting, fleet: FleetKey
+    publication: Publication | None, trusting: Trusting, fleet: FleetKey | None
 ) -> tuple[ShownSignature, ...]:
     """Signers of a name's record."""
     if publication is None:
@@ -41,7 +41,7 @@ def name_signers(
 
 
 def manifest_signers(
-    signatures: Iterable[Signature], manifest: bytes, trusting: Trusting, fleet: FleetKey
+    signatures: Iterable[Signature], manifest: bytes, trusting: Trusting, fleet: FleetKey | None
 ) -> tuple[ShownSignature, ...]:
     """Signers of a manifest."""
     signatures = tuple(signatures)
@@ -67,8 +67,8 @@ def facts_of(signers: Iterable[ShownSignature]) -> list[dict[str, Any]]:
 
 
 def _signers(
-    signatures: Iterable[Signature], good: Collection[KeyId], fleet: FleetKey
+    signatures: Iterable[Signature], good: Collection[KeyId], fleet: FleetKey | None
 ) -> tuple[ShownSignature, ...]:
-    member = member_key(fleet).public.id
+    member = member_key(fleet).public.id if fleet is not None else None
     ids = dict.fromkeys(KeyId(signature.key) for signature in signatures)
     return tuple(ShownSignature(key, key in good, key == member) for key in ids)

@@ -402,7 +402,7 @@ class ChunkReader:
             if access.key is not None:
                 token = access.key.read_token(artifact)
             else:
-                ask = partial(_files_token_at, Found(artifact, "", None))
+                ask = partial(files_token_at, Found(artifact, "", None))
                 token = await access.ask(ask, without)
             self._unpacker.offer(base, token, await in_thread(base.fit_for, self.manifest))
 
@@ -442,7 +442,7 @@ class ChunkReader:
             return access.key.read_token(artifact)
         if holders.files_token:  # without the lock, which a listing may hold for seconds
             return holders.files_token
-        ask = partial(_files_token_at, self._found)
+        ask = partial(files_token_at, self._found)
 
         async def here(outage: StrewError) -> str:
             for address in self._own_nodes:
@@ -493,14 +493,14 @@ def _is_coming(error: StrewError) -> bool:
     return isinstance(error, UnavailableError) and not isinstance(error, NoAnswerError)
 
 
-async def _files_token_at(found: Found, process: NodeClient) -> str:
+async def files_token_at(found: Found, process: NodeClient) -> str:
     """What opens the files of an artifact at every node. Raises DeniedError."""
     if token := (await process.artifact(found.artifact)).files_token:
         return token
     raise DeniedError(
         f"this token does not open the files of {found.shown}",
-        hint="if it was made with 'strew token new --role read --scope PATTERN', "
-        "serve is too old for that and must be upgraded; else make such a token",
+        hint="that needs role read with a scope, or a new token with role publish: 'strew token "
+        "new --role read --scope PATTERN' makes one; if it is such a token, upgrade the tracker",
     )
 
 

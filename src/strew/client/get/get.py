@@ -12,7 +12,7 @@ import msgspec
 from strew.api.formats.places import place_proof, signature_of
 from strew.client.access import Access
 from strew.client.chunks.reader import chunk_reader
-from strew.client.connection import Deadline, Found
+from strew.client.connection import Deadline, Found, connected
 from strew.client.get.download import Downloaded, Job, download, found_at_target, recorded_at
 from strew.client.get.download_folder import without_new_folders
 from strew.client.get.ways import ModelWay, TicketWay, TokenWay, Way
@@ -165,18 +165,15 @@ async def getting_by(way: Way, request: Get, out: Listener) -> AsyncIterator[Got
 async def _way_in_fleet(
     request: Get, settings: Settings, out: Listener, running: AsyncExitStack
 ) -> Way:
-    """Find a model, a name or an id. Raises ConfigurationError if the fleet key is needed and
-    missing."""
+    """Find a model, a name or an id. Raises ConfigurationError if the token is not enough."""
     reference = None if request.is_model else parse_reference(request.reference)
     access = replace(Access.of(settings, reference), sources=request.sources, keeper=running)
-    if access.key is None and (reference is None or request.stays):
-        what = "to serve others" if request.stays else "for a model at the hub"
-        raise ConfigurationError(
-            f"a read token is not enough {what}",
-            hint="give the fleet key with STREW_FLEET_KEY",
-        )
+    if request.stays:
+        await access.require_key("to serve others")
     if reference is None:
-        origin = await running.enter_async_context(access.tracker())
+        key = await access.require_key("for a model at the hub")
+        as_member = msgspec.structs.replace(access.settings, fleet_key=key.text)
+        origin = await running.enter_async_context(connected(as_member))
         model = Import(
             origin, request.reference, hf_cache=request.hf_cache, selection=request.selection
         )
@@ -186,15 +183,22 @@ async def _way_in_fleet(
         return ModelWay(access=access, found=found, manifest=manifest, model=model)
     found = await find_version(access, reference, out.warn)
     manifest = await find_manifest(access, found)
-    if access.key is not None:
-        return Way(access=access, found=found, manifest=manifest)
-    if request.stays:
+    if access.key is None and request.stays:
         raise ConfigurationError(
             "in a locked fleet, a read token and the fleet key are not enough to serve others",
             hint="run a node on this machine, with a join token",
         )
-    reader = await running.enter_async_context(chunk_reader(access, found, manifest))
-    return TokenWay(access=access, found=found, manifest=manifest, supply=reader)
+    return await running.enter_async_context(way_of(access, found, manifest))
+
+
+@asynccontextmanager
+async def way_of(access: Access, found: Found, manifest: Manifest) -> AsyncIterator[Way]:
+    """The way of an artifact: by its swarm, or over HTTP without the fleet key."""
+    if access.key is not None:
+        yield Way(access=access, found=found, manifest=manifest)
+        return
+    async with chunk_reader(access, found, manifest) as reader:
+        yield TokenWay(access=access, found=found, manifest=manifest, supply=reader)
 
 
 async def _downloaded(job: Job, out: Listener, running: AsyncExitStack) -> Downloaded:

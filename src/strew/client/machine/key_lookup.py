@@ -31,7 +31,7 @@ from strew.client.machine.data_folders import (
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DiskError, StrewError
 from strew.fleet_key import SECRET_BYTES, FleetKey
-from strew.settings.config import Precedence, config_folder
+from strew.settings.config import Precedence
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.store.system.textfile import decode_text
@@ -69,6 +69,17 @@ def fleet_key(settings: Settings, *towards: Address) -> FleetKey:
             or "start 'strew serve' first, or give the address of a running process",
         )
     raise ConfigurationError(f"no fleet key found for {named}", hint=_what_to_give())
+
+
+def key_unless_token(settings: Settings, *towards: Address) -> FleetKey | None:
+    """The result of `fleet_key`, or None for a command that has only a token. Raises
+    ConfigurationError if it has neither."""
+    try:
+        return fleet_key(settings, *towards)
+    except ConfigurationError:
+        if settings.token and settings.fleet_key is None:
+            return None
+        raise
 
 
 def _units_joining(address: Address) -> list[Path]:
@@ -119,17 +130,15 @@ def listens(address: Address) -> bool:
 
 
 def _what_to_give() -> str:
-    """A hint where to find a key."""
+    """A hint where to find a key, or what to give in its place."""
     for path in (folder / KEY_FILE for folder in default_folders()):
         if os.access(path, os.R_OK):
-            return f"if it is the key in {path}, use --fleet-key {path}"
+            return f"if it is the key in {path}, set STREW_FLEET_KEY={path}"
     if sudo_hint():
         return sudo_hint()
-    usual = config_folder(os.environ)
-    keep = f", or store it in {usual / KEY_FILE}" if usual is not None else ""
     return (
-        "copy fleet.key from the data folder of 'strew serve' or of the first node, and give "
-        f"--fleet-key FILE or STREW_FLEET_KEY{keep}"
+        "make a token at the tracker with 'strew token new'; a command takes it from STREW_TOKEN, "
+        "and a machine that joins from STREW_JOIN_TOKEN"
     )
 
 

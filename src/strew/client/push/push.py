@@ -16,8 +16,9 @@ import msgspec
 
 from strew.api.client.client import NodeClient
 from strew.api.client.failover import bound
-from strew.api.formats.values import PriorityRequest
-from strew.client.connection import Deadline, connected
+from strew.api.formats.values import CheckReport, PriorityRequest
+from strew.client.access import member_key
+from strew.client.connection import Deadline, connected, until_answered
 from strew.client.machine.temp_folder import BLOCK_BYTES, size_of_input, spool, temporary_folder
 from strew.client.naming import PublishedName, own_signatory
 from strew.client.output.listener import Listener
@@ -26,8 +27,9 @@ from strew.client.push.head_start import LARGE_BYTES, upload_unhashed
 from strew.client.push.images import name_for, withdraw_outdated
 from strew.client.push.last_push import last_push
 from strew.client.push.notice import UploadNotice
-from strew.client.push.tracker_steps import HandedOver, Pushing, until_answered
+from strew.client.push.tracker_steps import HandedOver, Pushing, outlasting
 from strew.client.push.upload import (
+    UPLOADING,
     LocalInput,
     check,
     ingested,
@@ -150,7 +152,8 @@ async def run_push(
         AsyncExitStack() as stack,
     ):
         if request.stage:
-            await require_staging(tracker, name, out, "push without --stage")
+            require = partial(require_staging, tracker, name, out, "push without --stage")
+            await outlasting(require, tracker, name, out)
         if isinstance(source, str) and _is_id(source):
             hand_over = partial(_stored, _artifact(source), out)
         elif isinstance(source, str) and is_address(source):
@@ -218,12 +221,15 @@ async def _connected(
     out: Listener,
     is_patient: bool,
 ) -> AsyncIterator[NodeClient]:
-    """A client of the tracker. A patient push first waits until a tracker answers `ask`."""
+    """A client of the tracker. A patient push first waits until a tracker answers `ask`, any other
+    for the time of a restart."""
     async with AsyncExitStack() as stack:
 
         async def connect() -> NodeClient:
             await stack.aclose()  # the session of the last attempt
-            tracker = await stack.enter_async_context(connected(settings))
+            tracker = await stack.enter_async_context(
+                connected(settings, waits=None if is_patient else out)
+            )
             if is_patient:
                 await ask(tracker)
             return tracker
@@ -318,6 +324,15 @@ async def _ingested(
     out: Listener,
 ) -> AsyncIterator[LocalInput]:
     """A path or standard input, to be uploaded while the context is open."""
+
+    async def allowed(path: Path, size_bytes: int) -> CheckReport:
+        async def ask() -> CheckReport:
+            report = await check(tracker, name, path, size_bytes, signatory)
+            await member_key(settings, tracker, UPLOADING)
+            return report
+
+        return await outlasting(ask, tracker, name, out)
+
     source = request.source
     need_bytes = 0 if isinstance(source, str) else request.size_bytes or size_of_input(source)
     with temporary_folder(settings.data, need_bytes, settings.keep_free) as folder:
@@ -325,12 +340,12 @@ async def _ingested(
             path = expanded(source)
         else:
             path = folder / "input" / name.name.rpartition("/")[2]
-            await check(tracker, name, path, 0, signatory)
+            await allowed(path, 0)
             await spool_input(source, path, request, settings)
         kept = await in_detached_thread(without_own_folders, request.kept, settings)
         size_bytes, starts_early = await in_detached_thread(size_of, path, kept), False
         if size_bytes is not None:
-            checked = await check(tracker, name, path.absolute(), size_bytes, signatory)
+            checked = await allowed(path.absolute(), size_bytes)
             reads_newest = checked.manifest_format >= NEWEST_FORMAT
             kept = replace(kept, format=NEWEST_FORMAT if reads_newest else 1)
             starts_early = checked.is_new and size_bytes >= LARGE_BYTES and path.is_file()

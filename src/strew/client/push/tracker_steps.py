@@ -1,6 +1,5 @@
 """The steps of `strew push` at a tracker, which begin again at another one if it dies."""
 
-import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -14,6 +13,7 @@ from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.api.client.failover import MovedError, bound
 from strew.api.formats.values import PriorityRequest, SwarmNode
+from strew.client.connection import until_answered
 from strew.client.fleet import waiting
 from strew.client.naming import PublishedName, keep_published, publish
 from strew.client.output.listener import Listener
@@ -24,10 +24,14 @@ from strew.client.release.history import save_history
 from strew.client.release.rollout import PushActivation, activate_pushed
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
-from strew.errors import StrewError, UnavailableError
+from strew.errors import UnavailableError
 from strew.protocol.history import History
 from strew.security.trust.signing import Signatory
 from strew.settings.settings import Settings
+
+RESTARTS_MAX = 2
+"""Outages that one step of a push outlasts. Higher: a path that loses large requests is reported
+later."""
 
 _T = TypeVar("_T")
 
@@ -98,9 +102,12 @@ class Pushing:
     async def run(self) -> PublishedName:
         """Hand over, publish and activate. A later call brings the present tracker to the same
         state."""
+        run_once = partial(self.patiently, self._run_at)
         while True:
             try:
-                return await self.patiently(self._run_at)
+                return await outlasting(
+                    run_once, self.tracker, self.name, self.out, lambda: self.published
+                )
             except MovedError as moved:
                 self._warn(moved)
 
@@ -190,18 +197,25 @@ class Pushing:
             self.activates = False
 
 
-async def until_answered(work: Callable[[], Awaitable[_T]], out: Listener) -> _T:
-    """The result of `work`, which begins again whenever the tracker gives no answer. Only the
-    caller's deadline ends that."""
-    has_warned = False
-
-    def warn(error: StrewError) -> None:
-        nonlocal has_warned
-        if not has_warned:
-            out.warn(f"{error.message}: trying again until the deadline")
-        has_warned = True
-
-    return await waiting.retrying(work, (NoAnswerError,), math.inf, on_error=warn)
+async def outlasting(
+    work: Callable[[], Awaitable[_T]],
+    tracker: NodeClient,
+    name: Name,
+    out: Listener,
+    has_waited: Callable[[], object] = bool,
+) -> _T:
+    """The result of a step of the push of `name`, which begins again after its tracker has
+    restarted. Raises NoAnswerError if that stays away for TRACKER_S, or goes too often, or if
+    the step `has_waited` for it already."""
+    is_back = partial(check, tracker, name, Path(name.name), 0, None)
+    for _ in range(RESTARTS_MAX):
+        try:
+            return await work()
+        except NoAnswerError:
+            if has_waited():
+                raise
+            await until_answered(is_back, out, waiting.TRACKER_S)
+    return await work()
 
 
 async def _sent_bytes(origin: NodeClient, artifact: ArtifactId) -> int:

@@ -19,12 +19,12 @@ import msgspec
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import CheckReport, CheckRequest, ProbeRequest, TransferReport
+from strew.client.access import member_key
 from strew.client.connection import listen_towards, warn_of_node_certificate
 from strew.client.fleet import waiting
 from strew.client.keyring import keyring_for
 from strew.client.loading import without_collection
 from strew.client.machine.kept import KEPT
-from strew.client.machine.key_lookup import fleet_key
 from strew.client.machine.state_folder import state_folder
 from strew.client.output.listener import (
     Listener,
@@ -72,6 +72,8 @@ PAUSES = Backoff(0.01, 0.1)
 
 LAST_PAUSES = Backoff(0.005, 0.02)
 """The same at the end of an upload: machines that have everything wait for the name."""
+
+UPLOADING = "to upload files"
 
 VERIFYING = "the origin verifies its copy"
 
@@ -227,7 +229,8 @@ async def publishing_process(
         from strew.agent.trust.trusting import trust_nobody
 
     settings = msgspec.structs.replace(settings, listen=listen_towards(client.address), follow=())
-    key = fleet_key(settings, *settings.at)
+    key = await member_key(settings, client, UPLOADING)
+    trackers = dict.fromkeys((client.address, *settings.at))
     async with open_process(
         settings,
         store,
@@ -235,7 +238,7 @@ async def publishing_process(
         trackers=(client.address,),
         announces=False,
         trusting=trust_nobody(),
-        keyring=keyring_for(settings, key, settings.token or "", client.address),
+        keyring=keyring_for(settings, key, settings.token or "", *trackers),
     ) as agent:
         # if the origin is elsewhere, nodes of this machine download from this process
         agent.port.exempts_own_machine = await _is_elsewhere(client.address, agent)

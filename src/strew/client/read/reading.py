@@ -109,7 +109,14 @@ class _Pool:
         """Clients for a fleet. They are made anew now and then, as certificates get renewed."""
         settings = access.settings
         files = settings.tls_ca, settings.tls_cert, settings.tls_key
-        kind = access.fleet, settings.token, settings.profile, settings.signed_requests, *files
+        kind = (
+            access.key,
+            access.fleet,
+            settings.token,
+            settings.profile,
+            settings.signed_requests,
+            *files,
+        )
         known = self._clients.get(kind)
         if known is None or clocks.monotonic_s() > known[1]:
             known = access.unopened_clients(), clocks.monotonic_s() + HOLDERS_FOR_S
@@ -176,6 +183,7 @@ async def locate(settings: Settings, reference: Reference, found: Found | None =
     Raises StrewError."""
     access = Access.of(settings, reference)
     found = found or await find_version(access, reference)
+    await access.borrow_key()
     place = access.fleet, found.artifact
     known = _memory.artifacts.get(place)
     if known is None:

@@ -73,7 +73,7 @@ async def run_activate(
 ) -> int:
     """Activate, wait until each machine has done so, and give `out` the result. Returns the exit
     code. Raises PartialError if the rollout cannot begin, or stops."""
-    async with connected(settings) as process:
+    async with connected(settings, waits=out) as process:
         published = await _published(process, request.name)
         return await _Waves(request, published, process, settings, out, limit).run()
 

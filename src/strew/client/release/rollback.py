@@ -91,7 +91,7 @@ async def run_rollback(
 ) -> int:
     """Leave the version with this `tag`, or the active one, and give `out` the result. Returns the
     exit code. Raises as `roll_back`."""
-    async with connected(settings) as process:
+    async with connected(settings, waits=out) as process:
         request = Rollback(name, further=further)
         if tag:
             version = Name(name, tag)

@@ -89,7 +89,7 @@ async def find_version(access: Access, reference: Reference, warn: Warn = _log.w
 
     async def ask(client: NodeClient) -> Found:
         try:
-            return await resolve_trusted(client, name, access.settings, access.key)
+            return await resolve_trusted(client, name, access.settings, access.own_key)
         except NotFoundError:
             await in_thread(forget_name, access.settings.data, access.fleet, str(name))
             raise
@@ -112,7 +112,7 @@ async def find_newest(access: Access, pattern: str) -> Found:
         if (newest := max(meant, key=lambda known: known.version, default=None)) is None:
             raise NotFoundError(f"no version matches {pattern}")
         name = parse_name(newest.reference)
-        return await resolve_trusted(client, name, access.settings, access.key)
+        return await resolve_trusted(client, name, access.settings, access.own_key)
 
     return await _asked_or_here(ask, pattern, is_meant, access, _log.warning)
 
@@ -138,7 +138,7 @@ async def _asked_or_here(
             why = f"{nodes} lacks {text}, or does not accept the token"
         for known in await versions_here(access, is_meant):
             try:
-                await require_trusted(known, access.settings, access.key)
+                await require_trusted(known, access.settings, access.own_key)
             except StrewError as error:
                 why = error.message
                 continue
@@ -187,6 +187,7 @@ async def find_manifest(access: Access, found: Found) -> Manifest:
             return await _manifest_at_own_node(access, found)
         raise outage
 
+    await access.borrow_key()  # all that downloads begins here
     if access.sources and access.key is not None:  # it also finds out whether they have it
         raw = await _manifest_at_own_node(access, found)
     elif known := await in_thread(remembered_manifest, access.settings.data, found.artifact):

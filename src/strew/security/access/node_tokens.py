@@ -25,7 +25,7 @@ from strew.security.access.tokens import PIN_BYTES, TOKENS_MAX, Record
 TOKEN_SALT: Final = "Token-Salt"
 
 DOWNLOADING: Final = frozenset(
-    ("resolve", "names", "artifact", "manifest", "envelope", "swarm", "node", "files")
+    ("resolve", "names", "artifact", "manifest", "envelope", "swarm", "node", "files", "fleet-key")
 )
 """All that a tracker's token allows at a node, by `op` of strew.security.access.routes."""
 

@@ -56,6 +56,8 @@ class Route(msgspec.Struct, frozen=True):
     scoped: bool = False
     """It acts on a name that must be within the token's scope: the one in the path, or `name` in
     the query. Older clients do not send the latter."""
+    forgets: bool = False
+    """It also admits role admin, if the name is that of the record which forgets a machine."""
     uncounted: bool = False
     """No rate limit: the response costs no more than a refusal, or the handler has its own
     limit."""
@@ -109,6 +111,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", f"{_V1}/nodes/{{node}}", "machine", READ),
     Route("GET", f"{_V1}/events", "events", READ, held=True),
     Route("GET", f"{_V1}/state", "state", READ),
+    Route("GET", f"{_V1}/fleet-key", "fleet-key", READ),
     Route("GET", f"{_V1}/node", "node", READ),
     Route("GET", f"{_V1}/transfers", "transfers", READ),
     Route("GET", f"{_V1}/transfers/{{id}}", "transfer", READ),
@@ -144,9 +147,9 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", f"{_V1}/imports", "import", PUBLISH, held=True, scoped=True),
     Route("PUT", f"{_V1}/priorities/{{id}}", "priority", PUBLISH, scoped=True),
     Route("PUT", f"{_V1}/notices/{_NAME}", "notice", PUBLISH, scoped=True),
-    Route("PUT", f"{_V1}/names/{_NAME}", "publish", PUBLISH, scoped=True),
+    Route("PUT", f"{_V1}/names/{_NAME}", "publish", PUBLISH, scoped=True, forgets=True),
     Route("POST", f"{_V1}/names/{_NAME}", "check", PUBLISH, scoped=True),
-    Route("DELETE", f"{_V1}/names/{_NAME}", "withdraw", PUBLISH, scoped=True),
+    Route("DELETE", f"{_V1}/names/{_NAME}", "withdraw", PUBLISH, scoped=True, forgets=True),
     Route("PUT", f"{_V1}/histories/{{name:.+}}", "save-history", PUBLISH, scoped=True),
     # for administrators, and joining
     Route("GET", f"{_V1}/tokens", "tokens", ADMIN),

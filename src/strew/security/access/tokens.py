@@ -104,6 +104,8 @@ class Fault(StrEnum):
     REVOKED = "revoked"
     MEMBER = "member"
     """Derived from the fleet key, but publishing needs a token here."""
+    JOINS = "joins"
+    """A join token, which allows no request."""
     UNREADABLE = "unreadable"
     """The signature has an unknown format."""
     STALE = "stale"
@@ -154,6 +156,9 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     used_from: Annotated[str, msgspec.Meta(max_length=64)] = ""
     pinned: bool = False
     """Whether it has a pin. Tokens of older releases have none."""
+    gets_key: bool = False
+    """Whether its holder may have the fleet key, with which a command exchanges chunks. Whoever
+    made a publish token with an older release did not grant that."""
 
     def state(self, now: float) -> Literal["live", "used", "revoked", "expired"]:
         """Whether it is valid, or why not."""
@@ -316,6 +321,7 @@ class Tokens:
             scope=scope,
             uses=uses,
             pinned=bool(pin),
+            gets_key=role == "publish",
         )
         self._records[token_id] = record
         return record, text
@@ -336,8 +342,10 @@ class Tokens:
         """Check a credential by its id. `proves` is called with the verifier."""
         record = self._records.get(token_id)
         proved = proves(record.verifier if record is not None else bytes(32))
-        if record is None or not proved or record.role == "join":
+        if record is None or not proved:
             return Fault.UNKNOWN
+        if record.role == "join":
+            return Fault.JOINS
         state = record.state(now)
         if state != "live":
             return Fault.REVOKED if state == "revoked" else Fault.EXPIRED
