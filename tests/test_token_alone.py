@@ -23,7 +23,7 @@ from tests.virtual.world import World
 
 pytestmark = pytest.mark.virtual
 
-ROLES = ("join", "read", "publish", "admin")
+ROLES = ("join", "read", "admin", "publish")
 
 
 class Row(NamedTuple):
@@ -38,9 +38,9 @@ READ, FILES, PUBLISH, ADMIN = ROLES[1:], ("read", "publish"), ("publish",), ("ad
 
 TABLE = (
     Row("push", PUBLISH, "file secret-app:2 --wait"),
-    Row("push", PUBLISH, "{artifact} secret-app:3 --stage"),
+    Row("push", PUBLISH, "{artifact} secret-app:copy --stage"),
     Row("activate", PUBLISH, "secret-app:3"),
-    Row("rollback", PUBLISH, "secret-app:3"),
+    Row("rollback", PUBLISH, "secret-app"),
     Row("rm", PUBLISH, "secret-app:3"),
     Row("push", PUBLISH, "{address} other:1"),
     Row("forget", ("publish", "admin"), "{gone}"),
@@ -78,9 +78,9 @@ def read_on_arrival() -> None:
 
 
 FUNCTIONS: dict[str, tuple[tuple[str, ...], Callable[[], object]]] = {
-    "push": (PUBLISH, lambda: strew.push("file", "secret-app:4", stage=True, wait=True)),
+    "push": (PUBLISH, lambda: strew.push("file", "secret-app:5", stage=True, wait=True)),
     "activate": (PUBLISH, lambda: strew.activate("secret-app:4")),
-    "remove": (PUBLISH, lambda: strew.remove("other:1")),
+    "remove": (PUBLISH, lambda: strew.remove("secret-app:0")),
     "list": (READ, strew.list),
     "status": (READ, lambda: strew.status("secret-app:1")),
     "open": (FILES, read_by_open),
@@ -146,7 +146,11 @@ def test_each_role_runs_what_it_allows_and_hears_what_the_rest_needs(
     time.sleep(60)
     if is_locked:
         tracker.result("lock")
+    tracker.push(0, size=1000)
     facts = {"artifact": tracker.push(1, size=1000).final["artifact"], "address": address}
+    content = (tracker.home / "secret-file").read_bytes()
+    for tag in (3, 4):  # a command that is refused must not fail for another reason first
+        tracker.push(tag, "--stage", size=1000)
     facts["spare"] = id_of(tracker.token("read", "--name=spare"))
     for role in ROLES:
         token = tracker.token(role, *["--scope=secret-app:*"] * (role == "read"))
@@ -158,16 +162,15 @@ def test_each_role_runs_what_it_allows_and_hears_what_the_rest_needs(
             )
             done = host.run(*row.command.split(), *words.split())
             said = f"{role}: {row.command} {words}: {done.out}{done.err}"
-            if role not in row.roles:
+            if row.command == "evict" and role in READ and not is_locked:
+                assert "not locked" in done.final["message"], said
+            elif role not in row.roles:
                 assert done.code == 6 and f"role {row.roles[0]}" in done.final["hint"], said
                 own = re.sub(r"'strew .*?'", "", done.final["hint"])
                 assert set(re.findall(r"--[a-z-]+", own)) <= flags[row.command], said
-            elif row.command == "evict" and not is_locked:
-                assert "not locked" in done.final["message"], said
             else:
                 assert done.code == 0, said
         if role in FILES:
-            content = (tracker.home / "secret-file").read_bytes()
             assert (host.home / "got").read_bytes() == (host.home / "file").read_bytes() == content
         check_the_others(host, role)
         check_functions(host, role)

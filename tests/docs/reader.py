@@ -62,7 +62,6 @@ printed() { grep -ohP "$1" out.* | tail -n 1; }
 RUNS_ON = re.compile(r"strew (serve|node|share)\b")
 
 COPIED = {
-    r"(?<=STREW_FLEET_KEY=)\.\.\.": r"(?<=STREW_FLEET_KEY=)\S+",
     r"ed25519:\.\.\.": r"ed25519:[\w-]{40,}",
     r"\bTOKEN\b": r"^[0-9a-f]{16}\.\S+",
     r"\bTICKET\b": r"ticket\+\S+",
