@@ -33,7 +33,6 @@ from strew.errors import (
     DeadlineExceededError,
     IntegrityError,
     StrewError,
-    UnavailableError,
     UsageError,
 )
 from strew.fleet_key import SECRET_BYTES, FleetKey
@@ -115,12 +114,14 @@ def _may_restart(address: Address) -> bool:
 
 
 async def _greet(client: NodeClient) -> None:
-    """Raises NoAnswerError unless a process answers. It need not be ready."""
+    """Raises NoAnswerError unless a process answers. It need not be ready, and any other error
+    is left to the next request."""
     try:
         await client.greet()
-    except UnavailableError as error:
-        if isinstance(error, NoAnswerError):
-            raise
+    except NoAnswerError:
+        raise
+    except StrewError:
+        pass
 
 
 async def until_answered(

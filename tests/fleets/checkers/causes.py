@@ -184,8 +184,8 @@ class Causes:
 
 
 def _patience_s(command: Command, since_s: float) -> float:
-    """How long a command waits for an origin that has been away since that time. Only a push that
-    has not printed "published" must be repeated (docs/troubleshooting.md)."""
+    """How long a command waits for an origin that has been away since that time. A push that has
+    not printed "published" outlasts only so many outages, and is not judged here."""
     if command.kind == "push":
         return RETRIES_S if command.published_s <= since_s else 0.0
     if command.kind == "wait_for" or command.arguments.get("way") in ("python", "open"):

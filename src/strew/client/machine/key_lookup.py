@@ -133,7 +133,7 @@ def _what_to_give() -> str:
     """A hint where to find a key, or what to give in its place."""
     for path in (folder / KEY_FILE for folder in default_folders()):
         if os.access(path, os.R_OK):
-            return f"if it is the key in {path}, set STREW_FLEET_KEY={path}"
+            return f"if it is the key in {path}, use --fleet-key {path}"
     if sudo_hint():
         return sudo_hint()
     return (
