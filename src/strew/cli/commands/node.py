@@ -48,8 +48,8 @@ app = command_app(
     "node",
     "Run the node of this machine, until SIGTERM or Ctrl-C. SIGHUP reloads its settings.\n\n"
     "It downloads each version that matches --follow as soon as it is published, installs it "
-    "atomically, and uploads it to other nodes. 'strew token new --role join' prints the command to join a "
-    "fleet. A node without --join starts a fleet without a tracker, and prints that command too.",
+    "atomically, and uploads it to other nodes. 'strew token new --role join' prints the command "
+    "to join a fleet. A node without --join starts a fleet without a tracker.",
 )
 
 
