@@ -27,7 +27,7 @@ ROLES = ("join", "read", "admin", "publish")
 
 
 class Row(NamedTuple):
-    """A command, the roles that allow it, and the words after it. A refusal names the first role."""
+    """A command, the roles that allow it, and its words. A refusal names the first role."""
 
     command: str
     roles: tuple[str, ...]

@@ -18,9 +18,10 @@ import aiohttp
 import msgspec
 
 from strew import clocks
-from strew.api.client.client import NodeClient
+from strew.api.client.client import FleetTls, NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.api.client.failover import FailoverClient, TrackerChoice
+from strew.api.client.negotiating import Negotiator
 from strew.client.fleet import waiting
 from strew.client.keyring import tls_for
 from strew.client.machine.data_folders import folders_listening_at, is_loopback
@@ -38,6 +39,7 @@ from strew.errors import (
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.paths import small_socket
 from strew.protocol.publication import Publication
+from strew.security.certificates.keyring import Keyring
 from strew.settings.config import Configuration
 from strew.settings.settings import TRACKER_PORT, Settings
 from strew.tasks import in_thread
@@ -46,7 +48,6 @@ if TYPE_CHECKING:
     from strew.agent.process import Process
     from strew.agent.trust.trusting import Trusting
     from strew.api.client.connection import ClientTls
-    from strew.api.client.negotiating import Negotiator
     from strew.client.output.listener import Listener
 
 _T = TypeVar("_T")
@@ -165,13 +166,18 @@ async def connected_to(
     token: str = "",
     *,
     large: bool = False,
+    borrows: bool = True,
 ) -> AsyncIterator[NodeClient]:
     """A client for the process at `address`. `large` keeps the default segment size, to test
-    whether full-size packets pass. Without a `key` it shows the token of the settings. Raises
-    ConfigurationError if the profile's certificates are missing."""
+    whether full-size packets pass. Raises ConfigurationError if the profile's certificates are
+    missing. Unless it `borrows` the certificate of a process on this machine, it shows only the
+    key. Without a `key` it shows the token of the settings."""
     if key is None:
         token = token or settings.token or ""
-    security = tls_for(settings, key, token or settings.token or "", address, are_trackers=False)
+    security: FleetTls | None = Negotiator(Keyring(key))
+    if borrows:
+        shown = token or settings.token or ""
+        security = tls_for(settings, key, shown, address, are_trackers=False)
     async with _session(large=large) as session:
         yield NodeClient(
             session,
@@ -270,7 +276,7 @@ def listen_towards(*addresses: Address) -> Address:
 
 def warn_of_node_certificate(agent: Process, out: Listener) -> None:
     """A peer keeps one link for each id, and a node's certificate is valid for only one."""
-    if agent.security is not None and agent.security.certified.is_node:
+    if agent.hand_made is not None and agent.hand_made.certified.is_node:
         out.warn(
             f"the certificate {str(agent.settings.tls_cert)!r} is that of a node: while that node "
             "runs, it and this command break each other's transfers (give commands a certificate "

@@ -47,6 +47,8 @@ Event = Literal[
     "fleet-key",
     "evicted",
     "state",
+    "authority",
+    "tracker",
     "token-made",
     "token-revoked",
     "refused",

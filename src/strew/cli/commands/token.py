@@ -22,7 +22,13 @@ from strew.cli.inputs.flags import (
 )
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
-from strew.cli.views.join_commands import HAND_MADE, join_by_token_command, push_command, reachable
+from strew.cli.views.join_commands import (
+    HAND_MADE,
+    join_by_token_command,
+    push_command,
+    reachable,
+    tracker_command,
+)
 from strew.client.connection import at_one, connected, connected_by_token
 from strew.client.machine.data_folders import is_loopback, listen_address
 from strew.client.machine.key_lookup import fleet_key
@@ -44,6 +50,7 @@ from strew.security.access.tokens import (
     parse_scope,
 )
 from strew.security.certificates.refusals import NEEDS_TOKEN
+from strew.security.vault import ADMIN_FILE
 from strew.settings.quantity import format_duration, parse_duration
 from strew.settings.settings import Settings
 
@@ -85,6 +92,10 @@ async def new(
         flag("--for", "Lifetime. [default: join 1h, admin 24h, publish 30d, read 365d]"),
     ] = None,
     uses: Annotated[int, flag("--uses", "How many machines a join token lets in.")] = 1,
+    tracker: Annotated[
+        bool,
+        flag("--tracker", "The join token is for a further tracker, and gives it all secrets."),
+    ] = False,
     where: TokenFlags = TokenFlags(),
     data: DataFlags = DataFlags(),
     file: ConfigFlags = ConfigFlags(),
@@ -101,11 +112,11 @@ async def new(
     address = found.settings.at[0]
     async with connected_by_token(found.settings, address, admin_token(found)) as client:
         try:
-            created = await client.make(role, scope, life_s, uses, name)
+            created = await client.make(role, scope, life_s, uses, name, tracker=tracker)
         except ProtocolError as error:
             if "unknown field" not in error.message:
                 raise
-            hint = "it runs an older strew: upgrade it, or leave out --uses and --name"
+            hint = "it runs an older strew: upgrade it, or leave out --uses, --name and --tracker"
             raise ProtocolError(error.message, hint=hint) from None
     out.line(created.token)
     lasts = format_duration((created.expires_s or 0.0) - created.made_s)
@@ -114,9 +125,8 @@ async def new(
     out.note(f"token {created.id} to {scoped}{times}, valid for {lasts}")
     reached = listen_address(address)
     if role == "join":
-        out.note(
-            f"  on the machine that joins:\n    {join_by_token_command(created.token, reached)}"
-        )
+        command = (tracker_command if tracker else join_by_token_command)(created.token, reached)
+        out.note(f"  on the machine that joins:\n    {command}")
     elif role == "publish":
         out.note(f"  to publish:\n    STREW_TOKEN={created.token} {push_command(reached)}")
         out.note("  until the fleet is locked, it gives its holder the fleet key, with all rights")
@@ -219,7 +229,7 @@ async def revoke(
     if revoked.id == id_of(admin):
         out.warn(
             "that was the admin token of this command: "
-            f"the process at {address} creates a new one when it restarts"
+            f"the process at {address} has a valid one in {ADMIN_FILE} within seconds"
         )
     out.result(**_facts(revoked), also=revoked.also)
 
