@@ -6,13 +6,12 @@ take as long as most commands (tests/cli/test_start.py)."""
 from __future__ import annotations
 
 import asyncio
-import math
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 import aiohttp
 import msgspec
@@ -22,7 +21,6 @@ from strew.api.client.client import FleetTls, NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.api.client.failover import FailoverClient, TrackerChoice
 from strew.api.client.negotiating import Negotiator
-from strew.client.fleet import waiting
 from strew.client.keyring import tls_for
 from strew.client.machine.data_folders import folders_listening_at, is_loopback
 from strew.client.machine.key_lookup import fleet_key, key_unless_token
@@ -50,7 +48,8 @@ if TYPE_CHECKING:
     from strew.api.client.connection import ClientTls
     from strew.client.output.listener import Listener
 
-_T = TypeVar("_T")
+Patience = Callable[[Callable[[], Awaitable[None]]], Awaitable[None]]
+"""Repeats a greeting until it is answered, or gives up; see strew.client.fleet.waiting."""
 
 
 class Found(NamedTuple):
@@ -77,13 +76,13 @@ async def connected(
     reference: Reference | None = None,
     *,
     by_token: bool = False,
-    waits: Listener | None = None,
+    waits: Patience | None = None,
 ) -> AsyncIterator[NodeClient]:
     """A client for the process that knows `reference`, with the access token of --token if given.
     Of several the first that answers, and another one if it dies. Raises ConfigurationError if
     there is neither a fleet key nor a token; `by_token` leaves out the key.
 
-    A command that `waits` outlasts the restart of its tracker, and says so to that listener."""
+    A command that `waits` begins only when a tracker has answered."""
     addresses = trackers_of(settings, reference)
     key = None if by_token else key_unless_token(settings, *addresses)
     tls = _tls(settings, key, settings.token or "", *addresses)
@@ -102,7 +101,7 @@ async def connected(
         trackers, is_one = TrackerChoice(clients), len(clients) == 1
         greet = partial(_greet, clients[0]) if is_one else trackers.choose
         if waits is not None and any(map(_may_restart, addresses)):
-            await until_answered(greet, waits, waiting.RESTART_S)
+            await waits(greet)
         elif waits is not None or not is_one:  # later steps wait for a tracker that has answered
             await greet()
         yield clients[0] if is_one else FailoverClient(trackers)
@@ -123,23 +122,6 @@ async def _greet(client: NodeClient) -> None:
         raise
     except StrewError:
         pass
-
-
-async def until_answered(
-    work: Callable[[], Awaitable[_T]], out: Listener, within_s: float = math.inf
-) -> _T:
-    """The result of `work`, which begins again whenever the tracker gives no answer. Raises
-    NoAnswerError after `within_s`; without it, only the caller's deadline ends that."""
-    has_warned = False
-
-    def warn(error: StrewError) -> None:
-        nonlocal has_warned
-        if not has_warned:
-            limit = "until the deadline" if math.isinf(within_s) else f"for {within_s:.0f} s"
-            out.warn(f"{error.message}: trying again {limit}")
-        has_warned = True
-
-    return await waiting.retrying(work, (NoAnswerError,), within_s, on_error=warn)
 
 
 async def at_one(found: Configuration) -> Configuration:

@@ -18,7 +18,7 @@ from strew.cli.terminal.output import Output
 from strew.client.connection import connected
 from strew.client.fleet.addresses import is_called, label_of, with_addresses
 from strew.client.fleet.away import away_facts
-from strew.client.fleet.waiting import listed
+from strew.client.fleet.waiting import for_restart, listed
 from strew.client.naming import own_signatory, withdraw
 from strew.errors import NotFoundError, UsageError, quoted
 from strew.protocol.envelope import envelope_of
@@ -48,7 +48,7 @@ async def forget(
         raise UsageError("no machine given", hint="strew forget HOST; 'strew status' lists them")
     settings = configuration("client", file, client, signing).settings
     signatory = own_signatory(settings)
-    async with interruptible(), connected(settings, waits=out) as process:
+    async with interruptible(), connected(settings, waits=for_restart(out)) as process:
         nodes = [*await process.nodes(deployments=True), *await process.away()]
         nodes += with_addresses(nodes, process.address)  # as `strew status` prints them
         retired = {node.id: node for host in hosts for node in _retired(host, nodes)}

@@ -17,6 +17,7 @@ from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.client.connection import connected
 from strew.client.fleet.status import names_of_image
+from strew.client.fleet.waiting import for_restart
 from strew.client.machine.key_lookup import key_unless_token
 from strew.client.naming import own_signatory, withdraw
 from strew.content.digest import ArtifactId
@@ -61,7 +62,7 @@ async def rm(
     signatory = own_signatory(settings)
     withdrawals: list[Publication] = []
     failures: list[StrewError] = []
-    async with interruptible(), connected(settings, waits=out) as process:
+    async with interruptible(), connected(settings, waits=for_restart(out)) as process:
         for image in images:
             try:
                 wanted += [

@@ -2,14 +2,18 @@
 that a command waits for. Times are seconds of the event loop's clock."""
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final, Generic, TypeVar
 
+from strew.api.client.connection import NoAnswerError
 from strew.api.formats.values import NodeReport, SwarmNode
+from strew.client.connection import Patience
 from strew.client.fleet.addresses import Node, label_of
+from strew.client.output.listener import Listener
 from strew.client.output.text import first_few, one_line
 from strew.errors import NotFoundError, StrewError, UnavailableError
 from strew.limits.backoff import Backoff
@@ -89,6 +93,29 @@ async def retrying(
                 raise
         failures += 1
         await asyncio.sleep(pauses.pause_s(failures))
+
+
+async def until_answered(
+    work: Callable[[], Awaitable[_T]], out: Listener, within_s: float = math.inf
+) -> _T:
+    """The result of `work`, which begins again whenever the tracker gives no answer. Raises
+    NoAnswerError after `within_s`; without it, only the caller's deadline ends that."""
+    has_warned = False
+
+    def warn(error: StrewError) -> None:
+        nonlocal has_warned
+        if not has_warned:
+            limit = "until the deadline" if math.isinf(within_s) else f"for {within_s:.0f} s"
+            out.warn(f"{error.message}: trying again {limit}")
+        has_warned = True
+
+    return await retrying(work, (NoAnswerError,), within_s, on_error=warn)
+
+
+def for_restart(out: Listener) -> Patience:
+    """The patience of a command that begins while its tracker restarts. It warns at once, as the
+    address may also be mistyped."""
+    return lambda greet: until_answered(greet, out, RESTART_S)
 
 
 async def poll(

@@ -18,7 +18,8 @@ from strew.api.client.client import NodeClient
 from strew.api.client.failover import bound
 from strew.api.formats.values import CheckReport, PriorityRequest
 from strew.client.access import member_key
-from strew.client.connection import Deadline, connected, until_answered
+from strew.client.connection import Deadline, connected
+from strew.client.fleet.waiting import for_restart, until_answered
 from strew.client.machine.temp_folder import BLOCK_BYTES, size_of_input, spool, temporary_folder
 from strew.client.naming import PublishedName, own_signatory
 from strew.client.output.listener import Listener
@@ -228,7 +229,7 @@ async def _connected(
         async def connect() -> NodeClient:
             await stack.aclose()  # the session of the last attempt
             tracker = await stack.enter_async_context(
-                connected(settings, waits=None if is_patient else out)
+                connected(settings, waits=None if is_patient else for_restart(out))
             )
             if is_patient:
                 await ask(tracker)

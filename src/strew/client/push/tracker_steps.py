@@ -13,7 +13,6 @@ from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.api.client.failover import MovedError, bound
 from strew.api.formats.values import PriorityRequest, SwarmNode
-from strew.client.connection import until_answered
 from strew.client.fleet import waiting
 from strew.client.naming import PublishedName, keep_published, publish
 from strew.client.output.listener import Listener
@@ -114,7 +113,7 @@ class Pushing:
     async def patiently(self, work: Callable[[NodeClient], Awaitable[_T]]) -> _T:
         """The result of `work`, which begins again after an outage if the push is patient."""
         if self.is_patient:
-            return await until_answered(lambda: work(bound(self.tracker)), self.out)
+            return await waiting.until_answered(lambda: work(bound(self.tracker)), self.out)
         return await work(bound(self.tracker))
 
     async def _save_history(self, tracker: NodeClient) -> None:
@@ -214,7 +213,7 @@ async def outlasting(
         except NoAnswerError:
             if has_waited():
                 raise
-            await until_answered(is_back, out, waiting.TRACKER_S)
+            await waiting.until_answered(is_back, out, waiting.TRACKER_S)
     return await work()
 
 

@@ -14,6 +14,7 @@ from strew.api.formats.values import NodeReport
 from strew.client.connection import Deadline, Reached, connected
 from strew.client.fleet import waiting
 from strew.client.fleet.away import away_from, away_text, finish
+from strew.client.fleet.waiting import for_restart
 from strew.client.output.listener import Listener
 from strew.client.output.text import counted
 from strew.client.release.history import CHANGED_PAUSE_S, version_text
@@ -73,7 +74,7 @@ async def run_activate(
 ) -> int:
     """Activate, wait until each machine has done so, and give `out` the result. Returns the exit
     code. Raises PartialError if the rollout cannot begin, or stops."""
-    async with connected(settings, waits=out) as process:
+    async with connected(settings, waits=for_restart(out)) as process:
         published = await _published(process, request.name)
         return await _Waves(request, published, process, settings, out, limit).run()
 

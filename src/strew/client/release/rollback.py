@@ -10,6 +10,7 @@ from strew.api.client.connection import NoAnswerError
 from strew.client.connection import Deadline, connected
 from strew.client.fleet import waiting
 from strew.client.fleet.away import away_from, finish
+from strew.client.fleet.waiting import for_restart
 from strew.client.naming import until_accepted
 from strew.client.output.listener import Listener
 from strew.client.release.history import CHANGED_PAUSE_S, NameState, read_history, version_text
@@ -91,7 +92,7 @@ async def run_rollback(
 ) -> int:
     """Leave the version with this `tag`, or the active one, and give `out` the result. Returns the
     exit code. Raises as `roll_back`."""
-    async with connected(settings, waits=out) as process:
+    async with connected(settings, waits=for_restart(out)) as process:
         request = Rollback(name, further=further)
         if tag:
             version = Name(name, tag)
