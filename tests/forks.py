@@ -1,12 +1,13 @@
 """Starts `strew` commands as forks of a process that has imported them already.
 
 Imports take a second of processor time, more than most tests need for the rest. What depends on the
-start of an interpreter is tested with new ones: commands after a wrapper, with another environment,
-by the manual's words, in `strew demo`.
+start or the end of an interpreter is tested with new ones: commands after a wrapper, with another
+environment, by the manual's words, in `strew demo`.
 
 The process that forks ends with the test run, however that ends, and the kernel kills its forks.
 """
 
+import atexit
 import contextlib
 import ctypes
 import gc
@@ -19,10 +20,12 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
+from typing import NoReturn
 
 READ_ONCE = ("PYTHON", "LANG", "LC_", "LD_", "MALLOC_", "OPENSSL_", "SSL_", "TZ")
 """Variables that an interpreter and its libraries look at when they start."""
@@ -197,6 +200,30 @@ def _attach(tracer: list[str]) -> None:
     signal.raise_signal(signal.SIGURG)  # it is ignored, but only after the tracer has taken over
 
 
+def _use_libraries() -> None:
+    """Have libraries do what they put off until their first use, which each fork would repeat."""
+    import ssl
+
+    from cryptography.hazmat.primitives.asymmetric import ec, ed25519
+
+    ed25519.Ed25519PrivateKey.generate().sign(b"")
+    ec.generate_private_key(ec.SECP256R1())
+    ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+
+
+def _leave(code: int) -> NoReturn:
+    """End as an interpreter does, but without freeing the modules. That writes to all their pages,
+    which a fork would have to copy first."""
+    threading._shutdown()  # type: ignore[attr-defined]
+    atexit._run_exitfuncs()
+    try:
+        sys.stdout.flush()
+        sys.stderr.flush()
+    except (OSError, ValueError):
+        sys.exit(code)  # the interpreter reports it
+    os._exit(code)
+
+
 if __name__ == "__main__":
     from strew.cli.main import COMMANDS, main
     from strew.client.loading import without_rich
@@ -209,6 +236,7 @@ if __name__ == "__main__":
     with without_rich():
         importlib.import_module("structlog")  # for nodes, which import it when they run
     derive_arguments_once("serve", "node", "push", "get")
+    _use_libraries()
     gc.freeze()
     if forked(socket.socket(fileno=int(sys.argv[1]))) is not None:
-        sys.exit(main())
+        _leave(main())
