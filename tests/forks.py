@@ -11,7 +11,7 @@ import atexit
 import contextlib
 import ctypes
 import gc
-import importlib
+import importlib.util
 import itertools
 import json
 import os
@@ -25,10 +25,13 @@ import time
 from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
-from typing import NoReturn
+from typing import NoReturn, Self
 
 READ_ONCE = ("PYTHON", "LANG", "LC_", "LD_", "MALLOC_", "OPENSSL_", "SSL_", "TZ")
 """Variables that an interpreter and its libraries look at when they start."""
+
+COMMON = ("serve", "node", "push", "get")
+"""The commands that tests start most often."""
 
 REQUEST_BYTES_MAX = 1 << 20
 CODE_BYTES = 4
@@ -43,19 +46,35 @@ class Tracer(list[str]):
     It sees no imports, which take most of the time of a traced start."""
 
 
+class Release(tuple[str, ...]):
+    """A wrapper with which a command runs the strew in a folder. That strew has forks too."""
+
+    folder: Path
+
+    def __new__(cls, folder: Path) -> Self:
+        words = super().__new__(cls, ("env", f"PYTHONPATH={folder}"))
+        words.folder = folder
+        return words
+
+
 class Process:
     """What tests use of `subprocess.Popen`, for a process that another one has started."""
 
     def __init__(
-        self, words: Sequence[str], env: dict[str, str], cwd: Path, tracer: Sequence[str] = ()
+        self, words: Sequence[str], env: dict[str, str], cwd: Path, wrapped: Sequence[str] = ()
     ) -> None:
+        if isinstance(wrapped, Release):
+            server = _server_of((wrapped.folder / "strew").resolve().parent)
+            env, tracer = env | {"PYTHONPATH": str(wrapped.folder)}, []
+        else:
+            server, tracer = next(_servers()), [word for word in wrapped if word != "-D"]
         out, out_end = os.pipe()
         errors, errors_end = os.pipe()
         self._status, status_end = socket.socketpair()
         request = json.dumps([words, env, cwd, tracer], default=os.fspath).encode()
         try:
             ends = [out_end, errors_end, status_end.fileno()]
-            socket.send_fds(next(_servers()), [request], ends)
+            socket.send_fds(server, [request], ends)
         finally:
             status_end.close()
             os.close(out_end)
@@ -98,9 +117,10 @@ class Process:
         self.send_signal(signal.SIGKILL)
 
 
-def fits(env: dict[str, str]) -> bool:
-    """Whether an interpreter with these variables would begin like the one that forks."""
-    return _read_once(env) == _read_once(_environment())
+def fits(env: dict[str, str], wrapped: Sequence[str]) -> bool:
+    """Whether an interpreter with these variables, after this wrapper, would begin like a fork."""
+    needs_interpreter = wrapped and not isinstance(wrapped, Tracer | Release)
+    return not needs_interpreter and _read_once(env) == _read_once(_environment())
 
 
 def _read_once(env: dict[str, str]) -> dict[str, str]:
@@ -117,17 +137,24 @@ def _environment() -> dict[str, str]:
 @cache
 def _servers() -> Iterator[socket.socket]:
     """Two processes that fork in turn. Their hashes of strings differ, as on two machines."""
-    return itertools.cycle([_server(), _server()])
+    return itertools.cycle([_server(_environment()), _server(_environment())])
 
 
-def _server() -> socket.socket:
+@cache
+def _server_of(release: Path) -> socket.socket:
+    """The process that forks for the released strew in a folder."""
+    paths = os.pathsep.join([str(release), str(Path(__file__).parents[1])])
+    return _server(_environment() | {"PYTHONPATH": paths}, "released")
+
+
+def _server(env: dict[str, str], *words: str) -> socket.socket:
     """Start a process that forks on request, until this one ends."""
     near, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with far:
         subprocess.Popen(
-            [sys.executable, "-m", "tests.forks", str(far.fileno())],
+            [sys.executable, "-m", "tests.forks", str(far.fileno()), *words],
             stdin=subprocess.DEVNULL,
-            env=_environment(),
+            env=env,
             pass_fds=[far.fileno()],
         )
     return near
@@ -224,19 +251,35 @@ def _leave(code: int) -> NoReturn:
     os._exit(code)
 
 
-if __name__ == "__main__":
-    from strew.cli.main import COMMANDS, main
+def _import_present_version() -> None:
+    from strew.cli.main import COMMANDS
     from strew.client.loading import without_rich
     from tests.arguments import derive_arguments_once
 
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    gc.disable()
     for command in COMMANDS.values():
         importlib.import_module(command.module)
     with without_rich():
         importlib.import_module("structlog")  # for nodes, which import it when they run
-    derive_arguments_once("serve", "node", "push", "get")
+    derive_arguments_once(*COMMON)
+
+
+def _import_release() -> None:
+    has_package = importlib.util.find_spec("strew.cli.commands") is not None
+    for name in COMMON:
+        importlib.import_module(
+            f"strew.cli.commands.{name}" if has_package else f"strew.cli.{name}"
+        )
+    importlib.import_module("structlog")
+
+
+if __name__ == "__main__":
+    from strew.cli.main import main
+
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    gc.disable()
+    (_import_release if "released" in sys.argv else _import_present_version)()
     _use_libraries()
     gc.freeze()
     if forked(socket.socket(fileno=int(sys.argv[1]))) is not None:
+        gc.enable()
         _leave(main())

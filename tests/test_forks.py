@@ -1,4 +1,4 @@
-"""The processes that tests start do not outlive the test run."""
+"""The processes that tests start run the right strew, and do not outlive the test run."""
 
 import os
 import select
@@ -7,7 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.cli.processes import PATIENCE_S, environment
+from tests.cli.processes import PATIENCE_S, environment, run
+from tests.upgrade.released import LAST, released
 
 TEST_RUN = """
 import signal, sys
@@ -29,10 +30,10 @@ def test_a_run_that_is_terminated_leaves_no_fork_behind(tmp_path: Path) -> None:
         stdout=subprocess.PIPE,
         env=environment(tmp_path),
         cwd=tmp_path,
-    ) as run:
-        assert run.stdout is not None
-        node = os.pidfd_open(int(run.stdout.readline()))
-        run.terminate()
+    ) as tests:
+        assert tests.stdout is not None
+        node = os.pidfd_open(int(tests.stdout.readline()))
+        tests.terminate()
     ended = select.poll()
     ended.register(node, select.POLLIN)
     has_ended = bool(ended.poll(1000 * PATIENCE_S))
@@ -40,3 +41,12 @@ def test_a_run_that_is_terminated_leaves_no_fork_behind(tmp_path: Path) -> None:
         signal.pidfd_send_signal(node, signal.SIGKILL)
     os.close(node)
     assert has_ended
+
+
+def test_the_fork_of_a_release_runs_that_release(tmp_path: Path) -> None:
+    release = released(tmp_path / "release", LAST)
+    forked, new, present = (
+        run("--version", env=environment(tmp_path), cwd=tmp_path, wrapped=wrapped).out
+        for wrapped in (release, [*release], ())
+    )
+    assert forked == new != present

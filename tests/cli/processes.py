@@ -73,8 +73,8 @@ def _started(
         assert not wrapped, "only a real process can be wrapped"
         process: forks.Process = world.start_strew(world.here, words, env, cwd)
         return process
-    if (not wrapped or isinstance(wrapped, forks.Tracer)) and forks.fits(env):
-        return forks.Process(words, env, cwd, [word for word in wrapped if word != "-D"])
+    if forks.fits(env, wrapped):
+        return forks.Process(words, env, cwd, wrapped)
     return subprocess.Popen(
         [*wrapped, sys.executable, "-m", "strew", *words],
         stdout=subprocess.PIPE,

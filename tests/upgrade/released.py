@@ -8,11 +8,17 @@ and then cannot install that version again until it restarts. So a test restarts
 a rollback, and does not wait for a node of FIRST that installs `NAME:previous`.
 """
 
+import contextlib
 import os
 import tarfile
+import tempfile
+import zlib
 from pathlib import Path
 
+from tests.forks import Release
+
 HERE = Path(__file__).parent
+UNPACKED = HERE.parents[1] / "build/released"
 
 _ATTRIBUTE = "SCHILY.xattr."
 """How the name of an extended attribute begins in the header of an archive."""
@@ -45,9 +51,22 @@ def restore_attributes(archive: str, folder: Path) -> None:
                 os.utime(path, ns=(time_ns, time_ns))
 
 
-def released(folder: Path, version: str = FIRST) -> tuple[str, ...]:
-    """Unpack it there; these words, before a command that runs strew, have it run this one."""
-    unpack(f"strew-{version}.tar.xz", folder)
+def released(folder: Path, version: str = FIRST) -> Release:
+    """Put it there; these words, before a command that runs strew, have it run this one."""
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / "strew").symlink_to(_unpacked(f"strew-{version}.tar.xz") / "strew")
+    return Release(folder)
+
+
+def _unpacked(archive: str) -> Path:
+    """The folder with the source of an archive. All tests share it, and so its bytecode."""
+    folder = UNPACKED / f"{zlib.crc32((HERE / archive).read_bytes()):08x}"
+    if not folder.exists():
+        UNPACKED.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=UNPACKED) as scratch:
+            unpack(archive, new := Path(scratch, "new"))
+            (new / "strew/dashboard/static").mkdir(exist_ok=True)  # trackers list it at their start
+            with contextlib.suppress(OSError):  # another test was quicker
+                new.rename(folder)
     assert (folder / "strew/__main__.py").exists()
-    (folder / "strew/dashboard/static").mkdir(exist_ok=True)  # trackers list it when they start
-    return "env", f"PYTHONPATH={folder}"
+    return folder
