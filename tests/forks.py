@@ -227,7 +227,7 @@ def _attach(tracer: list[str]) -> None:
     signal.raise_signal(signal.SIGURG)  # it is ignored, but only after the tracer has taken over
 
 
-def _use_libraries() -> None:
+def use_libraries() -> None:
     """Have libraries do what they put off until their first use, which each fork would repeat."""
     import ssl
 
@@ -278,7 +278,7 @@ if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     gc.disable()
     (_import_release if "released" in sys.argv else _import_present_version)()
-    _use_libraries()
+    use_libraries()
     gc.freeze()
     if forked(socket.socket(fileno=int(sys.argv[1]))) is not None:
         gc.enable()

@@ -20,6 +20,7 @@ from pathlib import Path
 from signal import signal as handle_real_signal  # the world replaces these two
 from time import process_time
 
+from strew.client.loading import without_collection
 from tests.arguments import derive_arguments_once
 from tests.fleets.checkers.ending import Ending
 from tests.fleets.checkers.health import Health
@@ -31,6 +32,8 @@ from tests.fleets.faults import Faults
 from tests.fleets.fleet import Fleet
 from tests.fleets.operations import Operations
 from tests.fleets.plans import Plan, Step
+from tests.forks import COMMON, use_libraries
+from tests.virtual.loops import hashed_by_address
 from tests.virtual.world import World, import_strew, virtual_world
 
 EPOCH_S = 1_800_000_000.0
@@ -179,8 +182,11 @@ def _run_here(plan: Plan, story: Story, run_class: type[Run], folder: Path, end:
 @cache
 def _prepare_forks() -> None:
     """Do once what each run would do again."""
-    import_strew()
-    derive_arguments_once("serve", "node", "push", "get", "share", "rm", "rollback", "status")
+    with without_collection():
+        import_strew()
+        hashed_by_address()
+        derive_arguments_once(*COMMON, "activate", "share", "rm", "rollback", "status")
+        use_libraries()
 
 
 def run_plan(plan: Plan, story: Story | None = None, run_class: type[Run] = Run) -> Outcome:

@@ -142,13 +142,13 @@ class Disks:
             return real
         changed_ns = inode.changed_ns
         modified_ns = real.st_mtime_ns if inode.modified_ns is None else inode.modified_ns
-        times_ns = (modified_ns, modified_ns, changed_ns)
         return os.stat_result(
             (
                 *(real.st_mode, inode.number, *real[2:7]),
-                *(ns // 10**9 for ns in times_ns),
-                *(ns / 1e9 for ns in times_ns),
-                *(*times_ns, BLOCK_BYTES, real.st_blocks, real.st_rdev),
+                *(modified_ns // 10**9, modified_ns // 10**9, changed_ns // 10**9),
+                *(modified_ns / 1e9, modified_ns / 1e9, changed_ns / 1e9),
+                *(modified_ns, modified_ns, changed_ns),
+                *(BLOCK_BYTES, real.st_blocks, real.st_rdev),
             )
         )
 
@@ -344,11 +344,12 @@ class Disks:
                 disks.databases[self] = disks._scheduler.current.process
 
             def execute(self, statement: str, values: Any = ()) -> sqlite3.Cursor:
-                with _as_errors_of_sqlite():
-                    # SQLite waits for its locks in real time, so no thread waits with one
-                    if statement.lstrip().startswith(_CHANGES_ROWS):
+                # SQLite waits for its locks in real time, so no thread waits with one
+                if statement.lstrip().startswith(_CHANGES_ROWS):
+                    with _as_errors_of_sqlite():
                         disks._step(1, waits=not self.in_transaction)
-                    elif statement.startswith("BEGIN"):
+                elif statement.startswith("BEGIN"):
+                    with _as_errors_of_sqlite():
                         disks._step()
                 return super().execute(statement, values)
 

@@ -40,7 +40,7 @@ class Child:
 
 
 @cache
-def _hashed_by_address() -> list[type]:
+def hashed_by_address() -> list[type]:
     """The classes whose objects strew or aiohttp may keep in sets. With one hash for all of them,
     the order of a set follows from what was added to it."""
     kinds = [aiohttp.client_proto.ResponseHandler, asyncio.Event, asyncio.Queue, asyncio.Timeout]
@@ -89,7 +89,7 @@ def replacements(world: "World") -> Replacements:
     return {
         (asyncio.tasks, "Task"): numbered(asyncio.Task),
         (asyncio.futures, "Future"): numbered(asyncio.Future),
-        **{(kind, "__hash__"): lambda _: 0 for kind in _hashed_by_address()},
+        **{(kind, "__hash__"): lambda _: 0 for kind in hashed_by_address()},
         (asyncio.SelectorEventLoop, "add_signal_handler"): add_handler,
         (asyncio.SelectorEventLoop, "remove_signal_handler"): remove_handler,
         (asyncio, "create_subprocess_exec"): start_shell,

@@ -59,6 +59,8 @@ class Network:
         return source.is_on and target.is_on and (source, target) not in self.cuts
 
     def connects(self, one: Machine, other: Machine) -> bool:
+        if not self.cuts:
+            return one.is_on and other.is_on
         return self.passes(one, other) and self.passes(other, one)
 
     def changed(self) -> None:
@@ -97,7 +99,7 @@ class Network:
         links = [source.up, target.down]
         if source.site is not target.site:
             links += source.site.up, target.site.down
-        passed_s = max(link.passed_s(now, length_bytes) for link in links)
+        passed_s = max([link.passed_s(now, length_bytes) for link in links])
         return now if length_bytes <= PACKET_BYTES else passed_s
 
     def send_datagram(self, sender: "Endpoint", data: bytes, address: Address) -> None:
@@ -165,11 +167,15 @@ class Endpoint:
 
     def is_readable(self) -> bool:
         if self.unread:
-            enough_bytes = min(self.options.get(RECEIVE_LOWAT, 1), self.buffer_bytes // 2)
+            if RECEIVE_LOWAT not in self.options:
+                return True
+            enough_bytes = min(self.options[RECEIVE_LOWAT], self.buffer_bytes // 2)
             return len(self.unread) >= enough_bytes or self.has_ended
         return self.has_ended or bool(self.waiting)
 
     def is_writable(self) -> bool:
+        if not self.unsent:
+            return not self.is_connecting
         limit_bytes = min(self.options.get(UNSENT_LOWAT) or BUFFER_BYTES, BUFFER_BYTES // 2)
         return not self.is_connecting and len(self.unsent) < limit_bytes
 
@@ -240,6 +246,8 @@ class Endpoint:
     def _transmit(self) -> None:
         network, scheduler, peer = self.network, self.scheduler, self.peer
         while peer is not None and not self._is_sending and not self.is_broken:
+            if not self.unsent and not self.is_shut:
+                return
             window_bytes = peer.buffer_bytes - len(peer.unread) - self.flying_bytes
             count = max(0, min(len(self.unsent), window_bytes, SEGMENT_BYTES))
             if not count and (self.unsent or not self.is_shut or self._has_sent_end):

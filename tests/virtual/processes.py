@@ -13,6 +13,7 @@ import traceback
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from operator import getitem, setitem
 from typing import TYPE_CHECKING, Any
 
 import structlog._config
@@ -58,7 +59,7 @@ OWN_STATE: list[tuple[object, str, Callable[["Process"], object]]] = [
 ]
 """The variables of modules that each process has for itself, and their first values."""
 
-_PLACES = [(vars(owner), name) for owner, name, _ in OWN_STATE]
+_SPACES, _NAMES = zip(*((vars(owner), name) for owner, name, _ in OWN_STATE), strict=True)
 
 
 class Pipe(io.TextIOBase):
@@ -125,12 +126,10 @@ class Process:
             self._ended = Condition(world.scheduler)
             self._state = [first(self) for *_, first in OWN_STATE]
 
-    def leave(self) -> None:
-        self._state = [variables[name] for variables, name in _PLACES]
-
     def enter(self, before: "Process") -> None:
-        for (variables, name), value in zip(_PLACES, self._state, strict=True):
-            variables[name] = value
+        """Save the variables of the process that ran before, and set those of this one."""
+        before._state = list(map(getitem, _SPACES, _NAMES))
+        any(map(setitem, _SPACES, _NAMES, self._state))  # in half the time of a loop
         if self.cwd != before.cwd:
             self.world.change_folder(self.cwd)
 

@@ -124,7 +124,15 @@ class Scheduler:
             self._ready.append(thread)
 
     def sleep(self, seconds: float) -> None:
-        end_s = self.now + seconds
+        end_s, timers, thread = self.now + seconds, self._timers, self.current
+        if (
+            not (self._ready or thread.interruptions or self.is_over)
+            and (timers and timers[0][0] > end_s >= self.now)
+            and (self.turns + 1) % COLLECT_EVERY
+            and thread.process.is_running
+        ):  # nothing else happens meanwhile, so the next turn is this thread's
+            self.now, self.turns = end_s, self.turns + 1
+            return
         self.wait(end_s)
         while self.now < end_s:
             self.wait(end_s)
@@ -134,7 +142,9 @@ class Scheduler:
         thread = self.current
         if self.is_over:
             raise Killed
-        timer = self.at(end_s, self.wake, thread) if end_s < math.inf else None
+        timer = [end_s, next(self._numbers), self.wake, (thread,)]
+        if end_s < math.inf:
+            heapq.heappush(self._timers, timer)
         thread.is_waiting = True
         following = self._next()
         if following is not thread:
@@ -143,8 +153,7 @@ class Scheduler:
                 following.stack.switch()
             else:  # a greenlet begins on top of the stack of whoever starts it
                 self._hub.switch(following)
-        if timer is not None:
-            timer[2:] = None, ()
+        timer[2] = timer[3] = None
         while thread.interruptions:
             thread.interruptions.popleft()()
 
@@ -154,7 +163,6 @@ class Scheduler:
         before.loop = asyncio._get_running_loop()
         asyncio._set_running_loop(thread.loop)
         if thread.process is not before.process:
-            before.process.leave()
             thread.process.enter(before.process)
 
     def _next(self) -> Thread:

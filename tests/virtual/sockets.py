@@ -13,7 +13,7 @@ import socketserver
 import ssl
 import struct
 import termios
-from functools import partial
+from functools import cache, partial
 from typing import Any, ClassVar
 
 from tests.virtual.network import BUFFER_BYTES, PACKET_BYTES, RECEIVE_BUFFER, Endpoint, Network
@@ -37,8 +37,11 @@ _DEFAULTS = {
 }
 
 
+_error_text = cache(os.strerror)
+
+
 def _error(number: int) -> OSError:
-    return OSError(number, os.strerror(number))
+    return OSError(number, _error_text(number))
 
 
 class Descriptors:
@@ -55,9 +58,10 @@ class Descriptors:
         return self._next
 
     def __getitem__(self, fd: int) -> Endpoint:
-        if fd not in self.open:
-            raise _error(errno.EBADF)
-        return self.open[fd][0]
+        try:
+            return self.open[fd][0]
+        except KeyError:
+            raise _error(errno.EBADF) from None
 
     def close(self, fd: int) -> None:
         endpoint, _ = self.open.pop(fd, (None, None))
@@ -374,6 +378,8 @@ class Selector(selectors._BaseSelectorImpl):
 
     def _ready(self) -> list[tuple[selectors.SelectorKey, int]]:
         ready = []
+        if not self._candidates:
+            return ready
         for fd in list(self._candidates):
             key, endpoint, events = self._fd_to_key[fd], self._watched[fd][0], 0
             if key.events & selectors.EVENT_READ and endpoint.is_readable():

@@ -28,9 +28,11 @@ def replacements(scheduler: Scheduler) -> Replacements:
     class Lock:
         """It also works in the threads of the test runner, and after the world has ended."""
 
+        _released: Condition | None = None
+        """Nobody ever waits for most locks."""
+
         def __init__(self) -> None:
             self._lock = _thread.allocate_lock()
-            self._released = Condition(scheduler)
 
         def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
             if self._lock.acquire(False):
@@ -41,11 +43,13 @@ def replacements(scheduler: Scheduler) -> Replacements:
             if not is_virtual or _thread.get_ident() != system_thread:
                 return self._lock.acquire(True, timeout)
             timeout_s = None if timeout < 0 else timeout
+            self._released = self._released or Condition(scheduler)
             return self._released.wait(lambda: self._lock.acquire(False), timeout_s)
 
         def release(self, *_: object) -> None:
             self._lock.release()
-            self._released.notify()
+            if self._released is not None:
+                self._released.notify()
 
         def locked(self) -> bool:
             return self._lock.locked()
@@ -59,16 +63,17 @@ def replacements(scheduler: Scheduler) -> Replacements:
         _owner, _count = None, 0
 
         def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-            if not self._is_owned() and not super().acquire(blocking, timeout):
+            own = getcurrent()
+            if self._owner is not own and not Lock.acquire(self, blocking, timeout):
                 return False
-            self._owner, self._count = getcurrent(), self._count + 1
+            self._owner, self._count = own, self._count + 1
             return True
 
         def release(self, *_: object) -> None:
             self._count -= 1
             if not self._count:
                 self._owner = None
-                super().release()
+                Lock.release(self)
 
         def _is_owned(self) -> bool:
             return self._owner is getcurrent()
