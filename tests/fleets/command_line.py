@@ -13,6 +13,20 @@ from tests.fleets.running import Outcome, Run, Story, describe, run_plan, shorte
 
 _ABOUT = "Runs seeds of whole fleets on a virtual clock. Exit code 1: one breaks a promise."
 
+_MALLOC = (
+    "hugetlb=1",
+    "mmap_threshold=0x2000000",
+    "trim_threshold=0x40000000",
+    "top_pad=0x1000000",
+)
+
+VARIABLES = {
+    "PYTHONHASHSEED": "0",
+    "GLIBC_TUNABLES": ":".join(f"glibc.malloc.{setting}" for setting in _MALLOC),
+}
+"""Those of an interpreter that runs seeds. The order of sets depends on the first. With the second,
+malloc takes huge pages and keeps what is freed, which saves page faults."""
+
 
 def _seeds(text: str) -> list[int]:
     ranges = [[int(number) for number in part.split("-")] for part in text.split(",")]
@@ -85,8 +99,8 @@ def main(
     often CI's seeds must judge each promise (`Fleet.judged`). `draw`, `run_class` and `story` are
     sent to other processes, so they must be defined in a module.
     """
-    if os.environ.get("PYTHONHASHSEED") != "0":  # the order of sets depends on it
-        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
+    if os.environ.get("PYTHONHASHSEED") != "0":
+        os.execve(sys.executable, sys.orig_argv, os.environ | VARIABLES)
     given = _parse(module, parents)
     failed, virtual_s, processor_s, judgements = 0, 0.0, 0.0, Counter[str]()
     try_seed = partial(_try_seed, given, draw, story, run_class, module)

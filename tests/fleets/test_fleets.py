@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.fleets.command_line import VARIABLES
 from tests.fleets.found import FOUND
 from tests.fleets.releasing.found import FOUND as FOUND_IN_RELEASES
 from tests.fleets.ways import RULES
@@ -31,7 +32,7 @@ runpy.run_module("tests.fleets", run_name="__main__", alter_sys=True)
 
 def python(*words: str, **variables: str) -> subprocess.CompletedProcess[str]:
     """The runs need a process of their own: they fork, and their order depends on hashes."""
-    env = os.environ | {"PYTHONHASHSEED": "0", "PYTHONPATH": f"{ROOT / 'src'}:{ROOT}"} | variables
+    env = os.environ | VARIABLES | {"PYTHONPATH": f"{ROOT / 'src'}:{ROOT}"} | variables
     return subprocess.run(
         [sys.executable, *words], cwd=ROOT, env=env, capture_output=True, text=True, check=False
     )

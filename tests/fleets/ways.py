@@ -156,6 +156,11 @@ def _random(size_bytes: int, seed: int = 1) -> bytes:
     return random.Random(seed).randbytes(size_bytes)
 
 
+def _table(rows: int) -> bytes:
+    """Text that compresses well."""
+    return b"%d,in stock\n" * rows % tuple(range(rows))
+
+
 def _publish_twice(cell: Cell, content: bytes) -> str:
     """Publish content, and a version in which all chunks differ a little. Returns the first."""
     earlier, data = cell.publish(content, "web"), bytearray(content)
@@ -202,14 +207,14 @@ def reuse(cell: Cell) -> None:
 
 def compression(cell: Cell) -> None:
     """It also makes a limited download quicker."""
-    cell.publish(b"".join(b"%d,in stock\n" % number for number in range(SIZE // 15)))
+    cell.publish(_table(SIZE // 15))
     seen = cell.download(NEIGHBOUR, rate_down=f"{LIMIT}B")
     assert seen.received_bytes < SIZE / 5 and seen.seconds < SIZE / LIMIT / 3, seen
 
 
 def packed_rate(cell: Cell) -> None:
     """A limit counts what travels, also on a long path and where the content changes."""
-    text = b"".join(b"%d,in stock\n" % number for number in range(SIZE // 3))
+    text = _table(SIZE // 3)
     cell.publish(text + _random(SIZE // 3))
     for machine, start_s in ((NEIGHBOUR, 1.0), (OFFICE, 30 * ROUND_TRIP_S)):
         seen = cell.download(machine, rate_down=f"{LIMIT}B")
@@ -219,7 +224,7 @@ def packed_rate(cell: Cell) -> None:
 
 def measured_link(cell: Cell) -> None:
     """Nobody says that the link is slow."""
-    cell.publish(b"".join(b"%d,in stock\n" % number for number in range(10 * SIZE // 17)))
+    cell.publish(_table(10 * SIZE // 17))
     assert (received_bytes := cell.download(HOME).received_bytes) < 3 * SIZE, received_bytes
 
 
