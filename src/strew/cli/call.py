@@ -41,6 +41,7 @@ atexit.register(gc.freeze)
 
 
 EXAMPLES: dict[str, str] = {
+    "access": "strew access",
     "activate": "strew activate app:1.3 --waves canary,10%,100% --pause 5m",
     "completion": 'eval "$(strew completion bash)"',
     "config": "strew config explain rate-up",
@@ -49,7 +50,7 @@ EXAMPLES: dict[str, str] = {
     "demo": "strew demo --nodes 16",
     "doctor": "strew doctor --join 10.0.0.1",
     "encrypt": "strew encrypt",
-    "evict": "strew evict 10.0.0.7 --new-key",
+    "evict": "strew evict web4 --dry-run",
     "forget": "strew forget web7",
     "gc": "strew gc --dry-run",
     "get": "strew get app:1.0 -o app.bin --at 10.0.0.1",

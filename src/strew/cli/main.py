@@ -73,6 +73,7 @@ GROUPS: dict[str, tuple[Command, ...]] = {
         Command("doctor", "check settings and connectivity"),
         Command("mirror", "make containerd, podman or docker pull images through the node"),
         Command("csi", "let Kubernetes pods mount versions; the Helm chart starts it"),
+        Command("access", "list the machines, tokens and keys that can get in"),
         Command("token", "create, list and revoke access tokens"),
         Command("state", "move a tracker's state to a database, or back"),
         Command("encrypt", "have an upgraded fleet encrypt its links"),

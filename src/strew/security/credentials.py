@@ -87,10 +87,15 @@ class Credentials:
 
     def names_token(self, method: str, target: str, headers: Mapping[str, str]) -> bool:
         """Whether a request claims a token, and not the fleet key. Nothing is checked."""
+        return self.token_named(method, target, headers) is not None
+
+    def token_named(self, method: str, target: str, headers: Mapping[str, str]) -> str | None:
+        """The id of the token that a request claims, if it claims one. Nothing is checked."""
         if SIGNATURE not in headers:
-            return is_token(bearer_of(headers.get(AUTHORIZATION, "")))
+            bearer = bearer_of(headers.get(AUTHORIZATION, ""))
+            return id_of(bearer) if is_token(bearer) else None
         signed = read(method, target, headers)
-        return signed is not None and signed.key_id not in self._roles
+        return signed.key_id if signed is not None and signed.key_id not in self._roles else None
 
     def bearer(self, token: str) -> Grant | Fault:
         """Check a bearer token."""

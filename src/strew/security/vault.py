@@ -123,6 +123,10 @@ class Vault:
         with self._changing():
             return self._tokens.revoke(token_id, self._clock())
 
+    def made_with(self, token_id: str) -> list[Record]:
+        """The valid tokens that were made with a token, directly or indirectly."""
+        return Tokens(self.records()).made_with(token_id, self._clock())  # a thread may add one
+
     def revoke_all(self, token_id: str) -> list[Record]:
         """Revoke a token and all valid tokens that were made with it, directly or indirectly.
         Returns their records, with the given token's first."""

@@ -3,7 +3,8 @@
 In profile strict a signed record revokes the certificate of the machine on all members
 (strew.security.certificates.eviction), and an issuer in this process no longer renews it. The
 token that the machine joined with is revoked, and so is that of a user, with which it could come
-back. The shared key turns (strew.agent.trust.turning).
+back. The shared key turns (strew.agent.trust.turning). Evicting a join token evicts the machines
+that came with it.
 
 In profile lab every machine with the fleet key is a member, under any id and address, so that a
 single one cannot be excluded. This process restarts with a new key and authority instead, and each
@@ -16,18 +17,23 @@ from __future__ import annotations
 import asyncio
 import datetime
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from itertools import filterfalse
 from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from strew import clocks
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
 from strew.agent.supervision import restart
+from strew.agent.trust.admitted import admitted_by, machine_report
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
 from strew.api.formats.values import EvictionReport, EvictionRequest
+from strew.api.handlers.tokens import token_report
+from strew.api.server.turns import LoopTurns
 from strew.discovery.announce.naming import next_version
 from strew.errors import ConfigurationError, DeniedError, UsageError, see_manual
 from strew.fleet_key import SECRET_BYTES, FleetKey
@@ -35,7 +41,9 @@ from strew.logs import Logger
 from strew.node import PublishedHere
 from strew.protocol.envelope import envelope_of
 from strew.protocol.messages import PeerId
+from strew.protocol.publication import Publication
 from strew.protocol.records import Eviction
+from strew.security.access.tokens import Record
 from strew.security.certificates.holders import HOLDERS_FILE, Holder
 from strew.security.certificates.identity import EVICTED_BACK_S
 from strew.security.vault import Vault
@@ -50,6 +58,10 @@ if TYPE_CHECKING:
 ANSWER_WITHIN_S = 0.5
 """Delay of the restart, to send the answer first."""
 
+EVICTED_AT_ONCE = 500
+"""Machines that one request evicts. Lower: the shared key turns more often; higher: the answer may
+come after the 10 s for which a command waits."""
+
 _log = Logger(__name__)
 
 
@@ -60,7 +72,7 @@ class CertificateEviction:
     def __init__(
         self,
         peer: PeerId,
-        issuer: Issuer | None,
+        issuer: Callable[[], Issuer | None],
         vault: Vault,
         protection: Protection,
         driver: Driver,
@@ -82,48 +94,113 @@ class CertificateEviction:
             raise UsageError("no peer to evict")
         if self._peer.startswith(request.peer):
             raise UsageError("a process cannot evict itself", hint="use --at with another one")
-        issuer = self._issuer
+        issuer, vault, evictions = self._issuer(), self._vault, self._protection.evictions
         holder = await in_thread(issuer.holders.get, request.peer) if issuer is not None else None
+        token = vault.record(request.peer)
+        ending, kept = self._tokens_of(request, holder)
+        report = EvictionReport(
+            profile="strict",
+            node=self._peer,
+            renews=issuer is not None,
+            turns=self._protection.keyring is not None,
+            revoked=tuple(record.id for record in ending),
+            ending=tuple(token_report(record, vault) for record in ending),
+            kept=tuple(token_report(record, vault) for record in kept),
+        )
+        if not request.dry_run:
+            self._signed(Eviction(request.peer), clocks.unix_s())  # raises before any change
+            revoked = await in_thread(self._revoke, request, ending)
+            report = replace(report, revoked=revoked)
+        is_join = token is not None and token.role == "join"
+        came = []  # read after the revocation, so that the list no longer grows
+        if issuer is not None and (is_join or (holder is None and token is None)):
+            came = await in_thread(self._came_with, issuer, request.peer)
+        if is_join or came:
+            return await self._evict_all(request, [] if request.alone else came, report)
+        is_known = holder is not None or token is not None or evictions.has(request.peer)
+        if not request.dry_run:
+            await self._evict({request.peer: request.name}, for_good=holder is not None)
+        beside = await in_thread(self._beside, issuer, holder) if issuer and holder else ()
+        return replace(
+            report,
+            machines=(machine_report(holder, vault),) if holder is not None else (),
+            neighbours=beside,
+            unknown=issuer is not None and not is_known,
+        )
+
+    def _tokens_of(
+        self, request: EvictionRequest, holder: Holder | None
+    ) -> tuple[list[Record], list[Record]]:
+        """The tokens that end with a peer, and the valid ones that it has or has made but that
+        stay. The join token of an ephemeral machine stays, as the other instances need it."""
+        vault = self._vault
+        if holder is not None:
+            held = filter(None, map(vault.record, dict.fromkeys((holder.token, holder.has))))
+            live = [r for r in held if r.role == "join" and r.state(vault.now()) == "live"]
+            kept = [record for record in live if request.alone or record.ephemeral]
+            return [record for record in live if record not in kept], kept
+        if (token := vault.record(request.peer)) is None:
+            return [], []
+        made = vault.made_with(token.id)
+        return ([token], made) if request.alone else ([token, *made], [])
+
+    def _revoke(self, request: EvictionRequest, tokens: Sequence[Record]) -> tuple[str, ...]:
+        """Revoke these tokens. Returns the ids of all that ended, which include any that the peer
+        has made since they were listed."""
+        vault = self._vault
+        if tokens and tokens[0].id == request.peer and not request.alone:
+            return tuple(record.id for record in vault.revoke_all(request.peer))
+        return tuple(vault.revoke(record.id).id for record in tokens)
+
+    def _came_with(self, issuer: Issuer, token_id: str) -> list[Holder]:
+        """The other machines that a join token has let in, and that are not evicted."""
+        return [h for h in admitted_by(issuer) if h.token == token_id and h.node != self._peer]
+
+    async def _evict_all(
+        self, request: EvictionRequest, came: list[Holder], report: EvictionReport
+    ) -> EvictionReport:
+        """Evict the first of the machines that came with a join token. A dry run lists all."""
+        first = came if request.dry_run else came[:EVICTED_AT_ONCE]
+        if first and not request.dry_run:
+            await self._evict({holder.node: holder.name for holder in first}, for_good=True)
+        machines = await in_thread(lambda: tuple(machine_report(h, self._vault) for h in first))
+        return replace(report, machines=machines, left=len(came) - len(first))
+
+    async def _evict(self, names: Mapping[str, str], *, for_good: bool) -> None:
+        """Publish and save the evictions of some peers, which are given with their names."""
         newest_s = (self._protection.evictions.newest_ms + 2) / 1000  # each turns the key
         now_s = max(clocks.unix_s() - EVICTED_BACK_S, newest_s)
-        record = Eviction(request.peer, for_good=holder is not None)
+        if (issuer := self._issuer()) is not None:
+            evicted_at = datetime.datetime.fromtimestamp(now_s, datetime.UTC)
+            await in_thread(issuer.authority.evict_all, names, evicted_at)
+        pace = LoopTurns()
+        for peer in names:
+            self._driver.tell(PublishedHere(self._signed(Eviction(peer, for_good), now_s)))
+            await pace.step()
+        if self._saved_names is not None:
+            await in_thread(self._saved_names.save)
+
+    def _signed(self, record: Eviction, at_s: float) -> Publication:
+        """Sign a record. Raises DeniedError if this process would not accept it."""
         version = next_version(self._names.last_version(), clocks.unix_s())
-        signed = self._trusting.signatory.sign_withdrawal(envelope_of(record, version, now_s))
+        signed = self._trusting.signatory.sign_withdrawal(envelope_of(record, version, at_s))
         if not self._trusting.admits(signed):
             raise DeniedError(
                 "this process does not trust its own signature",
                 hint="run this at 'strew serve', whose key the fleet trusts",
             )
-        revoked = await in_thread(self._revoke_tokens, request.peer, holder)
-        if issuer is not None:
-            evicted_at = datetime.datetime.fromtimestamp(now_s, datetime.UTC)
-            await in_thread(issuer.authority.evict, request.peer, evicted_at, request.name)
-        self._driver.tell(PublishedHere(signed))
-        if self._saved_names is not None:
-            await in_thread(self._saved_names.save)
-        beside = await in_thread(issuer.holders.beside, request.peer) if issuer is not None else []
-        return EvictionReport(
-            profile="strict",
-            node=self._peer,
-            renews=issuer is not None,
-            revoked=revoked,
-            turns=self._protection.keyring is not None,
-            neighbours=tuple(map(PeerId, filterfalse(self._protection.evictions.has, beside))),
-        )
+        return signed
 
-    def _revoke_tokens(self, peer: str, holder: Holder | None) -> tuple[str, ...]:
-        """Revoke the token with this id, or the join tokens of this node that have uses left.
-        Returns the ids of all that ended."""
-        vault = self._vault
-        revoked: list[str] = []
-        for token_id in (holder.token, holder.has) if holder is not None else (peer,):
-            record = vault.record(token_id)
-            if record is None:
-                continue
-            is_join = record.role == "join" and record.state(vault.now()) == "live"
-            if is_join or (token_id == peer and record.role != "join"):
-                revoked += (ended.id for ended in vault.revoke_all(token_id))
-        return tuple(revoked)
+    def _beside(self, issuer: Issuer, holder: Holder) -> tuple[PeerId, ...]:
+        """The other ids that can get in and were last seen at the address of a machine. Ephemeral
+        machines take over the addresses of each other, so they do not count for each other."""
+        others = filterfalse(self._protection.evictions.has, issuer.holders.beside(holder.node))
+        if holder.is_ephemeral:
+            others = filterfalse(
+                {each.node for each in issuer.holders.all() if each.is_ephemeral}.__contains__,
+                others,
+            )
+        return tuple(map(PeerId, others))
 
 
 class FleetKeyReplacement:
@@ -148,6 +225,11 @@ class FleetKeyReplacement:
         self._is_tracker = is_tracker
 
     async def __call__(self, request: EvictionRequest) -> EvictionReport:
+        if request.alone or request.dry_run:
+            raise UsageError(
+                "this fleet is not locked, so an eviction replaces the fleet key and all tokens",
+                hint="use 'strew lock' first",
+            )
         report = await in_thread(self._replace, request)
         self._forget(request.peer)
         self._forget(request.name)

@@ -41,6 +41,7 @@ from strew.api.formats.mirror_values import (
 from strew.api.formats.releases import ReleaseReport
 from strew.api.formats.rows import ReleaseRow, ReleaseRows
 from strew.api.formats.values import (
+    AccessReport,
     ACCESS,
     ALL_NAMES,
     ALONE,
@@ -664,6 +665,16 @@ class NodeClient(Connection):
 
     # --- tokens ----------------------------------------------------------------------------------
 
+    async def access(self) -> AccessReport:
+        """Who can get in. Raises NotFoundError at a released version."""
+        try:
+            return await self._get_json("/api/v1/access", AccessReport)
+        except NotFoundError:
+            raise NotFoundError(
+                f"{self.address} runs a version of strew that cannot list who can get in",
+                hint="upgrade it, or use 'strew status' and 'strew token ls'",
+            ) from None
+
     async def tokens(self) -> list[TokenReport]:
         """All tokens of that process, oldest first."""
         return await self._get_json("/api/v1/tokens", list[TokenReport])
@@ -723,7 +734,11 @@ class NodeClient(Connection):
 
     async def evict(self, request: EvictionRequest) -> EvictionReport:
         """Put a machine out of the fleet. Raises UsageError or ConfigurationError."""
-        return self._decode(await self._post_json("/api/v1/evictions", request), EvictionReport)
+        data = msgspec.json.encode(request)
+        body = await self._exchange(
+            "POST", "/api/v1/evictions", self._node, data=data, limit_bytes=LISTING_BYTES_MAX
+        )
+        return self._decode(body, EvictionReport)
 
     async def join(self, token: str) -> Welcome:
         """Get the fleet key for a join token. Raises DeniedError if the token is refused, or if the

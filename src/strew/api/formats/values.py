@@ -630,10 +630,56 @@ class TokenReport(msgspec.Struct, frozen=True, kw_only=True):
     uses: int = 1
     joined: int = 0
     """How many of its `uses` a join token has had."""
+    ephemeral: bool = False
+    """Whether the machines that join with it are not expected back once they have gone."""
+    maker: str = ""
+    """What people call the token in `made_by`: its name, `admin.token`, or else its id."""
     token: str = ""
     sealed: bytes = b""
     also: tuple[str, ...] = ()
     """Ids of the tokens that were made with it and revoked with it, in the answer to that."""
+
+
+class EnrolledMachine(msgspec.Struct, frozen=True, kw_only=True):
+    """A machine that can get in. It has chosen its `name` itself, and has last shown its key from
+    `host`. `seen_s` is the unix time at which it was last connected, or else got a certificate.
+    `ends_s` is when it can no longer get in unless it renews its certificate; None if only an
+    eviction ends that. `token` is the id of the join token that let it in, if one did."""
+
+    id: str
+    name: str = ""
+    host: str = ""
+    zone: str = ""
+    tracker: bool = False
+    ephemeral: bool = False
+    connected: bool = False
+    seen_s: float = 0.0
+    ends_s: float | None = None
+    token: str = ""
+    token_name: str = ""
+    token_maker: str = ""
+
+
+class TrustedKey(msgspec.Struct, frozen=True):
+    """A public key that a process trusts for the names that match the pattern `names`. If it
+    `is_own`, the process signs with it."""
+
+    key: str
+    names: str
+    is_own: bool = False
+
+
+class AccessReport(msgspec.Struct, frozen=True, kw_only=True):
+    """Who can get in. Until the `state` is locked, every holder of the fleet key can too. Only a
+    process that `has_authority` knows the enrolled `machines`. `hand_made` says that the fleet has
+    hand-made certificates, of which there is no list."""
+
+    state: Literal["clear", "encrypted", "locked"]
+    has_authority: bool
+    hand_made: bool
+    tokens: list[TokenReport]
+    keys: list[TrustedKey]
+    machines: list[EnrolledMachine]
 
 
 class StateRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -662,15 +708,20 @@ class StateReport(msgspec.Struct, frozen=True, kw_only=True):
     in_clear: tuple[str, ...] = ()
 
 
-class EvictionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class EvictionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Body of POST /api/v1/evictions. `peer`: all digits of a node's peer id, or the half of one
     that a user's certificate names; in profile lab it is only written to the audit log.
     `fleet_key`: in profile lab the fingerprint of the key to replace, so that none is replaced
-    twice."""
+    twice.
+
+    In profile strict `peer` may be the id of a join token, which evicts the machines that came with
+    it. If it is evicted `alone`, no other token or machine ends. A `dry_run` only reports."""
 
     peer: Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{16}){0,2}\Z", max_length=32)] = ""
     name: Annotated[str, msgspec.Meta(max_length=64)] = ""
     fleet_key: Annotated[str, msgspec.Meta(max_length=16)] = ""
+    alone: bool = False
+    dry_run: bool = False
 
 
 class EvictionReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -689,3 +740,13 @@ class EvictionReport(msgspec.Struct, frozen=True, kw_only=True):
     revoked: tuple[str, ...] = ()
     turns: bool = False
     neighbours: tuple[PeerText, ...] = ()
+    machines: tuple[EnrolledMachine, ...] = ()
+    """The enrolled machines that end: the peer, or those that came with a join token."""
+    left: int = 0
+    """How many more came with that token. The same request evicts the next of them."""
+    ending: tuple[TokenReport, ...] = ()
+    """The tokens in `revoked`, as they were before."""
+    kept: tuple[TokenReport, ...] = ()
+    """Valid tokens that stay, although the peer has them or has made them."""
+    unknown: bool = False
+    """Whether this process has the list of enrolled machines, and has never heard of the peer."""

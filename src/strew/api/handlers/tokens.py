@@ -9,6 +9,7 @@ from aiohttp import web
 
 from strew.api.formats.values import (
     ALONE,
+    AccessReport,
     EvictionReport,
     EvictionRequest,
     TokenReport,
@@ -17,11 +18,12 @@ from strew.api.formats.values import (
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Gate, Handler, sealed_for_caller, shown_by
 from strew.api.server.responses import json_response
+from strew.api.server.turns import Turns, encoding_with, send_json
 from strew.discovery.announce.protocol import decoded
 from strew.protocol.envelope import reference_for
 from strew.protocol.records import Eviction, Revocation
 from strew.security.access.tokens import Record
-from strew.security.vault import Vault
+from strew.security.vault import ADMIN_FILE, Vault
 from strew.tasks import in_thread
 
 REQUEST_BYTES_MAX = 4096
@@ -34,15 +36,18 @@ _token_decoder = msgspec.json.Decoder(TokenRequest)
 
 
 class TokenHandlers:
-    """The handlers of a process that keeps tokens. `evict` is that of
-    strew.agent.trust.eviction."""
+    """The handlers of a process that keeps tokens. `evict` is that of strew.agent.trust.eviction,
+    and `access` that of strew.agent.trust.admitted."""
 
     def __init__(
         self,
         gate: Gate,
         vault: Vault,
         evict: Evict | None = None,
+        access: Callable[[], Awaitable[AccessReport]] | None = None,
     ) -> None:
+        self._access = access
+        self._turns = Turns()
         self._evict = evict
         self._gate = gate
         self._vault = vault
@@ -50,18 +55,24 @@ class TokenHandlers:
     def handlers(self) -> Mapping[str, Handler]:
         """By op of strew.security.access.routes."""
         evicting = {"evict": self._evict_machine} if self._evict is not None else {}
+        listing = {"access": self._list_access} if self._access is not None else {}
         return {
             **evicting,
+            **listing,
             "tokens": self._tokens,
             "token-new": self._new,
             "token-revoke": self._revoke,
         }
 
+    async def _list_access(self, request: web.Request) -> web.StreamResponse:
+        assert self._access is not None
+        parts = await self._turns.take(encoding_with(await self._access(), "machines"))
+        return await send_json(request, parts)
+
     # --- tokens ----------------------------------------------------------------------------------
 
     async def _tokens(self, _request: web.Request) -> web.Response:
-        now = self._vault.now()
-        return json_response([_report(record, now) for record in self._vault.records()])
+        return json_response(token_reports(self._vault))
 
     async def _new(self, request: web.Request) -> web.Response:
         body = await body_of(request, REQUEST_BYTES_MAX)
@@ -84,7 +95,7 @@ class TokenHandlers:
             name=record.name,
             scope=record.scope,
         )
-        report = _report(record, self._vault.now())
+        report = token_report(record, self._vault)
         sealed = sealed_for_caller(text)
         if sealed is not None:
             return json_response(msgspec.structs.replace(report, sealed=sealed), status=201)
@@ -103,7 +114,7 @@ class TokenHandlers:
             self._gate.end_streams(record.id)
             self._gate.note(request, "token-revoked", id=record.id, made=record.role)
         await self._spread(*(reference_for(Revocation, record.id) for record in ended))
-        report = _report(ended[0], self._vault.now())
+        report = token_report(ended[0], self._vault)
         return json_response(
             msgspec.structs.replace(report, also=tuple(revoked.id for revoked in ended[1:]))
         )
@@ -115,14 +126,19 @@ class TokenHandlers:
         body = await body_of(request, REQUEST_BYTES_MAX)
         eviction = decoded(body, _eviction_decoder, "request to evict")
         report = await self._evict(eviction)
-        self._gate.note(request, "evicted", node=eviction.peer, name=eviction.name)
+        if eviction.dry_run:
+            return json_response(report)
+        evicted = {machine.id: machine.name for machine in report.machines}
+        evicted[eviction.peer] = eviction.name
+        for peer, name in evicted.items():
+            self._gate.note(request, "evicted", node=peer, name=name)
         self._gate.tokens_changed()
         for token_id in report.revoked:
             self._gate.end_streams(token_id)
             self._gate.note(request, "token-revoked", id=token_id)
         if report.profile == "strict":  # else the fleet key is replaced, and no record is needed
             tokens = (reference_for(Revocation, token_id) for token_id in report.revoked)
-            await self._spread(reference_for(Eviction, eviction.peer), *tokens)
+            await self._spread(*(reference_for(Eviction, peer) for peer in evicted), *tokens)
         return json_response(report)
 
     async def _spread(self, *references: str) -> None:
@@ -131,7 +147,14 @@ class TokenHandlers:
             await self._gate.spread(references)
 
 
-def _report(record: Record, now: float) -> TokenReport:
+def token_reports(vault: Vault) -> list[TokenReport]:
+    """All tokens, oldest first."""
+    return [token_report(record, vault) for record in vault.records()]
+
+
+def token_report(record: Record, vault: Vault) -> TokenReport:
+    """A token of this vault as lists show it."""
+    now = vault.now()
     state = record.state(now)
     return TokenReport(
         id=record.id,
@@ -146,4 +169,14 @@ def _report(record: Record, now: float) -> TokenReport:
         used_from=record.used_from,
         uses=record.uses,
         joined=record.joined,
+        ephemeral=record.ephemeral,
+        maker=maker_of(record, vault),
     )
+
+
+def maker_of(record: Record, vault: Vault) -> str:
+    """What people call the token with which this one was made; empty if that is not recorded."""
+    maker = vault.record(record.made_by)
+    if maker is None:
+        return record.made_by
+    return maker.name or (maker.id if maker.expires_s or maker.made_by else ADMIN_FILE)

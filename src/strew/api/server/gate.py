@@ -477,9 +477,18 @@ class Gate:
         match = _PROGRAM.match("strew" if "aiohttp/" in agent else agent)
         self.callers.note(source, (match and match[0]) or "unknown", way, clocks.monotonic_s())
 
+    def _checked(self, request: web.Request) -> Shown | Fault:
+        """Check the credential of a request. A token that has ended is noted for the audit log:
+        only its right secret gives these faults."""
+        given = request.method, request.raw_path, request.headers
+        found = self._credentials.check(*given)
+        if found is Fault.EXPIRED or found is Fault.REVOKED:
+            request[_ENDED_TOKEN] = self._credentials.token_named(*given) or ""
+        return found
+
     def _shown_by(self, request: web.Request) -> Shown:
         """What the request proves."""
-        found = self._credentials.check(request.method, request.raw_path, request.headers)
+        found = self._checked(request)
         if isinstance(found, Shown):
             _proved.set(found)
             return found
@@ -502,7 +511,7 @@ class Gate:
                 self._check_lock(request, Grant(Role.READ))
             self._check_limit(row, request, None)
             return
-        found = self._credentials.check(request.method, request.raw_path, request.headers)
+        found = self._checked(request)
         if isinstance(found, Shown) and (found.grant.role is Role.NODE or found.grant.reads):
             self._charge(request, self._members)
             self._check_lock(request, found.grant)
@@ -578,12 +587,17 @@ class Gate:
     def _refuse(self, request: web.Request, op: str, refusal: HttpRefusal) -> web.Response:
         """The response to a refused request. Refusals for lack of rights go to the audit log."""
         if refusal.status in (401, 403, 421, 429) and self.guard.audit is not None:
+            who, vault = _who(), self.guard.vault
+            if _ENDED_TOKEN in request:
+                who["token"] = request[_ENDED_TOKEN]
+            if vault is not None and (record := vault.record(who.get("token", ""))) is not None:
+                who["token_name"] = record.name
             self.guard.audit.refused(
                 source_of(request),
                 op=op,
                 status=refusal.status,
                 reason=refusal.detail,
-                **_who(),
+                **who,
             )
         return problem_response(refusal)
 
@@ -637,6 +651,9 @@ _proved: ContextVar[Shown | None] = ContextVar("proved", default=None)
 
 
 _IS_CONFINED = web.RequestKey("is_confined", bool)
+
+_ENDED_TOKEN = web.RequestKey("ended_token", str)
+"""The id of the revoked or expired token that a request has proved."""
 
 _limit: ContextVar[Limit | None] = ContextVar("limit", default=None)
 """What the request that this task answers may read; None for everything."""

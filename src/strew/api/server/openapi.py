@@ -50,6 +50,7 @@ from strew.api.formats.values import (
     RETURNING,
     ArtifactReport,
     CheckReport,
+    AccessReport,
     CheckRequest,
     ContentsReport,
     EvictionReport,
@@ -301,6 +302,7 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "withdraw": DescribedOperation(
         "Withdraw a name, or draft the record for it.", Publication, query=(DRAFT,)
     ),
+    "access": DescribedOperation("The machines, tokens and keys that can get in.", AccessReport),
     "tokens": DescribedOperation("All tokens.", list[TokenReport]),
     "token-new": DescribedOperation("Create a token.", TokenReport, TokenRequest, 201),
     "token-revoke": DescribedOperation("Revoke a token.", TokenReport),

@@ -7,27 +7,29 @@ import re
 from collections.abc import Sequence
 from typing import Annotated, Final, NamedTuple
 
-import msgspec
 from cryptography import x509
 from cyclopts import Parameter
+from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
-from strew.api.formats.values import EvictionRequest, NodeReport
+from strew.api.formats.values import EnrolledMachine, EvictionReport, EvictionRequest, NodeReport
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration, flag
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
+from strew.cli.views.access import machine_label, token_label
 from strew.client.connection import at_one, connected_by_token
-from strew.client.fleet.addresses import is_called, label_of, with_addresses
+from strew.client.fleet.addresses import ID_CHARS_MIN, is_called, label_of, with_addresses
 from strew.client.machine.data_folders import is_local
 from strew.client.machine.key_lookup import fleet_key
-from strew.client.output.text import first_few
+from strew.client.output.text import counted, first_few, one_line
 from strew.content.reference import Address
 from strew.errors import (
     ConfigurationError,
     DeniedError,
     NotFoundError,
+    ProtocolError,
     StrewError,
     UnavailableError,
     UsageError,
@@ -44,10 +46,11 @@ app = command_app(
     "evict",
     "Remove a machine, or the holder of a token, from the fleet for good.\n\n"
     "Run it where 'strew serve' runs, or the first node of a fleet without one. In a locked fleet, "
-    "all nodes reject its certificate within seconds, and nobody else is interrupted. In another "
+    "all nodes reject its certificate within seconds. It first lists what ends with it: a "
+    "machine's join token, the tokens that an admin token has made, or the machines that a join "
+    "token has let in. The last two need --force or --alone. In another "
     "fleet, every machine with the fleet key is a member: use 'strew lock' first, or replace the "
-    "key (--new-key), after which all other machines have to join again. For a machine that is "
-    "only retired, 'strew forget' is enough.",
+    "key (--new-key), after which all other machines have to join again.",
 )
 
 AGAIN_WITHIN_S: Final = 60.0
@@ -73,7 +76,7 @@ async def evict(
         str,
         Parameter(
             name="NODE",
-            help="Its host name, address or peer id, or the name or id of a person's token. With "
+            help="Its host name, address or peer id, or the name or id of a token. With "
             "hand-made certificates, the name in its certificate counts instead of its host name.",
         ),
     ],
@@ -83,6 +86,17 @@ async def evict(
         bool, flag("--user", "NODE is a token, or a certificate that was issued with --user.")
     ] = False,
     off: Annotated[bool, flag("--off", "NODE is currently offline.")] = False,
+    dry_run: Annotated[bool, flag("--dry-run", "Only list what would end.")] = False,
+    alone: Annotated[
+        bool, flag("--alone", "Keep the other tokens and machines that would end with NODE.")
+    ] = False,
+    force: Annotated[
+        bool,
+        flag(
+            "--force",
+            "Also end what a token has made or let in. With --off: take an id that is not listed.",
+        ),
+    ] = False,
     new_key: Annotated[
         bool,
         flag(
@@ -96,17 +110,23 @@ async def evict(
     out: Output = Output(),
 ) -> None:
     """Evict a machine."""
+    choice = _Choice(alone, force, dry_run)
     found = await at_one(configuration("client", file, where, data))
     settings, admin = found.settings, admin_token(found)
     address = settings.at[0]
     async with connected_by_token(settings, address, admin) as client:
         is_locked = settings.profile == "strict" or await _is_locked(client)
         if is_locked and settings.tls_cert is None:
-            peers = await _enrolled_ids(client, node, is_user=user, is_off=off)
-            if id_of(admin) in peers:
+            named = await _find(client, node, out, is_user=user, is_off=off)
+            if id_of(admin) in named.peers:
                 raise UsageError("that is the token of this command", hint="give another --token")
-            await _revoke_certificates(client, node, peers, out)
+            await _evict_peers(client, node, named, choice, out)
             return
+        if (alone or dry_run) and not is_locked:
+            raise UsageError(
+                f"{_NOT_LOCKED}, so an eviction ends all tokens and disconnects all machines",
+                hint=_LOCK,
+            )
         if user and not is_locked:
             raise UsageError(_NOT_LOCKED, hint="for a token, use 'strew token revoke'")
         if not (is_locked or is_local(address)):
@@ -114,10 +134,10 @@ async def evict(
         nodes = await client.nodes(deployments=True)  # with host names
         target = _target_of(settings, node, nodes, is_user=user)
         if not (target.ids or off or user):
-            if named := [report for report in nodes if is_called(report, node)]:
+            if claiming := [report for report in nodes if is_called(report, node)]:
                 raise NotFoundError(
                     f"no connected machine has a certificate for {quoted(node)}",
-                    hint=f"if you mean {label_of(named[0])}, give its address: a machine can "
+                    hint=f"if you mean {label_of(claiming[0])}, give its address: a machine can "
                     "claim any host name",
                 )
             laptop = "" if is_locked else f"; for one that is no node, {_LOCK}"
@@ -126,7 +146,7 @@ async def evict(
                 hint=f"'strew status' lists them; use --off for one that is offline{laptop}",
             )
         if is_locked:
-            await _revoke_certificates(client, node, [target.certified], out)
+            await _evict_peers(client, node, _Named([target.certified]), choice, out)
             return
         before = _key_to_replace(settings, address).fingerprint()
         if not new_key:
@@ -216,64 +236,186 @@ async def _is_locked(client: NodeClient) -> bool:
         return False
 
 
-async def _enrolled_ids(client: NodeClient, text: str, *, is_user: bool, is_off: bool) -> list[str]:
-    """The id of the machine that a text names, or those of a person's tokens. Raises UsageError if
-    it is ambiguous, as a machine can claim any host name, and NotFoundError."""
+class _Choice(NamedTuple):
+    """The flags that say what ends with the named machine or token."""
+
+    alone: bool
+    force: bool
+    dry_run: bool
+
+
+class _Named(NamedTuple):
+    """What an argument names: the id of one machine, or those of tokens with one name. An id that
+    nothing lists `is_bare`."""
+
+    peers: list[str]
+    is_bare: bool = False
+
+
+async def _find(client: NodeClient, text: str, out: Output, *, is_user: bool, is_off: bool) -> _Named:
+    """Find the machine or the tokens that a text names. A machine that `strew status` lists goes
+    before those that have only enrolled. Raises UsageError if the text is ambiguous, as a machine
+    can claim any host name, and NotFoundError."""
     nodes = [*await client.nodes(deployments=True), *await client.away(returning=True)]
     nodes += with_addresses(nodes, client.address)  # as `strew status` prints them
-    machines = {node.id: node for node in nodes if not is_user and is_called(node, text)}
-    tokens = [t for t in await client.tokens() if text and text in (t.id, t.name)]
+    enrolled: list[EnrolledMachine] = []
+    with contextlib.suppress(NotFoundError):  # a released version
+        enrolled = (await client.access()).machines
+    listed = {str(node.id): label_of(node) for node in nodes if is_called(node, text)}
+    others = {each.id: machine_label(each) for each in enrolled if _is_called(each, text)}
+    machines = {} if is_user else listed or others
+    tokens = [t for t in await client.tokens() if text in (t.id, t.name)]
     held = [token.id for token in tokens if token.role != "join"]
+    joins = [token.id for token in tokens if token.role == "join"]
+    joins += [each.token for each in enrolled if text in (each.token, each.token_name)]
     if len(machines) + bool(held) > 1:
-        choices = [f"{peer} for {label_of(node)}" for peer, node in machines.items()][:4]
+        choices = [f"{peer} for {label}" for peer, label in machines.items()][:4]
         choices += [f"{token_id} for the token" for token_id in held[:4]]
         raise UsageError(f"{quoted(text)} is ambiguous", hint=f"give {', or '.join(choices)}")
-    if machines or held:
-        return [*machines, *held]
-    if tokens:
-        raise UsageError(
-            f"{quoted(text)} is a join token",
-            hint="end it with 'strew token revoke'; its machines are evicted one by one",
-        )
-    if (is_off or is_user) and _PEER.fullmatch(text):
-        return [text]
+    namesakes = [each.id for each in enrolled if each.name == text and not each.ephemeral]
+    if machines and (staying := [peer for peer in namesakes if peer not in machines]):
+        out.warn(f"other machines with this name can get in too: {first_few(staying, 8)}")
+    if peers := [*machines, *held] or list(dict.fromkeys(joins)):
+        return _Named(peers)
+    if _PEER.fullmatch(text) and (is_user or is_off):
+        return _Named([text], is_bare=True)
     raise NotFoundError(
         f"no machine and no token matches {quoted(text)}",
-        hint="'strew status' and 'strew token ls' list them; for a machine that is no longer "
-        "listed, give --off and its whole peer id, which audit.log has",
+        hint="'strew access' lists them; for one that is not listed, give --off and its whole id",
     )
 
 
-async def _revoke_certificates(
-    client: NodeClient, shown: str, peers: Sequence[str], out: Output
+def _is_called(machine: EnrolledMachine, text: str) -> bool:
+    """Whether a text is a machine's name, address or id, as `strew access` shows them."""
+    text = text.lower()
+    is_id = len(text) >= ID_CHARS_MIN and machine.id.startswith(text)
+    return is_id or text in (machine.name.lower(), machine.host)
+
+
+async def _evict_peers(
+    client: NodeClient, shown: str, named: _Named, choice: _Choice, out: Output
 ) -> None:
-    revoked: list[str] = []
-    neighbours: list[str] = []
-    for peer in peers:
-        report = await client.evict(EvictionRequest(peer=peer, name=shown[:64]))
-        out.line(f"{shown} is evicted: all nodes reject peer {peer} and close its connections")
-        revoked += report.revoked
-        neighbours += report.neighbours
-    if revoked:
-        out.line(f"  these tokens are revoked, as it could come back: {', '.join(revoked)}")
+    """Show what ends with the named peers, and evict them unless that needs a flag."""
+    requests = [
+        EvictionRequest(peer=peer, name=shown[:64], alone=choice.alone) for peer in named.peers
+    ]
+    plans = await _plans(client, requests, choice)
+    if named.is_bare and not choice.force and any(plan.unknown for plan in plans):
+        raise NotFoundError(
+            f"no machine has enrolled as {shown}, and no token has that id",
+            hint="'strew access' lists them; give --force if the tracker has lost its list, or "
+            "for a hand-made certificate",
+        )
+    tokens = {token.id: token for plan in plans for token in plan.ending}
+    machines = {machine.id: machine for plan in plans for machine in plan.machines}
+    labels = {peer: machine_label(machine) for peer, machine in machines.items()}
+    labels |= {token_id: token_label(token) for token_id, token in tokens.items()}
+    also = {peer: label for peer, label in labels.items() if peer not in named.peers}
+    if choice.dry_run:
+        out.lines(one_line(f"{labels.get(peer, peer)} would be evicted") for peer in named.peers)
+    for peer, label in also.items():
+        what, name = ("token", tokens[peer].name) if peer in tokens else ("machine", machines[peer].name)
+        out.event("ends", what=what, id=peer, name=name)
+        out.line(one_line(f"{label} ends with {shown}"))
+    # the join token of a machine ends without a flag, because the machine could come back with it
+    if also and named.peers[0] not in machines and not (choice.force or choice.dry_run):
+        raise ConfigurationError(
+            f"nothing is evicted: {len(also)} more would end with {shown}",
+            hint="give --force to end them too, as after a theft, or --alone to keep them",
+        )
+    reports = plans if choice.dry_run else await _carry_out(client, shown, requests, out)
+    await _print_what_remains(client, shown, named, reports, out)
+    if choice.dry_run:
+        out.note("nothing has changed")
+
+
+async def _plans(
+    client: NodeClient, requests: Sequence[EvictionRequest], choice: _Choice
+) -> list[EvictionReport]:
+    """What each request would do. A released version cannot tell, which gives an empty list.
+    Raises ProtocolError if the flags need a newer one."""
+    try:
+        return [await client.evict(replace(request, dry_run=True)) for request in requests]
+    except ProtocolError as error:
+        if "unknown field" not in error.message:
+            raise
+    if choice.alone or choice.dry_run:
+        raise ProtocolError(
+            f"{client.address} runs an older strew, which has neither --alone nor --dry-run",
+            hint="upgrade it",
+        )
+    peers = {request.peer for request in requests}
+    if any(token.role == "join" and token.id in peers for token in await client.tokens()):
+        raise UsageError(
+            f"that is a join token, and {client.address} runs an older strew",
+            hint="end it with 'strew token revoke', and evict its machines one by one",
+        )
+    return []
+
+
+async def _carry_out(
+    client: NodeClient, shown: str, requests: Sequence[EvictionRequest], out: Output
+) -> list[EvictionReport]:
+    """Send the requests, each until no machine of its join token is left. Returns all answers."""
+    reports: list[EvictionReport] = []
+    for request in requests:
+        answers = [await client.evict(request)]
+        while answers[-1].left:
+            answers.append(await client.evict(request))
+        came = sum(each.id != request.peer for answer in answers for each in answer.machines)
+        if came or any(t.id == request.peer and t.role == "join" for t in answers[0].ending):
+            out.line(f"{shown} is evicted, with {counted(came, 'machine')} that it has let in")
+        else:
+            out.line(
+                f"{shown} is evicted: all nodes reject peer {request.peer} and close its connections"
+            )
+        reports += answers
+    return reports
+
+
+async def _print_what_remains(
+    client: NodeClient, shown: str, named: _Named, reports: Sequence[EvictionReport], out: Output
+) -> None:
+    """Say what an eviction does not end, and give the result."""
+    last = reports[-1]
+    revoked = list(dict.fromkeys(token_id for report in reports for token_id in report.revoked))
+    machines = [machine for report in reports for machine in report.machines]
+    kept = [token for report in reports for token in report.kept if token.id not in revoked]
+    if unnamed := [token_id for report in reports if not report.ending for token_id in report.revoked]:
+        out.line(f"  these tokens are revoked, as it could come back: {', '.join(unnamed)}")
+    for token in kept:
+        back = f", so {shown} could come back with it under a new id" if machines else ""
+        out.line(one_line(f"{token_label(token)} stays valid{back}"))
+    neighbours = [peer for report in reports for peer in report.neighbours]
     present = {node.id for node in await client.nodes()} if neighbours else set()
     if earlier := [peer for peer in neighbours if peer not in present]:
         out.warn(
             f"other ids have enrolled from its address, and can still join: {first_few(earlier, 8)}"
-            "; if they are earlier installations of it, run 'strew evict --off ID' for each"
+            "; if they are earlier installations of it, run 'strew evict ID' for each"
         )
-    if report.turns and not report.renews:
+    for tracker in (machine for machine in machines if machine.tracker):
+        out.warn(
+            f"{one_line(machine_label(tracker))} still has the authority, the signing key and the "
+            "tokens, with which it can let itself in again: run 'strew lock --new-authority'"
+        )
+    if last.turns and not last.renews:
         out.warn("this process has no authority: evict it at the first tracker too, for its tokens")
-    elif not report.renews:
+    elif not last.renews:
         out.note(
             "this process does not renew certificates; the one that does will refuse to "
             "renew this one"
         )
-    if not report.turns:
+    if not last.turns:
         out.note("it still knows the fleet key, with which it can read and forge UDP messages")
-    out.note("if it had other tokens, evict or revoke them too: 'strew token ls' lists them")
+    out.note("if it had other tokens, evict or revoke them too: 'strew access' lists them")
     out.result(
-        profile="strict", peer=peers[0], renews=report.renews, revoked=revoked, earlier=earlier
+        profile="strict",
+        peer=named.peers[0],
+        renews=last.renews,
+        revoked=revoked,
+        earlier=earlier,
+        machines=[machine.id for machine in machines],
+        kept=[token.id for token in kept],
     )
 
 
@@ -284,7 +426,7 @@ async def _tokens_after(found: Configuration, before: str, count: int) -> list[s
     """Wait until the process has restarted with a new admin token, which replaces the one `before`,
     then create `count` join tokens, or as many as it accepts. Raises UnavailableError if it does
     not restart in time."""
-    again = msgspec.structs.replace(found.settings, token=None)
+    again = replace(found.settings, token=None)
     found = dataclasses.replace(found, settings=again)
     try:
         async with asyncio.timeout(AGAIN_WITHIN_S):

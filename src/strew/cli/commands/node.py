@@ -31,7 +31,7 @@ from strew.cli.service import (
 from strew.cli.signals import EXIT_BY_SIGNAL, hangup_signal, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
-from strew.cli.views.join_commands import STRICT, dashboard_address, join_command, push_command
+from strew.cli.views.join_commands import STRICT, dashboard_lines, join_command, push_command
 from strew.client.machine.data_folders import is_loopback, record_address
 from strew.client.machine.key_lookup import serving_key
 from strew.client.machine.running_node import telling_settings
@@ -126,7 +126,8 @@ async def _run(source: SettingsSource, out: Output) -> int:
                         out.line(f"  to join, on each machine:\n    {command}")
                         out.line(f"  to publish:\n    {push_command(key, address)}")
                         token = link_token(key, clocks.unix_s())
-                        out.line(f"  dashboard: {dashboard_address(settings, address, token)}")
+                        page = dashboard_lines(agent.protection, address, token)
+                        out.lines(f"  {line}" for line in page)
                         if settings.tls_cert is not None:
                             out.note(STRICT)
                     async with supervised(welcome):

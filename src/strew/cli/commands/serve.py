@@ -44,6 +44,7 @@ from strew.cli.terminal.output import Output
 from strew.cli.views.join_commands import (
     STRICT,
     dashboard_address,
+    dashboard_lines,
     join_command,
     push_command,
     reachable,
@@ -308,7 +309,8 @@ def _print_welcome(
     """Print the commands to join and publish, which contain the fleet key."""
     own = trusting.signatory.keys[0].text
     join, publish = join_command(key, address, trusting), push_command(key, address)
-    page = dashboard_address(settings, address, link_token(key, clocks.unix_s()))
+    page = dashboard_lines(agent.protection, address, link_token(key, clocks.unix_s()))
+    session = session_token(key, clocks.unix_s(), LINK_S)
     out.event(
         "listening",
         host=address.host,
@@ -316,7 +318,7 @@ def _print_welcome(
         node=agent.identity.node,
         join=join,
         publisher=own,
-        dashboard=dashboard_address(settings, address, session_token(key, clocks.unix_s(), LINK_S)),
+        dashboard=dashboard_address(agent.protection, address, session),
     )
     data = shlex.quote(str(settings.data_folder))
     out.line(f"tracker and origin at {address}, data in {data}")
@@ -325,7 +327,7 @@ def _print_welcome(
         tokens = token_command(settings, address)
         out.line(f"  the fleet is locked; to add machines, run here:\n    {tokens} --uses 10")
         out.line(f"  to publish, run here:\n    strew push PATH NAME:TAG --at {reachable(address)}")
-        out.line(f"  dashboard, with a read token: https://{reachable(address)}/")
+        out.lines(f"  {line}" for line in page)
         out.line()
         return
     out.line("  to join, on each machine:")
@@ -333,7 +335,7 @@ def _print_welcome(
     out.line("  to publish:")
     out.line(f"    {publish}")
     out.line("  to watch:")
-    out.line(f"    dashboard: {page}")
+    out.lines(f"    {line}" for line in page)
     out.line("  to add a machine with a one-time token instead of that key, run here:")
     out.line(f"    {token_command(settings, address)}")
     if settings.tls_cert is not None:

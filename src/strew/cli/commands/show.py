@@ -239,6 +239,7 @@ def _print_addresses(
         out.note(f"  {curl} -C - -o FILE {shlex.quote(addresses[0])}")
         if not is_locked:
             out.note(f"  aria2c -x 2 -o FILE {shlex.quote(addresses[0])}")
+            out.note("http sends the token and the files in clear: use 'strew get' to encrypt them")
 
 
 def _addresses(manifest: Manifest, address: Address, key: FleetKey, is_locked: bool) -> list[str]:

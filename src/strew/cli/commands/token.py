@@ -1,12 +1,9 @@
 """`strew token`: creates, lists and revokes access tokens."""
 
-from datetime import UTC, datetime
 from typing import Annotated
 
 from cyclopts import Parameter
 
-from strew import clocks
-from strew.api.formats.values import TokenReport
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import (
@@ -20,7 +17,7 @@ from strew.cli.inputs.flags import (
     read_flag,
 )
 from strew.cli.terminal.output import Output
-from strew.cli.terminal.tables import table
+from strew.cli.views.access import token_facts, token_table
 from strew.cli.views.join_commands import HAND_MADE, join_by_token_command, reachable
 from strew.client.connection import at_one, connected_by_token
 from strew.client.machine.data_folders import is_loopback, listen_address
@@ -99,7 +96,7 @@ async def new(
             out.note(HAND_MADE)
         if is_loopback(reachable(reached)):
             out.note("  from another machine, use an address of this one that it can reach")
-    out.result(**_facts(created), token=created.token)
+    out.result(**token_facts(created), token=created.token)
 
 
 @app.command
@@ -132,12 +129,8 @@ async def ls(
     address = found.settings.at[0]
     async with connected_by_token(found.settings, address, admin_token(found)) as client:
         tokens = await client.tokens()
-    rows: list[tuple[str, ...]] = [
-        ("ID", "ROLE", "STATE", "SCOPE", "MADE", "MADE BY", "ENDS", "USED FROM", "NAME")
-    ]
-    rows += [_row(token) for token in tokens]
-    out.lines(table(rows))
-    out.result(tokens=[_facts(token) for token in tokens])
+    out.lines(token_table(tokens))
+    out.result(tokens=list(map(token_facts, tokens)))
 
 
 @app.command
@@ -168,39 +161,4 @@ async def revoke(
             "that was the admin token of this command: "
             f"the process at {address} creates a new one when it restarts"
         )
-    out.result(**_facts(revoked), also=revoked.also)
-
-
-def _facts(token: TokenReport) -> dict[str, str | float | None]:
-    """The fields of a token that are not secret."""
-    return {
-        "id": token.id,
-        "name": token.name,
-        "role": token.role,
-        "state": token.state,
-        "scope": token.scope,
-        "made_s": token.made_s,
-        "made_by": token.made_by,
-        "expires_s": token.expires_s,
-        "ended_s": token.ended_s,
-        "used_from": token.used_from,
-        "uses": token.uses,
-        "joined": token.joined,
-    }
-
-
-def _row(token: TokenReport) -> tuple[str, ...]:
-    left_s = (token.expires_s or 0.0) - clocks.unix_s()
-    ends = "never" if token.expires_s is None else f"in {format_duration(max(left_s, 0.0))}"
-    made = datetime.fromtimestamp(token.made_s, UTC).strftime("%Y-%m-%d %H:%M")
-    return (
-        token.id,
-        token.role,
-        f"{token.state} ({token.joined} of {token.uses} uses)" if token.uses > 1 else token.state,
-        token.scope or "-",
-        made,
-        token.made_by or "-",
-        ends if token.state == "live" else "-",
-        token.used_from or "-",
-        token.name or "-",
-    )
+    out.result(**token_facts(revoked), also=revoked.also)

@@ -3,6 +3,7 @@
 import os
 import shlex
 
+from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
 from strew.client.machine.data_folders import ALL_INTERFACES, is_loopback
 from strew.content.reference import Address
@@ -38,20 +39,42 @@ def push_command(key: FleetKey, address: Address) -> str:
     return f"{_secret(key)} strew push PATH NAME:TAG --at {_word(reachable(address))}"
 
 
-def dashboard_address(settings: Settings, address: Address, token: str) -> str:
-    """URL of the dashboard, with a read token behind the `#`, which browsers do not send to
-    servers."""
-    scheme = "https" if settings.profile == "strict" else "http"
-    return f"{scheme}://{reachable(address)}/#token={token}"
+def dashboard_address(protection: Protection, address: Address, token: str) -> str:
+    """The URL of the dashboard of the process at `address`. The `token` stands behind the `#`,
+    which browsers do not send to servers; the page then sends it, so `http` is only for loopback.
+    A fleet that `strew lock` has locked refuses such a token, so its URL has none."""
+    if protection.is_locked and protection.keyring is not None:
+        return f"https://{reachable(address)}/"
+    if protection.is_locked or (protection.is_certified and not is_loopback(address)):
+        return f"https://{reachable(address)}/#token={token}"
+    here = address if is_loopback(address) else _loopback_of(address)
+    return f"http://{here}/#token={token}"
+
+
+def dashboard_lines(protection: Protection, address: Address, token: str) -> list[str]:
+    """The address of the dashboard, and what a person needs to open it."""
+    url, target = dashboard_address(protection, address, token), reachable(address)
+    lines = [f"dashboard: {url}"]
+    if "#" not in url:
+        lines.append("  sign in with a token from 'strew token new --role read'")
+    if protection.keyring is None:
+        lines.append("  the browser needs a certificate from 'strew key issue NAME --user'")
+    elif url.startswith("https"):
+        lines.append("  the browser warns of the certificate until it trusts the fleet's ca.pem")
+    elif not is_loopback(address):  # browsers refuse the certificate of the fleet key
+        tunnel = shlex.quote(f"{address.port}:{target}")
+        lines.append(f"  open it through a tunnel: ssh -L {tunnel} {target.host}")
+    return lines
+
+
+def _loopback_of(address: Address) -> Address:
+    return Address("::1" if ":" in address.host else "127.0.0.1", address.port)
 
 
 def token_command(settings: Settings, address: Address) -> str:
     """The command that creates a join token on this machine, for the process with these
     settings."""
-    every = address.host in ALL_INTERFACES
-    target = (
-        Address("::1" if ":" in address.host else "127.0.0.1", address.port) if every else address
-    )
+    target = _loopback_of(address) if address.host in ALL_INTERFACES else address
     usual = default_data_folder(os.environ, "serve")
     found = is_loopback(target) and settings.data_folder == usual
     data = "" if found else f" --data {shlex.quote(str(settings.data_folder.absolute()))}"

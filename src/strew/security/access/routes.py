@@ -149,6 +149,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("DELETE", f"{_V1}/names/{_NAME}", "withdraw", PUBLISH, scoped=True),
     Route("PUT", f"{_V1}/histories/{{name:.+}}", "save-history", PUBLISH, scoped=True),
     # for administrators, and joining
+    Route("GET", f"{_V1}/access", "access", ADMIN),
     Route("GET", f"{_V1}/tokens", "tokens", ADMIN),
     Route("POST", f"{_V1}/tokens", "token-new", ADMIN),
     Route("DELETE", f"{_V1}/tokens/{{token}}", "token-revoke", ADMIN),

@@ -18,7 +18,7 @@ import hashlib
 import hmac
 import ipaddress
 import threading
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -288,12 +288,16 @@ class Authority:
 
     def evict(self, peer: str, now: datetime.datetime, name: str = "") -> None:
         """Stop renewing certificates issued to a peer until now. Thread-safe. Raises DiskError."""
-        path = self._folder / EVICTED_FILE
-        line = " ".join([peer, str(int(now.timestamp())), *name.split()]).encode()
+        self.evict_all({peer: name}, now)
+
+    def evict_all(self, names: Mapping[str, str], now: datetime.datetime) -> None:
+        """Evict several peers, which are given with their names, in one write."""
+        path, at = self._folder / EVICTED_FILE, str(int(now.timestamp()))
+        added = [" ".join([peer, at, *name.split()]).encode() for peer, name in names.items()]
         with self._evicting:
             self.evicted()  # an invalid file must not be overwritten
             lines = public_bytes(path, "").splitlines() if is_there(path) else []
-            write_public(path, b"\n".join([*lines, line]) + b"\n")
+            write_public(path, b"\n".join([*lines, *added]) + b"\n")
 
     def evicted(self) -> dict[str, float]:
         """Times of evictions by peer id, in unix seconds. Raises ConfigurationError if the file is

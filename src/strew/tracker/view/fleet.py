@@ -291,6 +291,8 @@ class FleetView:
 
     def targets(self, caller: Caller) -> Steps[list[TargetGroup]]:
         members = self.gossip.members() if self.gossip is not None else []
+        ephemeral = self.followers.ephemeral
+        members = [m for m in members if m.id not in ephemeral or self._is_living(m)]
         members = without_forgotten(members, self.index)
         return targeting(members, self._state.nodes(), self.own, caller)
 

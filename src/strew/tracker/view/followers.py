@@ -3,7 +3,8 @@
 Which machines should have a version is answered from here for all commands, the dashboard and the
 metrics. A machine is here while it announces to a tracker or is a living member by gossip. After
 that it is away, until it returns, is evicted or forgotten (strew.protocol.forgotten), or has been
-away for the time of the setting `away-for`. All are saved, so that a restart forgets nobody.
+away for the time of the setting `away-for`. All are saved, so that a restart forgets nobody. An ephemeral
+machine is never away: it is not expected back.
 
 After a restart of a tracker its nodes announce within half a minute. Until they do, or gossip knows
 them, they are neither here nor away, and clients that wait for all followers must know that. Nobody
@@ -12,7 +13,7 @@ waits for them at a node that is no tracker, so there they are away until gossip
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -122,6 +123,10 @@ class Followers:
         self._changes = 0
         """Counts the changes of machines that are here or away."""
         self._saved_changes = 0
+        self.moves = 0
+        """Counts the machines that came or left, and the changes of what they follow."""
+        self.ephemeral: Container[str] = ()
+        """The ids of ephemeral machines, which only a tracker with an authority knows."""
         self._counts: dict[tuple[str, ...], int] = {}
         """How many that follow one of these names are away, since the last change."""
         self._is_first = folder is not None
@@ -175,7 +180,7 @@ class Followers:
         """Set the members that left or died, after `set_members`. One that came and went between
         two calls is away, unless another machine has had its address."""
         for member in members:
-            if member.id in self._gone or not member.follows:
+            if member.id in self._gone or member.id in self.ephemeral or not member.follows:
                 continue
             address = member.host, member.port
             is_known = any(member.id in known for known in self._known())
@@ -220,6 +225,12 @@ class Followers:
                 address = f"{follower.host}:{follower.port}"
                 if machine in (peer, follower.name, follower.host, address):
                     self._remove(peer, known)
+
+    def set_ephemeral(self, peers: Container[str]) -> None:
+        """Set the ids of the ephemeral machines, and drop those of them that are away."""
+        self.ephemeral = peers
+        for peer in [peer for peer in self._away if peer in peers]:
+            self._remove(peer, self._away)
 
     def drop_forgotten(self, names: NameIndex) -> None:
         """Drop the machines that are not here, and were forgotten since they came last."""
@@ -320,8 +331,8 @@ class Followers:
             del self._last_at[follower.host, follower.port]
 
     def _depart(self, peer: PeerId, follower: KnownFollower) -> None:
-        """A machine is away now, unless it is back with another id."""
-        if peer in self._replaced:
+        """A machine is away now, unless it is back with another id or is ephemeral."""
+        if peer in self._replaced or peer in self.ephemeral:
             self.on_replaced(peer)
         else:
             self._set_away(peer, follower)
@@ -351,6 +362,7 @@ class Followers:
 
     def _changed(self) -> None:
         self._changes += 1
+        self.moves += 1
         self._counts.clear()
 
     # --- machines that are away -------------------------------------------------------------------

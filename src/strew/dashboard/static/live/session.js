@@ -71,8 +71,9 @@ export function signIn(text) {
   return enter(given ? decoded(given[1]) : text.trim());
 }
 
-export function signOut() {
+export function signOut(reason = "") {
   if (!token()) return;
+  trouble = reason;
   sessionStorage.removeItem(KEY);
   tell();
 }

@@ -1,0 +1,60 @@
+"""`strew access`: lists the machines, tokens and signing keys that can get into the fleet."""
+
+import msgspec
+
+from strew.cli.call import command_app
+from strew.cli.inputs.credentials import admin_token
+from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration
+from strew.cli.terminal.output import Output
+from strew.cli.terminal.tables import table
+from strew.cli.views.access import machine_table, token_facts, token_table
+from strew.client.connection import at_one, connected_by_token
+from strew.client.output.text import counted
+
+app = command_app(
+    "access",
+    "List who can get in: enrolled machines, valid tokens and trusted signing keys.\n\n"
+    "A machine is listed until it is evicted, also if it is away, was forgotten or has never run. "
+    "Run it on the tracker's machine, or give an admin token with --token.",
+)
+
+
+@app.default
+async def access(
+    *,
+    where: TokenFlags = TokenFlags(),
+    data: DataFlags = DataFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> None:
+    """List who can get in."""
+    found = await at_one(configuration("client", file, where, data))
+    address = found.settings.at[0]
+    async with connected_by_token(found.settings, address, admin_token(found)) as client:
+        report = await client.access()
+    if report.state != "locked":
+        out.line("not locked: every holder of the fleet key can get in; 'strew lock' ends that\n")
+    if report.hand_made:
+        out.warn("every holder of a hand-made certificate can get in, and is not listed")
+    elif not report.has_authority:
+        out.warn(f"{address} has no authority, and so no list of enrolled machines")
+    machines = sorted(report.machines, key=lambda each: (not each.tracker, each.name, each.id))
+    if not out.json:
+        keys = [(key.key, key.names, "this process" if key.is_own else "-") for key in report.keys]
+        sections = (
+            _section("machine", machine_table(machines)),
+            _section("token", token_table(report.tokens)),
+            _section("signing key", table([("KEY", "TRUSTED FOR", "HELD BY"), *keys])),
+        )
+        out.line("\n\n".join(sections))
+    out.result(
+        state=report.state,
+        machines=msgspec.to_builtins(machines),
+        tokens=list(map(token_facts, report.tokens)),
+        keys=msgspec.to_builtins(report.keys),
+    )
+
+
+def _section(noun: str, lines: list[str]) -> str:
+    """A table below the number of its rows; only the number if it has none."""
+    return "\n".join([counted(len(lines) - 1, noun), *(lines if lines[1:] else ())])

@@ -1,0 +1,96 @@
+"""Tables of tokens and enrolled machines, for `strew access`, `strew token` and `strew evict`."""
+
+from collections.abc import Iterable
+from datetime import UTC, datetime
+
+from strew import clocks
+from strew.api.formats.values import EnrolledMachine, TokenReport
+from strew.cli.terminal.tables import table
+from strew.settings.quantity import format_duration
+
+
+def token_table(tokens: Iterable[TokenReport]) -> list[str]:
+    """The lines of a table of tokens."""
+    titles = ("ID", "ROLE", "STATE", "SCOPE", "MADE", "MADE BY", "ENDS", "USED FROM", "NAME")
+    now_s = clocks.unix_s()
+    return table([titles, *(_token_row(token, now_s) for token in tokens)])
+
+
+def token_facts(token: TokenReport) -> dict[str, str | float | None]:
+    """The fields of a token that are not secret, for --json."""
+    return {
+        "id": token.id,
+        "name": token.name,
+        "role": token.role,
+        "state": token.state,
+        "scope": token.scope,
+        "made_s": token.made_s,
+        "made_by": token.made_by,
+        "maker": token.maker,
+        "expires_s": token.expires_s,
+        "ended_s": token.ended_s,
+        "used_from": token.used_from,
+        "uses": token.uses,
+        "joined": token.joined,
+        "ephemeral": token.ephemeral,
+    }
+
+
+def token_label(token: TokenReport) -> str:
+    """`join token image (3fa1…)`, with the whole id."""
+    return f"{token.role} token {_named(token.name, token.id)}"
+
+
+def machine_label(machine: EnrolledMachine) -> str:
+    """`node web4 (9c0d…) at 10.0.0.4`, with the whole id."""
+    at = f" at {machine.host}" if machine.host else ""
+    return f"{_kind(machine)} {_named(machine.name, machine.id)}{at}"
+
+
+def machine_table(machines: Iterable[EnrolledMachine]) -> list[str]:
+    """The lines of a table of enrolled machines."""
+    titles = ("NAME", "ID", "ADDRESS", "ZONE", "KIND", "SEEN", "ENDS", "LET IN BY", "MADE BY")
+    now_s = clocks.unix_s()
+    rows = [_machine_row(machine, now_s) for machine in machines]
+    return table([titles, *rows], cuts=("NAME",))
+
+
+def _machine_row(machine: EnrolledMachine, now_s: float) -> tuple[str, ...]:
+    seen = f"{format_duration(max(now_s - machine.seen_s, 0.0))} ago" if machine.seen_s else "-"
+    return (
+        machine.name or "-",
+        machine.id[:12],
+        machine.host or "-",
+        machine.zone or "-",
+        _kind(machine),
+        "now" if machine.connected else seen,
+        _ends(machine.ends_s, now_s),
+        machine.token_name or machine.token or ("-" if machine.tracker else "the fleet key"),
+        machine.token_maker or "-",
+    )
+
+
+def _token_row(token: TokenReport, now_s: float) -> tuple[str, ...]:
+    return (
+        token.id,
+        f"{token.role} (ephemeral)" if token.ephemeral else token.role,
+        f"{token.state} ({token.joined} of {token.uses} uses)" if token.uses > 1 else token.state,
+        token.scope or "-",
+        datetime.fromtimestamp(token.made_s, UTC).strftime("%Y-%m-%d %H:%M"),
+        token.maker or token.made_by or "-",
+        _ends(token.expires_s, now_s) if token.state == "live" else "-",
+        token.used_from or "-",
+        token.name or "-",
+    )
+
+
+def _kind(machine: EnrolledMachine) -> str:
+    return "tracker" if machine.tracker else "ephemeral node" if machine.ephemeral else "node"
+
+
+def _named(name: str, known_as: str) -> str:
+    return f"{name} ({known_as})" if name else known_as
+
+
+def _ends(ends_s: float | None, now_s: float) -> str:
+    return "never" if ends_s is None else f"in {format_duration(max(ends_s - now_s, 0.0))}"
