@@ -266,7 +266,7 @@ def _seen(folder: Path, commands: Collection[str]) -> Iterator[tuple[str, str]]:
         result_of("push file app:1 --wait")
         result_of("push tree app:2 --wait")
         for line in COMMANDS.splitlines():
-            token = {"STREW_TOKEN": admin} if line.startswith("token") else {}
+            token = {"STREW_TOKEN": admin} if line.startswith(("token", "access")) else {}
             last = result_of(line, **token)
             if line.startswith("token new"):
                 result_of(f"token revoke {last['id']}", **token)
@@ -338,6 +338,7 @@ key ca authority
 key issue node --ca authority --host localhost
 token new --role publish --scope app:*
 token ls
+access
 token read
 encrypt
 lock --dry-run

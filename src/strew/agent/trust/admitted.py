@@ -1,4 +1,4 @@
-"""Who can get into the fleet, as a view of the enrolled machines, the tokens and the trusted keys."""
+"""Who can get into the fleet: a view of the enrolled machines, the tokens and the trusted keys."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from strew.agent.fleet.known_names import run_checks
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
 from strew.api.formats.values import AccessReport, EnrolledMachine, NodeReport, TrustedKey
-from strew.api.handlers.tokens import maker_of, token_reports
+from strew.api.handlers.tokens import token_reports
 from strew.api.server.turns import LoopTurns
 from strew.security.certificates.holders import Holder
 from strew.security.vault import Vault
@@ -55,7 +55,7 @@ class Admitted:
         return AccessReport(
             state=self._protection.state,
             has_authority=issuer is not None,
-            hand_made=self._protection.keyring is None,
+            hand_made=not self._protection.negotiates,
             tokens=[token for token in token_reports(self._vault) if token.state == "live"],
             keys=keys,
             machines=machines,
@@ -76,12 +76,12 @@ class Admitted:
 
 
 def admitted_by(issuer: Issuer) -> list[Holder]:
-    """The enrolled machines that were not evicted. It blocks, and raises StrewError."""
+    """The enrolled machines that can get in. It blocks, and raises StrewError."""
     evicted = issuer.authority.evicted()
     return [
         holder
         for holder in issuer.holders.all()
-        if not (holder.node in evicted or issuer.evictions.has(holder.node))
+        if not (holder.node in evicted or issuer.evictions.has(holder.node) or holder.has_lapsed)
     ]
 
 
@@ -107,7 +107,7 @@ def machine_report(
         ends_s=holder.ends_s,
         token=holder.token,
         token_name=token.name if token is not None else holder.token_name,
-        token_maker=maker_of(token, vault) if token is not None else holder.token_maker,
+        token_maker=vault.maker_of(token) if token is not None else holder.token_maker,
     )
 
 

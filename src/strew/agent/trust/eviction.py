@@ -44,10 +44,10 @@ from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.protocol.records import Eviction
 from strew.security.access.tokens import Record
-from strew.security.certificates.holders import HOLDERS_FILE, Holder
+from strew.security.certificates.holders import Holder
 from strew.security.certificates.identity import EVICTED_BACK_S
 from strew.security.vault import Vault
-from strew.settings.config import AUTHORITY_FILE, FLEET_KEY_FILE
+from strew.settings.config import FLEET_KEY_FILE
 from strew.settings.settings import Settings
 from strew.store.system.posix import disk_error, write_whole
 from strew.tasks import in_thread
@@ -102,7 +102,7 @@ class CertificateEviction:
             profile="strict",
             node=self._peer,
             renews=issuer is not None,
-            turns=self._protection.keyring is not None,
+            turns=self._protection.negotiates,
             revoked=tuple(record.id for record in ending),
             ending=tuple(token_report(record, vault) for record in ending),
             kept=tuple(token_report(record, vault) for record in kept),
@@ -214,6 +214,7 @@ class FleetKeyReplacement:
         key: FleetKey,
         vault: Vault,
         forget: Callable[[str], None],
+        renew_authority: Callable[[], None],
         *,
         is_tracker: bool,
     ) -> None:
@@ -222,6 +223,7 @@ class FleetKeyReplacement:
         self._key = key
         self._vault = vault
         self._forget = forget
+        self._renew_authority = renew_authority
         self._is_tracker = is_tracker
 
     async def __call__(self, request: EvictionRequest) -> EvictionReport:
@@ -262,9 +264,7 @@ class FleetKeyReplacement:
             write_whole(path, f"{new.text}\n".encode())
         except OSError as error:
             raise disk_error(error, "write", path) from None
-        if self._settings.tls_issuer is None:  # the evicted machine has a certificate of it
-            for name in (AUTHORITY_FILE, HOLDERS_FILE):
-                path.with_name(name).unlink(missing_ok=True)
+        self._renew_authority()  # the evicted machine has a certificate of the old one
         vault = self._vault
         live = [record for record in vault.records() if record.state(vault.now()) == "live"]
         for record in live:

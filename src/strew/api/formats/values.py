@@ -604,13 +604,16 @@ class ProbeReport(msgspec.Struct, frozen=True, kw_only=True):
 
 class TokenRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Body of POST /api/v1/tokens. `seconds` is the lifetime, None for the default of the role.
-    `uses` is the number of machines that a join token lets in."""
+    `uses` is the number of machines that a join token lets in, and `tracker` says that they are
+    trackers. If they are `ephemeral`, they are not expected back once they have gone."""
 
     role: TokenRole
     scope: Annotated[str, msgspec.Meta(max_length=PATTERN_CHARS_MAX)] = ""
     seconds: Annotated[float, msgspec.Meta(gt=0)] | None = None
     uses: int = 1
     name: TokenName = ""
+    tracker: bool = False
+    ephemeral: bool = False
 
 
 class TokenReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -630,6 +633,8 @@ class TokenReport(msgspec.Struct, frozen=True, kw_only=True):
     uses: int = 1
     joined: int = 0
     """How many of its `uses` a join token has had."""
+    tracker: bool = False
+    """Whether it lets in trackers."""
     ephemeral: bool = False
     """Whether the machines that join with it are not expected back once they have gone."""
     maker: str = ""
@@ -682,12 +687,14 @@ class AccessReport(msgspec.Struct, frozen=True, kw_only=True):
     machines: list[EnrolledMachine]
 
 
-class StateRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Body of PUT /api/v1/state. A lock that would shut something out needs `force`."""
+class StateRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Body of PUT /api/v1/state. A lock that would shut something out needs `force`, and so does a
+    `new_authority` for a locked fleet."""
 
     state: Literal["encrypted", "locked"]
     force: bool = False
     dry_run: bool = False
+    new_authority: bool = False
 
 
 class ShutOut(msgspec.Struct, frozen=True):
@@ -706,6 +713,8 @@ class StateReport(msgspec.Struct, frozen=True, kw_only=True):
     state: Literal["clear", "encrypted", "locked"]
     shut_out: tuple[ShutOut, ...] = ()
     in_clear: tuple[str, ...] = ()
+    is_replaced: bool = False
+    """Whether the request has replaced the authority."""
 
 
 class EvictionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):

@@ -23,7 +23,7 @@ from strew.discovery.announce.protocol import decoded
 from strew.protocol.envelope import reference_for
 from strew.protocol.records import Eviction, Revocation
 from strew.security.access.tokens import Record
-from strew.security.vault import ADMIN_FILE, Vault
+from strew.security.vault import Vault
 from strew.tasks import in_thread
 
 REQUEST_BYTES_MAX = 4096
@@ -37,15 +37,17 @@ _token_decoder = msgspec.json.Decoder(TokenRequest)
 
 class TokenHandlers:
     """The handlers of a process that keeps tokens. `evict` is that of strew.agent.trust.eviction,
-    and `access` that of strew.agent.trust.admitted."""
+    and `access` that of strew.agent.trust.admitted. `prepare` is awaited before a token is made."""
 
     def __init__(
         self,
         gate: Gate,
         vault: Vault,
         evict: Evict | None = None,
+        prepare: Callable[[], Awaitable[None]] | None = None,
         access: Callable[[], Awaitable[AccessReport]] | None = None,
     ) -> None:
+        self._prepare = prepare
         self._access = access
         self._turns = Turns()
         self._evict = evict
@@ -77,6 +79,8 @@ class TokenHandlers:
     async def _new(self, request: web.Request) -> web.Response:
         body = await body_of(request, REQUEST_BYTES_MAX)
         wanted = decoded(body, _token_decoder, "request for a token")
+        if self._prepare is not None:
+            await self._prepare()
         record, text = await in_thread(
             self._vault.make,
             wanted.role,
@@ -85,6 +89,8 @@ class TokenHandlers:
             life_s=wanted.seconds,
             made_by=shown_by(),
             uses=wanted.uses,
+            tracker=wanted.tracker,
+            ephemeral=wanted.ephemeral,
         )
         self._gate.tokens_changed()
         self._gate.note(
@@ -169,14 +175,7 @@ def token_report(record: Record, vault: Vault) -> TokenReport:
         used_from=record.used_from,
         uses=record.uses,
         joined=record.joined,
+        tracker=record.tracker,
         ephemeral=record.ephemeral,
-        maker=maker_of(record, vault),
+        maker=vault.maker_of(record),
     )
-
-
-def maker_of(record: Record, vault: Vault) -> str:
-    """What people call the token with which this one was made; empty if that is not recorded."""
-    maker = vault.record(record.made_by)
-    if maker is None:
-        return record.made_by
-    return maker.name or (maker.id if maker.expires_s or maker.made_by else ADMIN_FILE)

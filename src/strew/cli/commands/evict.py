@@ -252,7 +252,9 @@ class _Named(NamedTuple):
     is_bare: bool = False
 
 
-async def _find(client: NodeClient, text: str, out: Output, *, is_user: bool, is_off: bool) -> _Named:
+async def _find(
+    client: NodeClient, text: str, out: Output, *, is_user: bool, is_off: bool
+) -> _Named:
     """Find the machine or the tokens that a text names. A machine that `strew status` lists goes
     before those that have only enrolled. Raises UsageError if the text is ambiguous, as a machine
     can claim any host name, and NotFoundError."""
@@ -314,7 +316,9 @@ async def _evict_peers(
     if choice.dry_run:
         out.lines(one_line(f"{labels.get(peer, peer)} would be evicted") for peer in named.peers)
     for peer, label in also.items():
-        what, name = ("token", tokens[peer].name) if peer in tokens else ("machine", machines[peer].name)
+        what, name = (
+            ("token", tokens[peer].name) if peer in tokens else ("machine", machines[peer].name)
+        )
         out.event("ends", what=what, id=peer, name=name)
         out.line(one_line(f"{label} ends with {shown}"))
     # the join token of a machine ends without a flag, because the machine could come back with it
@@ -367,7 +371,8 @@ async def _carry_out(
             out.line(f"{shown} is evicted, with {counted(came, 'machine')} that it has let in")
         else:
             out.line(
-                f"{shown} is evicted: all nodes reject peer {request.peer} and close its connections"
+                f"{shown} is evicted: all nodes reject peer {request.peer} "
+                "and close its connections"
             )
         reports += answers
     return reports
@@ -381,7 +386,9 @@ async def _print_what_remains(
     revoked = list(dict.fromkeys(token_id for report in reports for token_id in report.revoked))
     machines = [machine for report in reports for machine in report.machines]
     kept = [token for report in reports for token in report.kept if token.id not in revoked]
-    if unnamed := [token_id for report in reports if not report.ending for token_id in report.revoked]:
+    if unnamed := [
+        token_id for report in reports if not report.ending for token_id in report.revoked
+    ]:
         out.line(f"  these tokens are revoked, as it could come back: {', '.join(unnamed)}")
     for token in kept:
         back = f", so {shown} could come back with it under a new id" if machines else ""

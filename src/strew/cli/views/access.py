@@ -32,6 +32,7 @@ def token_facts(token: TokenReport) -> dict[str, str | float | None]:
         "used_from": token.used_from,
         "uses": token.uses,
         "joined": token.joined,
+        "tracker": token.tracker,
         "ephemeral": token.ephemeral,
     }
 
@@ -73,7 +74,7 @@ def _machine_row(machine: EnrolledMachine, now_s: float) -> tuple[str, ...]:
 def _token_row(token: TokenReport, now_s: float) -> tuple[str, ...]:
     return (
         token.id,
-        f"{token.role} (ephemeral)" if token.ephemeral else token.role,
+        token.role + " (tracker)" * token.tracker + " (ephemeral)" * token.ephemeral,
         f"{token.state} ({token.joined} of {token.uses} uses)" if token.uses > 1 else token.state,
         token.scope or "-",
         datetime.fromtimestamp(token.made_s, UTC).strftime("%Y-%m-%d %H:%M"),

@@ -3,8 +3,8 @@
 Which machines should have a version is answered from here for all commands, the dashboard and the
 metrics. A machine is here while it announces to a tracker or is a living member by gossip. After
 that it is away, until it returns, is evicted or forgotten (strew.protocol.forgotten), or has been
-away for the time of the setting `away-for`. All are saved, so that a restart forgets nobody. An ephemeral
-machine is never away: it is not expected back.
+away for the time of the setting `away-for`. All are saved, so that a restart forgets nobody. An
+ephemeral machine is never away: it is not expected back.
 
 After a restart of a tracker its nodes announce within half a minute. Until they do, or gossip knows
 them, they are neither here nor away, and clients that wait for all followers must know that. Nobody
