@@ -11,7 +11,7 @@ import pytest
 from strew.agent.trust import eviction
 from strew.security.certificates.holders import Holder, Holders
 from tests.test_locked_fleet import joined, locked
-from tests.test_locking import Host, get, with_key
+from tests.test_locking import FIRST, Host, get, with_key
 from tests.virtual.world import World
 
 pytestmark = pytest.mark.virtual
@@ -148,8 +148,8 @@ def test_instances_of_an_image_come_and_go_without_warnings(virtual: World) -> N
         assert "\nstrew_tracker_nodes_away 1.0\n" in get("/metrics", reader, authority)[1]
         return [machine["name"] for machine in pushed.final["away"]]
 
-    time.sleep(120)
     assert away() == ["lasting"] and stays.has(1) and new.has(1) and not evicted.has(1)
+    time.sleep(60)
     assert dies.machine.host not in get("/api/v1/targets", reader, authority)[1]
     assert dies.machine.host not in printed(tracker, "status")
     assert machines(tracker)["c"]["ends_s"] and machines(tracker)["lasting"]["ends_s"] is None
@@ -160,3 +160,13 @@ def test_instances_of_an_image_come_and_go_without_warnings(virtual: World) -> N
     time.sleep(60)
     assert away() == ["lasting"]
     assert tracker.run("token", "new", "--role=read", "--ephemeral").code == 2
+
+
+def test_an_evicted_tracker_is_said_to_keep_the_secrets(virtual: World) -> None:
+    first = locked(virtual)
+    second = Host(virtual, "second", STREW_JOIN_TOKEN=first.token("join", "--tracker"))
+    second.start("serve", f"--join={FIRST}")
+    time.sleep(5)
+    assert machines(first)["second"]["tracker"]
+    text = printed(first, "evict", "second")
+    assert "still has the authority" in text and "strew lock --new-authority" in text

@@ -394,6 +394,8 @@ class SwarmNode(Traffic, frozen=True, kw_only=True):
     """Which chunks, a Bitfield in its wire form (base64 in JSON); None if unknown."""
     site: str = ""
     """As in NodeReport."""
+    ephemeral: bool = False
+    """Whether it is an instance of an image, which is not expected back once it has gone."""
 
 
 class SwarmSummary(msgspec.Struct, frozen=True, kw_only=True):

@@ -313,6 +313,9 @@ async def _evict_peers(
     labels = {peer: machine_label(machine) for peer, machine in machines.items()}
     labels |= {token_id: token_label(token) for token_id, token in tokens.items()}
     also = {peer: label for peer, label in labels.items() if peer not in named.peers}
+    # the join token of a machine ends without a flag, because the machine could come back with it
+    lacks_flag = bool(also) and named.peers[0] not in machines and not choice.force
+    only_lists = lacks_flag or choice.dry_run
     if choice.dry_run:
         out.lines(one_line(f"{labels.get(peer, peer)} would be evicted") for peer in named.peers)
     for peer, label in also.items():
@@ -320,9 +323,8 @@ async def _evict_peers(
             ("token", tokens[peer].name) if peer in tokens else ("machine", machines[peer].name)
         )
         out.event("ends", what=what, id=peer, name=name)
-        out.line(one_line(f"{label} ends with {shown}"))
-    # the join token of a machine ends without a flag, because the machine could come back with it
-    if also and named.peers[0] not in machines and not (choice.force or choice.dry_run):
+        out.line(one_line(f"{label} {'would end' if only_lists else 'ends'} with {shown}"))
+    if lacks_flag and not choice.dry_run:
         raise ConfigurationError(
             f"nothing is evicted: {len(also)} more would end with {shown}",
             hint="give --force to end them too, as after a theft, or --alone to keep them",

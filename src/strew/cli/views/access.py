@@ -81,7 +81,7 @@ def _token_row(token: TokenReport, now_s: float) -> tuple[str, ...]:
         token.maker or token.made_by or "-",
         _ends(token.expires_s, now_s) if token.state == "live" else "-",
         token.used_from or "-",
-        token.name or "-",
+        token.name or ("admin.token" if token.role == "admin" and token.expires_s is None else "-"),
     )
 
 

@@ -3,7 +3,7 @@
 Expected are the nodes that followed the name when it was published, also the one that it was pushed
 to, and those that were away then and return, or reconnect to a tracker that has just started; with
 --expect, all nodes that follow it. A node that is forgotten is no longer expected, nor is one that
-keeps one version of each file once a later one was published.
+keeps one version of each file once a later one was published, nor an ephemeral one that has gone.
 
 A node has the files when it has reported so since the publication. Its download has failed when it
 reports a failure, or makes no progress for the times in strew.client.fleet.waiting. Slow nodes are
@@ -78,7 +78,8 @@ class ExpectedNodes(Roster[ExpectedNode]):
         self._expected = expected
         self._accepts_new = True
         self._old_ids: set[PeerId] = set()
-        """Ids of machines that are back with another one; reports may list them for a while."""
+        """Ids of machines that are back with another one, or are ephemeral and have gone. Reports
+        may list them for a while."""
         self.away: set[PeerId] = set()
         """Followers that were away before the first report. One that returns is no longer named as
         away, so it has to be waited for."""
@@ -254,6 +255,9 @@ class ExpectedNodes(Roster[ExpectedNode]):
                 expected.has_files = machine.has_failed
                 expected.seems_done |= machine.is_done  # a later version may take its row
                 expected.why, expected.remedy = machine.why or _state_text(machine, node), ""
+        for peer in [peer for peer, expected in self.machines.items() if _has_gone(expected)]:
+            self._old_ids.add(peer)
+            self._drop(peer)
 
     def _is_fresh(self, node: SwarmNode, now: float) -> bool:
         """Whether the node's state was reported since the publication. Before, it may have had this
@@ -292,6 +296,14 @@ class ExpectedNodes(Roster[ExpectedNode]):
         if node.state in ("waiting", "seeding") or unreached:
             return idle_s >= waiting.START_S
         return idle_s >= waiting.STALLED_S
+
+
+def _has_gone(expected: ExpectedNode) -> bool:
+    """Whether a node is ephemeral, and has failed only because it does not report any more."""
+    node = expected.node
+    return (
+        node.ephemeral and expected.has_failed and node.cause in SILENT and not expected.has_files
+    )
 
 
 def _may_run_hook(expected: ExpectedNode) -> bool:

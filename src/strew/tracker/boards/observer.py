@@ -462,7 +462,14 @@ class Observer:
         is_replaced = self._fleet.replaced(board.facts.reported_as, references)
         has_deleted = partial(self._fleet.has_deleted, board.facts)
         report = await self._turns.take(
-            report_of_board(board, self._clock(), is_replaced, has_deleted, lists=lists)
+            report_of_board(
+                board,
+                self._clock(),
+                is_replaced,
+                has_deleted,
+                lists=lists,
+                ephemeral=self._followers.ephemeral,
+            )
         )
         is_dated = references or self._fleet.is_catalogued(artifact)
         return msgspec.structs.replace(

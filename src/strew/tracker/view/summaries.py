@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Container, Collection, Iterable, Sequence
 from statistics import median
 from typing import Final
+
+import msgspec
 
 from strew.api.formats.rows import troubles_of
 from strew.api.formats.values import (
@@ -306,6 +308,7 @@ def report_of_board(
     deleted: Callable[[PeerId], bool],
     *,
     lists: bool,
+    ephemeral: Container[str] = (),
 ) -> Steps[SwarmReport]:
     """The report of a swarm. All are made of boards, so that both show the same. `replaced`:
     whether a node announced that it has a newer version in its place. `deleted`: whether a member
@@ -331,7 +334,8 @@ def report_of_board(
         node = _swarm_node(row, state, have_chunks, have, facts.published_unix_s, now)
         tally.add(node)
         if lists:
-            nodes.append(node)
+            is_ephemeral = row.id in ephemeral
+            nodes.append(msgspec.structs.replace(node, ephemeral=True) if is_ephemeral else node)
     yield
     summary = tally.summary(
         facts.artifact, facts.size_bytes, facts.chunk_count, missing, board.away
