@@ -134,17 +134,7 @@ async def evict(
         nodes = await client.nodes(deployments=True)  # with host names
         target = _target_of(settings, node, nodes, is_user=user)
         if not (target.ids or off or user):
-            if claiming := [report for report in nodes if is_called(report, node)]:
-                raise NotFoundError(
-                    f"no connected machine has a certificate for {quoted(node)}",
-                    hint=f"if you mean {label_of(claiming[0])}, give its address: a machine can "
-                    "claim any host name",
-                )
-            laptop = "" if is_locked else f"; for one that is no node, {_LOCK}"
-            raise NotFoundError(
-                f"no connected machine matches {quoted(node)}",
-                hint=f"'strew status' lists them; use --off for one that is offline{laptop}",
-            )
+            raise _not_connected(node, nodes, is_locked=is_locked)
         if is_locked:
             await _evict_peers(client, node, _Named([target.certified]), choice, out)
             return
@@ -158,16 +148,22 @@ async def evict(
             )
         report = await client.evict(EvictionRequest(name=node[:64], fleet_key=before))
     staying = [other for other in nodes if other.id not in (*target.ids, report.node)]
-    tokens = await _tokens_after(found, admin, len(staying[:TOKENS_MADE_MAX]))
-    made = {
-        str(Address(other.host, other.port)): token
-        for other, token in zip(staying, tokens, strict=False)
-    }
-    ended = report.tokens - (settings.token is None)  # the admin token is replaced automatically
-    _print_steps(address, report.key_file, made, ended, out)
-    if len(made) < len(staying):
-        out.warn(f"{len(staying) - len(made)} more machines need a token, but the limit is reached")
-    out.result(profile="lab", fleet_key=report.fleet_key, tokens_ended=ended, join_tokens=made)
+    await _let_in_again(found, admin, staying, report, out)
+
+
+def _not_connected(text: str, nodes: Sequence[NodeReport], *, is_locked: bool) -> NotFoundError:
+    """The error for a text that names no connected machine, in a fleet without enrolled ones."""
+    if claiming := [report for report in nodes if is_called(report, text)]:
+        return NotFoundError(
+            f"no connected machine has a certificate for {quoted(text)}",
+            hint=f"if you mean {label_of(claiming[0])}, give its address: a machine can claim any "
+            "host name",
+        )
+    laptop = "" if is_locked else f"; for one that is no node, {_LOCK}"
+    return NotFoundError(
+        f"no connected machine matches {quoted(text)}",
+        hint=f"'strew status' lists them; use --off for one that is offline{laptop}",
+    )
 
 
 def _key_to_replace(settings: Settings, address: Address) -> FleetKey:
@@ -429,6 +425,28 @@ async def _print_what_remains(
 
 
 # --- profile lab ----------------------------------------------------------------------------------
+
+
+async def _let_in_again(
+    found: Configuration,
+    admin: str,
+    staying: Sequence[NodeReport],
+    report: EvictionReport,
+    out: Output,
+) -> None:
+    """After the fleet key was replaced, make a join token for each machine that stays, and print
+    the remaining steps."""
+    settings, address = found.settings, found.settings.at[0]
+    tokens = await _tokens_after(found, admin, len(staying[:TOKENS_MADE_MAX]))
+    made = {
+        str(Address(other.host, other.port)): token
+        for other, token in zip(staying, tokens, strict=False)
+    }
+    ended = report.tokens - (settings.token is None)  # the admin token is replaced automatically
+    _print_steps(address, report.key_file, made, ended, out)
+    if len(made) < len(staying):
+        out.warn(f"{len(staying) - len(made)} more machines need a token, but the limit is reached")
+    out.result(profile="lab", fleet_key=report.fleet_key, tokens_ended=ended, join_tokens=made)
 
 
 async def _tokens_after(found: Configuration, before: str, count: int) -> list[str]:
