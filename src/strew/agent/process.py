@@ -70,6 +70,7 @@ from strew.agent.rates import RateKeeper, Rates, rates_now
 from strew.agent.requests.node import NodeRequests
 from strew.agent.requests.notices import Notices
 from strew.agent.requests.transfers import TransferRequests
+from strew.agent.trust.admitted import Admitted, keep_ephemeral
 from strew.agent.trust.eviction import CertificateEviction, FleetKeyReplacement
 from strew.agent.trust.issuers import issuers_in
 from strew.agent.trust.keeper import SPREAD_PER_NODE_S, IdentityKeeper, Source
@@ -740,10 +741,10 @@ class Process:
             is_locked=self._is_locked,
             is_elsewhere=self._is_elsewhere,
         )
-        return {
-            **TokenHandlers(gate, vault, self._eviction(vault), self._prepare_token).handlers(),
-            **joining.handlers(),
-        }
+        fleet = self.tracker.fleet if self.tracker is not None else self.fleet
+        access = Admitted(lambda: self.issuer, vault, self.protection, self.trusting, fleet)
+        tokens = TokenHandlers(gate, vault, self._eviction(vault), self._prepare_token, access)
+        return {**tokens.handlers(), **joining.handlers()}
 
     def _fellow_handlers(self, vault: Vault, others: Mapping[str, Handler]) -> dict[str, Handler]:
         """Have a tracker share its authority and its tokens with the other trackers."""
@@ -933,6 +934,8 @@ class Process:
             keep("retention", self.retention.run)
             if self._token_keeper is not None:
                 keep("tokens", self._token_keeper.run)
+        if self.tracker is not None:
+            keep("ephemeral", partial(keep_ephemeral, lambda: self.issuer, self.tracker.followers))
         if self._revocations is not None:
             keep("revocations", partial(self._revocations.run, self.settings.join))
         if self.follower is not None:

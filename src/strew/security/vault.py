@@ -116,6 +116,7 @@ class Vault:
         made_by: str = "",
         uses: int = 1,
         tracker: bool = False,
+        ephemeral: bool = False,
     ) -> tuple[Record, str]:
         """Create a token; see Tokens.make."""
         random_bytes = secrets.token_bytes(ID_BYTES + SECRET_BYTES)
@@ -131,12 +132,24 @@ class Vault:
                 uses=uses,
                 pin=self.pin,
                 tracker=tracker,
+                ephemeral=ephemeral,
             )
 
     def revoke(self, token_id: str) -> Record:
         """Revoke a token; see Tokens.revoke."""
         with self._changing():
             return self._tokens.revoke(token_id, self._clock())
+
+    def maker_of(self, record: Record) -> str:
+        """What people call the token with which one was made; empty if that is not recorded."""
+        maker = self.record(record.made_by)
+        if maker is None:
+            return record.made_by
+        return maker.name or (ADMIN_FILE if maker.is_owners else maker.id)
+
+    def made_with(self, token_id: str) -> list[Record]:
+        """The valid tokens that were made with a token, directly or indirectly."""
+        return Tokens(self.records()).made_with(token_id, self._clock())  # a thread may add one
 
     def revoke_all(self, token_id: str) -> list[Record]:
         """Revoke a token and all valid tokens that were made with it, directly or indirectly.

@@ -45,7 +45,7 @@ from strew.protocol.records import Issuing, Revocation, Spent
 from strew.security.access.joining import COPY_HELD_S, Cursor, SecretsRequest
 from strew.security.certificates import copying
 from strew.security.certificates.authority import Applicant, Authority, digest_of
-from strew.security.certificates.issuing import Issuer, has_lapsed
+from strew.security.certificates.issuing import Issuer
 from strew.security.trust.keys import SigningKey
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
@@ -320,7 +320,7 @@ class Fellows:
         if custody.issuer is not None and custody.issuer.evictions.has(copy.node):
             raise DeniedError(f"tracker {address} was evicted from this fleet")
         self._fellows.setdefault(copy.node, _Fellow()).heard_s = clocks.monotonic_s()
-        holders = [holder for holder in copy.holders if not has_lapsed(holder)]
+        holders = [holder for holder in copy.holders if not holder.has_lapsed]
         await in_thread(custody.holders.merge, holders)
         custody.adopt(authority)
         assert custody.issuer is not None

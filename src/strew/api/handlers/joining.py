@@ -166,7 +166,10 @@ class JoinHandlers:
         else:
             record = self._token_of(said, machine.covered)
             verifier, applicant = record.verifier, applicant_in(machine.request.encode())
-            holder = await in_thread(issuer.newcomer, applicant, machine.node, machine.zone, record)
+            maker = self._vault.maker_of(record)
+            holder = await in_thread(
+                issuer.newcomer, applicant, machine.node, machine.zone, record, maker
+            )
             is_repeated = await in_thread(issuer.holders.get, holder.node) == holder
             if not is_repeated or record.revoked_s or 0 < record.expires_s <= self._vault.now():
                 await self._use(request, record)  # else only the answer was lost

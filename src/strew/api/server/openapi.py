@@ -48,6 +48,7 @@ from strew.api.formats.values import (
     RECORDING,
     REPLACES,
     RETURNING,
+    AccessReport,
     ArtifactReport,
     CheckReport,
     CheckRequest,
@@ -304,6 +305,7 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "withdraw": DescribedOperation(
         "Withdraw a name, or draft the record for it.", Publication, query=(DRAFT,)
     ),
+    "access": DescribedOperation("The machines, tokens and keys that can get in.", AccessReport),
     "tokens": DescribedOperation("All tokens.", list[TokenReport]),
     "token-new": DescribedOperation("Create a token.", TokenReport, TokenRequest, 201),
     "token-revoke": DescribedOperation("Revoke a token.", TokenReport),

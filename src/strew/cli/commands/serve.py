@@ -48,8 +48,8 @@ from strew.cli.terminal.output import Output
 from strew.cli.views.join_commands import (
     HAND_MADE,
     dashboard_address,
+    dashboard_lines,
     join_command,
-    reachable,
     token_command,
     welcome_lines,
 )
@@ -327,7 +327,8 @@ def _print_welcome(
     join = (
         token_command(settings, address) if needs_tokens else join_command(key, address, trusting)
     )
-    page = dashboard_address(settings, address, link_token(key, clocks.unix_s()))
+    page = dashboard_lines(agent.protection, address, link_token(key, clocks.unix_s()))
+    session = session_token(key, clocks.unix_s(), LINK_S)
     out.event(
         "listening",
         host=address.host,
@@ -335,18 +336,15 @@ def _print_welcome(
         node=agent.identity.node,
         join=join,
         publisher=own,
-        dashboard=dashboard_address(settings, address, session_token(key, clocks.unix_s(), LINK_S)),
+        dashboard=dashboard_address(agent.protection, address, session),
     )
     data = shlex.quote(str(settings.data_folder))
     out.line(f"tracker and origin at {address}, data in {data}")
     out.line()
     out.lines(welcome_lines(settings, address))
     out.line(f"  versions are signed with {own}")
-    if needs_tokens:
-        out.line(f"  dashboard, with a read token: https://{reachable(address)}/")
-    else:
-        out.line("  to watch:")
-        out.line(f"    dashboard: {page}")
+    out.line("  to watch:")
+    out.lines(f"    {line}" for line in page)
     if settings.tls_cert is not None:
         out.note(HAND_MADE)
     out.line()

@@ -3,6 +3,7 @@
 import os
 import shlex
 
+from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
 from strew.client.machine.data_folders import ALL_INTERFACES, is_loopback
 from strew.content.reference import TRACKER_PORT, Address
@@ -58,11 +59,27 @@ def push_command(address: Address) -> str:
     return f"strew push PATH NAME:TAG --at {_word(reachable(address))}"
 
 
-def dashboard_address(settings: Settings, address: Address, token: str) -> str:
-    """URL of the dashboard, with a read token behind the `#`, which browsers do not send to
-    servers."""
-    scheme = "https" if settings.profile == "strict" else "http"
+def dashboard_address(protection: Protection, address: Address, token: str) -> str:
+    """The URL of the dashboard of the process at `address`. The `token` stands behind the `#`,
+    which browsers do not send to servers; the page then sends it, so `http` is only for loopback.
+    A fleet that `strew lock` has locked refuses such a token, so its URL has none."""
+    if protection.is_locked and protection.negotiates:
+        return f"https://{reachable(address)}/"
+    scheme = "http" if is_loopback(address) and not protection.is_locked else "https"
     return f"{scheme}://{reachable(address)}/#token={token}"
+
+
+def dashboard_lines(protection: Protection, address: Address, token: str) -> list[str]:
+    """The address of the dashboard, and what a person needs to open it."""
+    url = dashboard_address(protection, address, token)
+    lines = [f"dashboard: {url}"]
+    if "#" not in url:
+        lines.append("  sign in with a token from 'strew token new --role read'")
+    if not protection.negotiates:
+        lines.append("  the browser needs a certificate from 'strew key issue NAME --user'")
+    elif url.startswith("https"):
+        lines.append("  a browser warns that it does not know the issuer of the certificate")
+    return lines
 
 
 def token_command(settings: Settings, address: Address, role: TokenRole = "join") -> str:

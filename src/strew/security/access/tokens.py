@@ -355,6 +355,7 @@ class Tokens:
         pin: bytes = b"",
         is_owners: bool = False,
         tracker: bool = False,
+        ephemeral: bool = False,
     ) -> tuple[Record, str]:
         """Create a token. Returns its record and its text, which is stored nowhere.
 
@@ -373,6 +374,11 @@ class Tokens:
             scope = parse_scope(scope)
         check_name(name)
         check_uses(role, uses)
+        if ephemeral and (role != "join" or tracker):
+            raise UsageError(
+                "only a join token for nodes can be ephemeral",
+                hint="use --ephemeral with --role join, and without --tracker",
+            )
         lasts_s = LIFE_S[role] if life_s is None else life_s
         most_s = JOIN_LIFE_MAX_S if role == "join" and uses == 1 else LIFE_MAX_S
         if not 0 <= lasts_s <= most_s:
@@ -416,6 +422,7 @@ class Tokens:
             pinned=bool(pin),
             gets_key=role == "publish",
             tracker=tracker,
+            ephemeral=ephemeral,
         )
         self._records[token_id] = record
         return record, text

@@ -15,10 +15,16 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from strew import clocks
 from strew.errors import DiskError
 from strew.store.system.posix import disk_error, write_whole
 
 HOLDERS_FILE = "enrolled.jsonl"
+
+EPHEMERAL_FOR_S = 30 * 86_400.0
+"""An ephemeral machine is no member any more this long after its last renewal. Lower: running ones
+need their join token after a shorter outage of the trackers; higher: the list of machines has more
+that are gone."""
 
 OUTDATED_LINES_MIN = 1000
 """The file is written anew when it has this many outdated lines, and more than valid ones."""
@@ -38,6 +44,9 @@ class Holder(msgspec.Struct, frozen=True, omit_defaults=True):
     source: str = ""
     name: str = ""
     """The host name that it claims."""
+    token_name: str = ""
+    token_maker: str = ""
+    """What people called its join token and the maker of that, whose records end long before it."""
     is_tracker: bool = False
     """Whether it has the authority, or may ask for it."""
     is_ephemeral: bool = False
@@ -46,6 +55,16 @@ class Holder(msgspec.Struct, frozen=True, omit_defaults=True):
     """The unix time of its newest certificate; 0 if a released version has issued that."""
     revision: int = 0
     """Counts its changes, so that trackers can tell the newer of two entries."""
+
+    @property
+    def ends_s(self) -> float | None:
+        """When an ephemeral machine is no member any more, unless it renews its certificate."""
+        return self.renewed_s + EPHEMERAL_FOR_S if self.is_ephemeral else None
+
+    @property
+    def has_lapsed(self) -> bool:
+        """Whether it is ephemeral, and has not renewed its certificate for too long."""
+        return self.ends_s is not None and clocks.unix_s() > self.ends_s
 
 
 holder_decoder = msgspec.json.Decoder(Holder)

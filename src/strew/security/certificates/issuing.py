@@ -46,11 +46,6 @@ from strew.security.certificates.identity import (
 )
 from strew.security.certificates.parsing import UNREADABLE, certified_by
 
-EPHEMERAL_FOR_S = 30 * 86_400.0
-"""An ephemeral machine is no member any more this long after its last renewal. Lower: running ones
-need their join token after a shorter outage of the trackers; higher: the list of machines has more
-that are gone."""
-
 _AGAIN = "a new join token lets it in again: strew token new --role join"
 
 
@@ -92,9 +87,12 @@ class Issuer:
         own = self.authority.certify(Certified(node, zone=zone), public, names, clocks.utc_now())
         holding.take(own + self.authority.lineage_pem, self.pem)
 
-    def newcomer(self, applicant: Applicant, node: str, zone: str, token: Record) -> Holder:
+    def newcomer(
+        self, applicant: Applicant, node: str, zone: str, token: Record, maker: str = ""
+    ) -> Holder:
         """What a machine with a join token would be enrolled as. It keeps its id if its key holds
-        that already. Raises DeniedError if this key was evicted, or the token does not fit."""
+        that already. `maker` says who made the token. Raises DeniedError if this key was evicted,
+        or the token does not fit."""
         if token.tracker and not applicant.is_tracker:
             raise DeniedError(
                 f"join token {token.id} is for a tracker",
@@ -113,7 +111,9 @@ class Issuer:
         if known is not None and (known.key, known.zone, known.token) == (key, zone, token.id):
             return known
         has = (known.has or known.token) if known is not None else ""
-        holder = Holder(node, key, zone, _now_ms(), token.id, has)
+        holder = Holder(
+            node, key, zone, _now_ms(), token.id, has, token_name=token.name, token_maker=maker
+        )
         return replace(holder, is_tracker=token.tracker, is_ephemeral=token.ephemeral)
 
     def member(self, applicant: Applicant, node: str, zone: str, has: str) -> Holder:
@@ -203,7 +203,7 @@ class Issuer:
         return holder.node, self._next(holder, applicant, source)
 
     def _next(self, holder: Holder, applicant: Applicant, source: str) -> bytes:
-        if has_lapsed(holder):
+        if holder.has_lapsed:
             raise DeniedError(
                 f"{holder.node} is ephemeral, and has been away for too long", hint=_AGAIN
             )
@@ -262,15 +262,10 @@ class Issuer:
 
     def drop_lapsed(self) -> None:
         """Remove the ephemeral machines that are no members any more."""
-        lapsed = {holder.node for holder in self.holders.all() if has_lapsed(holder)}
+        lapsed = {holder.node for holder in self.holders.all() if holder.has_lapsed}
         self.holders.drop(lapsed)
         for nodes in list((self._let_in or {}).values()):
             nodes -= lapsed
-
-
-def has_lapsed(holder: Holder) -> bool:
-    """Whether a machine is ephemeral, and has not renewed its certificate for too long."""
-    return holder.is_ephemeral and clocks.unix_s() > holder.renewed_s + EPHEMERAL_FOR_S
 
 
 def _not_enrolled() -> NotFoundError:
