@@ -76,6 +76,38 @@ groups:
             {{ $labels.instance }} has {{ $value | humanize1024 }}B of disk left
           remedy: /usr/share/doc/strew/docs/monitoring.md#strewdisklow
 
+      # 8 days. A certificate that renews itself lasts a week, and has the next alert.
+      - alert: StrewEndsSoon
+        expr: strew_expiry_seconds{name!="renews itself"} < 691200
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }}: {{ $labels.what }} {{ $labels.name }}
+            {{ if gt $value 0.0 }}ends in {{ $value | humanizeDuration }}{{ else }}has ended{{ end }}
+          remedy: /usr/share/doc/strew/docs/monitoring.md#strewendssoon
+
+      - alert: StrewCertificateTrouble
+        expr: strew_certificate_trouble > 0
+        for: 30m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot get, renew or save its certificate; run 'strew doctor' there"
+          remedy: /usr/share/doc/strew/docs/monitoring.md#strewcertificatetrouble
+
+      - alert: StrewQuotaNearlySpent
+        expr: strew_quota_used_ratio >= 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }} has spent {{ $value | humanizePercentage }} of
+            {{ with $labels.name }}the uses of token {{ . }}{{ else }}its limit of {{ $labels.what }}{{ end }}
+          remedy: /usr/share/doc/strew/docs/monitoring.md#strewquotanearlyspent
+
       - alert: StrewVerifyFailures
         expr: increase(strew_chunk_verify_failures_total[15m]) > 0
         for: 1m

@@ -57,6 +57,8 @@ class Artifacts:
 
 VERSION = {"version": {"1"}, "artifact": Artifacts()}
 
+QUOTAS = {"tokens", "nodes", "artifacts", "versions", "revocations"}
+
 TABLE = {
     "strew_build_info": Family("gauge", {"version": {__version__}}),
     "strew_chunk_bytes_received": Family("counter", {"source": {"origin", "near", "far", "local"}}),
@@ -93,6 +95,9 @@ TABLE = {
     "strew_store_bytes": Family("gauge", {"state": {"complete", "partial"}}),
     "strew_disk_free_bytes": Family("gauge", {"folder": {"data", "into"}}),
     "strew_disk_size_bytes": Family("gauge", {"folder": {"data", "into"}}),
+    "strew_expiry_seconds": Family("gauge", {"what": {"certificate"}, "name": {"renews itself"}}),
+    "strew_quota_used_ratio": Family("gauge", {"what": QUOTAS, "name": {""}}),
+    "strew_certificate_trouble": Family("gauge"),
     "strew_event_loop_lag_seconds": Family("histogram"),
     "strew_tracker_requests": Family("counter", {"op": OPS, "code": STATUSES}),
     "strew_tracker_request_seconds": Family("histogram", {"op": OPS}),
@@ -121,7 +126,7 @@ FOREIGN = re.compile(r"process_\w+")
 BORN = re.compile(r"strew_\w+_created")
 """When a counter began: told beside each by the client library."""
 
-LATER = {"op", "code", "version", "folder", "name", "artifact"}
+LATER = {"op", "code", "version", "folder", "name", "artifact", "what"}
 """Labels of which not every value has a sample from the start, or everywhere."""
 
 

@@ -240,6 +240,7 @@ async def test_a_tracker_signs_anew_at_its_start_what_it_gave_and_nothing_else(
         "rekeyed": named("rekeyed", 3, Signatory((own, BOB), life_s), now_s),
         "good": named("good", 4, Signatory((own, MEMBER), life_s), now_s - 0.4 * life_s),
         "theirs": named("theirs", 5, Signatory((ALICE,), life_s), now_s - 2 * life_s),
+        "too": named("too", 6, Signatory((ALICE, MEMBER), life_s), now_s - life_s),
     }
     state = SqliteState(tmp_path / "tracker.sqlite")
     for text, published in given.items():
@@ -250,9 +251,9 @@ async def test_a_tracker_signs_anew_at_its_start_what_it_gave_and_nothing_else(
         assert serve.signatory.keys == (own.public, former)
         async with open_tracker(tmp_path, FLEET, trusting=serve) as tracker:
             names = {found.name: found for found in tracker.state.publications()}
-        assert [name for name in names if names[name] == given[name]] == ["good", "theirs"]
-        assert list(names) == ["good", "theirs", "bare", "late", "rekeyed"], "by their versions"
+        assert [name for name in names if names[name] == given[name]] == ["good", "theirs", "too"]
         for text in ("bare", "late", "rekeyed"):
+            assert names[text].version == given[text].version + 1
             assert serve.signatory.is_current(names[text], now_s) and serve.admits(names[text])
             assert names[text].artifact == given[text].artifact
             assert names[text].published_s == pytest.approx(given[text].published_s, abs=0.001)

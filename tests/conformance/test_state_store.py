@@ -1,5 +1,6 @@
 """What every StateStore must do. A backend joins by a line in BACKENDS."""
 
+import dataclasses
 import random
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -11,6 +12,7 @@ import pytest
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.records import CountListed, DropNode, Enrol, PutNode, PutPublication
 from strew.errors import DeniedError
+from strew.protocol.records import Eviction
 from strew.tracker.state import state as state_module
 from strew.tracker.state.sqlite import SqliteState
 from strew.tracker.state.state import MemoryState, StateStore
@@ -123,6 +125,28 @@ class TestCatalogue:
         store.apply([PutPublication(publication("app", 1))])
         with pytest.raises(DeniedError, match="artifacts"):
             store.put_manifest(facts("more"), b"more")
+
+    def test_at_the_limit_an_old_manifest_without_a_name_gives_way_although_a_node_has_it(
+        self, store: StateStore, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(state_module, "ARTIFACTS_MAX", 1)
+        old = facts("app")
+        store.put_manifest(old, b"app")
+        store.apply([PutNode(record(1)), Enrol(APP, (peer_id(1),))])
+        with pytest.raises(DeniedError, match="artifacts"):
+            store.put_manifest(facts("more"), b"more")
+        later = dataclasses.replace(facts("more"), added_s=old.added_s + 3600)
+        assert store.put_manifest(later, b"more") and store.artifacts() == [later]
+
+    def test_an_eviction_is_the_last_to_make_room(
+        self, store: StateStore, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(state_module, "REFERENCES_MAX", 2)
+        eviction = withdrawal_of(Eviction(peer_id(1)), 0, 0.0)
+        removal = withdrawal_of(publication("app", 1), 1, 0.0)
+        for written in (eviction, removal, publication("more", 9)):
+            store.apply([PutPublication(written)])
+        assert store.publications_since(0, 9) == [eviction, publication("more", 9)]
 
     def test_names_have_a_limit_and_moving_one_is_free(
         self, store: StateStore, monkeypatch: pytest.MonkeyPatch

@@ -248,3 +248,60 @@ tests:
             exp_annotations:
               summary: the rollout of cancelled has failed or stays on some waves; see 'strew status'
               remedy: /usr/share/doc/strew/docs/monitoring.md#strewrolloutstopped
+
+  - name: what ends, what has ended, what renews itself, and quotas
+    interval: 1m
+    input_series:
+      - series: 'strew_expiry_seconds{job="strew", instance="one", what="authority", name="hand-made"}'
+        values: 648000x20
+      - series: 'strew_expiry_seconds{job="strew", instance="one", what="token", name="ci"}'
+        values: -60x20
+      - series: 'strew_expiry_seconds{job="strew", instance="one", what="signature", name="app:1"}'
+        values: 900000x20
+      - series: 'strew_expiry_seconds{job="strew", instance="one", what="certificate", name="renews itself"}'
+        values: 250000x20
+      - series: 'strew_quota_used_ratio{job="strew", instance="one", what="uses", name="image"}'
+        values: 0.95x20
+      - series: 'strew_quota_used_ratio{job="strew", instance="one", what="artifacts"}'
+        values: 0.9x20
+      - series: 'strew_quota_used_ratio{job="strew", instance="one", what="nodes"}'
+        values: 0.89x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: StrewEndsSoon
+        exp_alerts:
+          - exp_labels: {severity: warning, job: strew, instance: one, what: authority, name: hand-made}
+            exp_annotations:
+              summary: "one: authority hand-made ends in 7d 12h 0m 0s"
+              remedy: /usr/share/doc/strew/docs/monitoring.md#strewendssoon
+          - exp_labels: {severity: warning, job: strew, instance: one, what: token, name: ci}
+            exp_annotations:
+              summary: "one: token ci has ended"
+              remedy: /usr/share/doc/strew/docs/monitoring.md#strewendssoon
+      - eval_time: 10m
+        alertname: StrewQuotaNearlySpent
+        exp_alerts:
+          - exp_labels: {severity: warning, job: strew, instance: one, what: uses, name: image}
+            exp_annotations:
+              summary: one has spent 95% of the uses of token image
+              remedy: /usr/share/doc/strew/docs/monitoring.md#strewquotanearlyspent
+          - exp_labels: {severity: warning, job: strew, instance: one, what: artifacts}
+            exp_annotations:
+              summary: one has spent 90% of its limit of artifacts
+              remedy: /usr/share/doc/strew/docs/monitoring.md#strewquotanearlyspent
+
+  - name: a node that cannot renew its certificate, and one whose tracker was restarted
+    interval: 1m
+    input_series:
+      - series: 'strew_certificate_trouble{job="strew", instance="stuck"}'
+        values: 1x40
+      - series: 'strew_certificate_trouble{job="strew", instance="waiting"}'
+        values: 0x25 1x10 0x5
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: StrewCertificateTrouble
+        exp_alerts:
+          - exp_labels: {severity: critical, job: strew, instance: stuck}
+            exp_annotations:
+              summary: stuck cannot get, renew or save its certificate; run 'strew doctor' there
+              remedy: /usr/share/doc/strew/docs/monitoring.md#strewcertificatetrouble

@@ -14,6 +14,7 @@ import pytest
 import yaml
 
 from strew import errors
+from strew.api.formats.lifetimes import NEARLY_SPENT_RATIO, RENEWS_ITSELF, SOON_S
 from strew_experiments.lab.network import Host
 from tests.cli.processes import until
 from tests.deploy.scraping import DEPLOY, Prometheus
@@ -48,6 +49,12 @@ ONSETS: dict[str, dict[str, tuple[float, float, float, float]]] = {
         "strew_disk_free_bytes": (1e9, 0, 4e8, 0),
         "strew_disk_size_bytes": (1e10, 0, 1e10, 0),
     },
+    "StrewEndsSoon": {
+        'strew_expiry_seconds{what="token",name="ci"}': (7e5, 0, 6.9e5, 0),
+        'strew_expiry_seconds{what="certificate",name="renews itself"}': (3e5, 0, 3e5, 0),
+    },
+    "StrewCertificateTrouble": {"strew_certificate_trouble": (0, 0, 1, 0)},
+    "StrewQuotaNearlySpent": {'strew_quota_used_ratio{what="tokens"}': (0.4, 0, 0.9, 0)},
     "StrewVerifyFailures": {"strew_chunk_verify_failures_total": (0, 0, 1, 0)},
     "StrewPeersBanned": {'strew_peer_bans_total{reason="breach"}': (0, 0, 1, 0)},
     "StrewOriginSendsTooMuch": {"strew_tracker_origin_copies": (1, 0, 4, 0)},
@@ -77,6 +84,11 @@ def test_each_alert_has_the_severity_of_the_manual_and_points_to_its_section() -
         section = f"/usr/{errors.MANUAL}/docs/monitoring.md#{rule['alert'].lower()}"
         assert rule["annotations"]["remedy"] == section
         assert rule["annotations"]["summary"]
+
+
+def test_alerts_have_the_thresholds_of_doctor() -> None:
+    assert f'strew_expiry_seconds{{name!="{RENEWS_ITSELF}"}} < {SOON_S:.0f}\n' in RULES
+    assert f"strew_quota_used_ratio >= {NEARLY_SPENT_RATIO}\n" in RULES
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="prometheus is not installed")

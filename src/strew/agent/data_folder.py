@@ -130,9 +130,9 @@ async def open_tracker(
             away_for_s=away_for_s,
         )
         try:
-            await in_thread(tracker.renew)
-        except (DatabaseAwayError, DiskError) as error:  # names are valid for a year
-            _log.warning("the next start renews signatures of names", reason=str(error))
+            await tracker.renew()
+        except (DatabaseAwayError, DiskError) as error:  # the running tracker tries again
+            _log.warning("cannot renew signatures yet", reason=str(error))
         # trackers that share a database follow its date (strew.tracker.postgres.sync)
         works = {"date": partial(follow_system, clock, state)} if sync is None else {}
         async with running(works):

@@ -135,6 +135,11 @@ def takes_access(publication: Publication) -> bool:
     return publication.reference.partition(":")[0] in RECORD_NAMES and is_withdrawn(publication)
 
 
+def is_lasting(publication: Publication) -> bool:
+    """Whether it takes access away for ever. The record of a token ends with that token."""
+    return takes_access(publication) and subject_in(Revocation, publication.reference) is None
+
+
 # --- reading -------------------------------------------------------------------------------------
 
 

@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Final
 
 from strew.content.digest import ArtifactId
-from strew.content.reference import RECORD_NAMES
+from strew.content.reference import RECORD_NAMES, REVOKED_NAME
 from strew.protocol.envelope import decode, is_name, reference_for
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.publication import rank as rank
@@ -192,6 +192,27 @@ class NameIndex:
         """The publications that take access away (strew.protocol.envelope.takes_access)."""
         with self._lock:
             return [entry[3] for name in RECORD_NAMES for entry in self._others.get(name, ())]
+
+    def access_count(self, revoked_since: int = 0) -> int:
+        """The number of `access_records`, without records of tokens below this place."""
+        with self._lock:
+            earlier = bisect_left(self._others.get(REVOKED_NAME, []), revoked_since, key=_place)
+            return sum(len(self._others.get(name, ())) for name in RECORD_NAMES) - earlier
+
+    def oldest_revocation(self) -> Publication | None:
+        """The record of a token that has the lowest place."""
+        with self._lock:
+            return next((entry[3] for entry in self._others.get(REVOKED_NAME, ())), None)
+
+    @property
+    def present_count(self) -> int:
+        """The number of names that are not withdrawn."""
+        return len(self._entries) - len(self._withdrawn)
+
+    @property
+    def artifact_count(self) -> int:
+        """The number of artifacts that have a name."""
+        return len(self._by_artifact)
 
     def records(self, name: str | None = None) -> list[Publication]:
         """All publications, or those of one NAME."""

@@ -114,10 +114,19 @@ def rank(record: Publication) -> tuple[int, ArtifactId]:
     return (record.version, record.artifact)
 
 
+def is_renewal(record: Publication, before: Publication | None) -> bool:
+    """Whether a record only gives new signatures to the name `before`, so that nothing is to be
+    transferred for it."""
+    if before is None or is_withdrawn(before) or is_withdrawn(record):
+        return False
+    is_same = (record.artifact, record.published_s) == (before.artifact, before.published_s)
+    return is_same and record.expires_s > before.expires_s
+
+
 def named_s(published_s: float, version: int, now_s: float) -> float:
-    """When a name was given or last renewed, in unix time. `published_s` is earlier after a notice,
-    or if the clock of the publisher was behind; `version` is the time in milliseconds too, and
-    above that of the name before."""
+    """When a name was given, in unix time. `published_s` is earlier after a notice, or if the clock
+    of the publisher was behind; `version` is the time in milliseconds too, and above that of the
+    name before."""
     numbered_s = version / 1000
     return max(published_s, numbered_s) if numbered_s <= now_s else published_s
 

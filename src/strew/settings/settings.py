@@ -326,7 +326,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "name-life",
             parse_duration,
-            "how long a version signed here is valid for new downloads; a push renews it",
+            "how long a version signed here is valid for new downloads; a tracker renews its own",
             default="365d",
             unit="s",
             lowest=1,

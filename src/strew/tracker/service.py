@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -30,7 +30,7 @@ from strew.api.handlers.names import NameHandlers, OnChange, require_final
 from strew.api.handlers.progress import ProgressHandlers
 from strew.api.server.events import READERS, EventFeed, ReadersChanged
 from strew.api.server.gate import Gate, Guard, Handler, RequestMetrics
-from strew.api.server.turns import Turns, rare_full_collections
+from strew.api.server.turns import LoopTurns, Turns, rare_full_collections
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
@@ -40,6 +40,7 @@ from strew.discovery.announce.naming import (
     RecordGiven,
     WithdrawAsked,
     renewals,
+    renewed,
 )
 from strew.discovery.announce.patterns import follower_of
 from strew.discovery.announce.protocol import PEERS_MAX, Announce, Handout, Peer, spread_of
@@ -74,7 +75,7 @@ from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.protocol.envelope import is_name, subject_in
 from strew.protocol.messages import PeerId
-from strew.protocol.publication import Publication, Signature, is_withdrawn
+from strew.protocol.publication import Publication, Signature, is_renewal, is_withdrawn, rank
 from strew.protocol.records import FleetRecord, Revocation, Successor, Withdrawal
 from strew.security.access.node_tokens import Readers, SharedKey, readers_of, salt_of
 from strew.security.access.tokens import Record
@@ -120,6 +121,16 @@ UNNAMED_KEPT_S = 86_400.0
 """A manifest without a name or a holder is deleted after a day: its push was given up."""
 
 PRUNE_EVERY_S = 3600.0
+
+RENEW_EVERY_S, RENEW_CHECKS_MIN = 3600.0, 32
+"""How often all names are checked for signatures that are due: hourly, and at least this many times
+within the setting `name-life`."""
+
+RENEW_RETRY_S = 60.0
+
+RENEWED_AT_ONCE, RENEW_PAUSE_S = 100, 1.0
+"""Names that are renewed in one transaction, and the pause before the next. Each node verifies each
+of them. At this rate that takes 3 % of a core, and 100,000 names take 20 minutes."""
 
 DEPARTED_S = 600.0
 """How long gossip is not believed about a node that announced that it leaves."""
@@ -200,6 +211,8 @@ class Tracker:
         self.observer = Observer(self.fleet, self.feed, clock, on_change=self._note_change)
         self.takes_over = False
         """Whether names that were published at other members are kept here too."""
+        self.on_renewal: Callable[[Publication], None] = lambda record: None
+        """Called with each name that has got new signatures."""
         self._gossip_read = 0, False
         """The revision up to which names were read from gossip, and `takes_over` at that time."""
         self._to_take: dict[str, None] = {}
@@ -271,6 +284,7 @@ class Tracker:
         works: dict[str, Work] = {
             "tracker leases": self._watch_leases,
             "tracker names": self._watch_names,
+            "tracker signatures": self._keep_signatures,
             "tracker progress": self._send_progress,
         }
         if self._sync is not None:
@@ -617,6 +631,7 @@ class Tracker:
                 assert isinstance(decision.reply, Publication)
                 if not decision.writes:
                     return decision.reply, False
+                before = self.state.publication(decision.reply.reference)
                 try:
                     names = [
                         write for write in decision.writes if isinstance(write, PutPublication)
@@ -626,7 +641,8 @@ class Tracker:
                 except Overtaken:
                     if self._sync is not None:
                         await self._sync.pass_on(self)
-        await self._send_publication(decision.reply)
+        if not is_renewal(decision.reply, before):
+            await self._send_publication(decision.reply)
         return decision.reply, True
 
     async def _take_over_names(self) -> None:
@@ -676,19 +692,87 @@ class Tracker:
         record = self._keys.signatory.countersign(record)
         return Decision(record, (PutPublication(record),))
 
-    def renew(self) -> None:
-        """Sign again the records of this process that need it. To be called before `running`."""
-        while True:
-            renewed = renewals(self.state, self.clock(), self._keys.signatory)
-            try:
-                self.state.apply([PutPublication(publication) for publication in renewed])
-                break
-            except Overtaken:  # another tracker has started at the same time
+    async def _keep_signatures(self) -> None:
+        """Renew signatures in time. This goes by the date, which may jump."""
+        every_s = min(RENEW_EVERY_S, self._keys.signatory.life_s / RENEW_CHECKS_MIN)
+        looked_s, wait_s, logged = self.clock(), 0.0, ""
+        while self._keys.signatory.keys:
+            await next_beat(GOSSIP_EVERY_S)
+            if abs(self.clock() - looked_s) < wait_s:
                 continue
-        for artifact in {publication.artifact for publication in renewed}:
-            raw = self.state.manifest(artifact)
-            if raw is not None:
-                self._keys.witness(artifact, raw)
+            looked_s, wait_s = self.clock(), every_s
+            try:
+                await self.renew(RENEW_PAUSE_S)
+                logged = ""
+            except StrewError as error:
+                wait_s = min(every_s, RENEW_RETRY_S)
+                if str(error) != logged:
+                    logged = str(error)
+                    _log.warning("cannot renew signatures, trying again", reason=logged)
+
+    async def renew(self, pause_s: float = 0.0) -> None:
+        """Sign again the names of this tracker that need it, with a pause after each
+        RENEWED_AT_ONCE. No event is sent: nodes get the records with their next announce, or by
+        gossip. Raises DiskError and DatabaseAwayError."""
+        signatory, names = self._keys.signatory, self.fleet.names()
+        if not (signatory.keys and names):
+            return
+        due = await in_thread(renewals, names, self.clock(), signatory, self._is_own)
+        witnessed: set[ArtifactId] = set()
+        for start in range(0, len(due), RENEWED_AT_ONCE):
+            await asyncio.sleep(pause_s if start else 0.0)
+            records, pace = await self._renew(due[start : start + RENEWED_AT_ONCE]), LoopTurns()
+            for record in records:
+                self.on_renewal(record)
+                await pace.step()
+            artifacts = {record.artifact for record in records} - witnessed
+            witnessed |= artifacts
+            await in_thread(self._witness_again, artifacts)
+            if records:
+                _log.info("signatures renewed", names=len(records))
+
+    def _is_own(self, name: Publication) -> bool:
+        """Whether this tracker, or one with its signing key, has published a name. Every member can
+        sign with the member key, so such a name counts only if it was stored here."""
+        signatory = self._keys.signatory
+        if name.signatures and not signatory.signed_first(name):
+            return False
+        stored = self.state.publication(name.reference)
+        return self._has_own_key(name) or (stored is not None and rank(stored) == rank(name))
+
+    def _has_own_key(self, name: Publication) -> bool:
+        return bool(name.signatures) and name.signatures[0].key == self._keys.signatory.keys[0].id
+
+    async def _renew(self, names: Sequence[Publication]) -> list[Publication]:
+        """Sign names again, and store them. Returns the new records of those that have not changed
+        meanwhile. After a restored backup, some names are known by gossip only, and stay so."""
+        trusted, pace = [], LoopTurns()
+        for name in names:  # in a locked fleet, the member key no longer counts
+            if self._has_own_key(name) or not name.signatures or self._keys.admits(name):
+                trusted.append(name)
+            await pace.step()
+        now, signatory = self.clock(), self._keys.signatory
+        signed = await in_thread(lambda: [renewed(name, now, signatory) for name in trusted])
+        async with self._naming:
+            while True:
+                last, index = self.state.last_version(), self.fleet.index
+                records = [
+                    record
+                    for record in signed
+                    if (known := index.named(record.reference)) and known.version < record.version
+                ]
+                writes = [PutPublication(r) for r in records if self.state.facts(r.artifact)]
+                with contextlib.suppress(Overtaken):  # another tracker may renew the same
+                    await in_thread(self.state.apply, writes, last)
+                    return records
+
+    def _witness_again(self, artifacts: Iterable[ArtifactId]) -> None:
+        """Sign manifests with the current keys. To be called in a thread."""
+        for artifact in artifacts:
+            try:
+                self._witness(artifact, ())
+            except StrewError as error:  # one damaged manifest must not hold up all names
+                _log.warning("cannot sign a manifest", artifact=artifact, reason=str(error))
 
     async def _send_publication(self, publication: Publication) -> None:
         """Tell nodes of a name, and make those that follow it members of the swarm: first the nodes

@@ -13,12 +13,13 @@ from strew.discovery.announce.naming import (
     WithdrawAsked,
     newest_version,
     renewals,
+    renewed,
     version_to_sign,
     withdrawal_of,
 )
 from strew.discovery.announce.protocol import Announce, Handout
 from strew.discovery.announce.rate_limit import ANNOUNCE_BURST
-from strew.discovery.announce.records import PutPublication, Refused
+from strew.discovery.announce.records import Refused
 from strew.discovery.announce.registry import (
     WITHDRAWAL_SENT_S,
     AnnounceReceived,
@@ -27,7 +28,7 @@ from strew.discovery.announce.registry import (
 )
 from strew.errors import ProtocolError
 from strew.protocol.name_index import NameIndex
-from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.publication import Publication, is_renewal, is_withdrawn
 from strew.security.trust.policy import Anchor, Trust
 from strew.security.trust.signing import Signatory
 from strew.tracker.state.state import MemoryState
@@ -116,7 +117,8 @@ def test_withdrawn_names_are_not_renewed(office: Office) -> None:
     given = office.give(PublishAsked("app:1", artifact_id("app")))
     office.give(WithdrawAsked(given))
     for signatory in (BOBS, Signatory((ALICE, BOB), YEAR_S)):
-        assert renewals(office.state, NOW_S + 2 * YEAR_S, signatory) == []
+        present = office.state.publications()
+        assert renewals(present, NOW_S + 2 * YEAR_S, signatory, signatory.signed_first) == []
 
 
 def test_a_changed_withdrawal_is_not_accepted() -> None:
@@ -190,24 +192,48 @@ def test_the_highest_possible_version_is_not_signed() -> None:
 # --- renewals ------------------------------------------------------------------------------------
 
 
-def names(*signed: tuple[str, Signatory, float]) -> MemoryState:
-    """A state with these names, each of a file `app.tar`, signed so many years ago."""
-    state = MemoryState()
-    for version, (tag, signatory, years) in enumerate(signed, 1):
-        bare = msgspec.structs.replace(publication("app", version, tag=tag), name="app.tar")
-        state.apply([PutPublication(signatory.sign(bare, NOW_S - years * YEAR_S))])
-    return state
+ALICES = Signatory((ALICE,), YEAR_S)
+
+
+def names(*signed: tuple[str, Signatory, float], apart: int = 1) -> list[Publication]:
+    """Names of a file `app.tar`, each signed so many years ago, with versions this far apart."""
+    return [
+        signatory.sign(
+            msgspec.structs.replace(publication("app", number * apart, tag=tag), name="app.tar"),
+            NOW_S - years * YEAR_S,
+        )
+        for number, (tag, signatory, years) in enumerate(signed, 1)
+    ]
+
+
+def rounds(given: list[Publication]) -> list[list[str]]:
+    """The tags that each call renews. The order of all names holds after each single record."""
+    known, found = {name.reference: name for name in given}, []
+    while due := renewals(list(known.values()), NOW_S, BOBS, BOBS.signed_first):
+        found.append([name.reference.partition(":")[2] for name in due])
+        for name in due:
+            record = known[name.reference] = renewed(name, NOW_S, BOBS)
+            assert is_renewal(record, name) or name.expires_s == record.expires_s
+            versions = [record.version for record in known.values()]
+            assert versions == sorted(set(versions))
+    return found
+
+
+def test_a_renewed_name_keeps_its_place_among_the_others() -> None:
+    signed = (("1.0", BOBS, 0.6), ("1.1", ALICES, 0.6), ("1.2", BOBS, 0.6), ("1.3", BOBS, 0.4))
+    assert rounds(names(*signed, apart=1000)) == [["1.2", "1.0"]]
 
 
 def test_a_renewed_name_does_not_replace_a_later_one() -> None:
-    state = names(("1.0", BOBS, 0.1), ("1.1", BOBS, 0.6), ("1.2", BOBS, 0.1), ("1.3", BOBS, 0.0))
-    renewed = renewals(state, NOW_S, BOBS)
-    assert [name.reference for name in renewed] == ["app:1.1", "app:1.2", "app:1.3"]
-    state.apply([PutPublication(name) for name in renewed])
-    assert [name.reference for name in state.publications()] == [f"app:1.{n}" for n in range(4)]
+    """The newest goes ahead, as the others would reach its version on a node that lacks it."""
+    given = names(("1.0", BOBS, 0.1), ("1.1", BOBS, 0.6), ("1.2", BOBS, 0.1), ("1.3", BOBS, 0.0))
+    assert rounds(given) == [["1.3"], ["1.2", "1.1"]]
+    assert rounds(names(("1.0", BOBS, 1.1), ("1.1", BOBS, 1.1))) == [["1.1", "1.0"]], "expired"
 
 
 def test_a_renewed_name_does_not_replace_a_later_one_of_others() -> None:
-    alices = Signatory((ALICE,), YEAR_S)
-    state = names(("1.0", BOBS, 0.6), ("1.1", alices, 0.6), ("1.2", BOBS, 0.6))
-    assert [name.reference for name in renewals(state, NOW_S, BOBS)] == ["app:1.2"]
+    assert rounds(names(("1.0", BOBS, 0.6), ("1.1", ALICES, 0.6), ("1.2", BOBS, 0.6))) == [["1.2"]]
+
+
+def test_a_name_that_was_only_countersigned_is_not_renewed() -> None:
+    assert rounds([BOBS.countersign(name) for name in names(("1.0", ALICES, 0.6))]) == []

@@ -5,9 +5,17 @@ import itertools
 import pytest
 
 from strew.discovery.announce.naming import withdrawal_of
-from strew.discovery.gossip.names import CONFLICT_MS, CONFLICTS_MAX, NAMES_MAX, Names
+from strew.discovery.gossip import names as names_module
+from strew.discovery.gossip.names import (
+    CONFLICT_MS,
+    CONFLICTS_MAX,
+    NAMES_MAX,
+    TOKEN_RECORD_MS,
+    Names,
+)
 from strew.discovery.gossip.protocol import Named
 from strew.protocol.records import Eviction, Revocation, Spent
+from strew.security.access.tokens import LIFE_MAX_S
 from tests.discovery.gossip.makers import named_rumour
 
 FIRST = named_rumour(version=1_000_000, artifact="one", by=1)
@@ -126,3 +134,22 @@ def test_an_eviction_is_not_deleted_for_other_names() -> None:
     assert len(names.by_reference) == NAMES_MAX
     assert sum(reference.startswith("strew.evicted:") for reference in names.by_reference) == 100
     assert f"strew.revoked:{0:016x}" in names.by_reference
+
+
+def test_records_of_expired_tokens_give_way_and_an_old_eviction_gets_in(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    assert TOKEN_RECORD_MS > 1000 * LIFE_MAX_S
+    monkeypatch.setattr(names_module, "NAMES_MAX", 10)
+    names = Names()
+    ended = [
+        Named(withdrawal_of(Revocation(f"{n:016x}", Spent(True)), n, 0.0), ()) for n in range(10)
+    ]
+    assert all(map(names.apply, ended))
+    assert not names.apply(named_rumour("app:early", 1000)), "these tokens may still be valid"
+    for number in range(20):
+        assert names.apply(named_rumour(f"app:{number}", TOKEN_RECORD_MS + 1000 + number))
+    assert names.index.access_records() == [named.publication for named in ended[5:]]
+    assert (names.index.access_count(revoked_since=9), names.index.present_count) == (2, 5)
+    assert not any(map(names.apply, ended)), "other members do not bring them back"
+    assert names.apply(Named(withdrawal_of(Eviction("e" * 32), 0, 0.0), ()))

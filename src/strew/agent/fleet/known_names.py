@@ -13,6 +13,7 @@ from strew.agent.driver import Driver
 from strew.discovery.announce.naming import newest_version
 from strew.errors import StrewError
 from strew.logs import Logger
+from strew.node import Remembered
 from strew.protocol.name_index import JoinedNames, NameIndex
 from strew.protocol.publication import Admits, Publication
 
@@ -42,6 +43,7 @@ class KnownNames:
         self._joined = JoinedNames(self._heard)
         if tracker is not None:
             self._joined.join(tracker.state.names)
+            tracker.on_renewal = self.renewed
         self._is_refresh_due = False
 
     def by_gossip(self) -> NameIndex:
@@ -73,6 +75,13 @@ class KnownNames:
         self._heard.put(record)
         if len(self._heard) > HEARD_MAX:
             self._heard.remove(self._heard.placed_since(0, 1)[0][1].reference)
+
+    def renewed(self, record: Publication) -> None:
+        """Spread a name that the tracker has signed again, with the holders that it had."""
+        gossip = self._driver.node.gossip if self._driver.node is not None else None
+        if gossip is not None:
+            known = gossip.named(record.reference)
+            self._driver.tell(Remembered(record, known.holders if known is not None else ()))
 
     def keep_trusted(self, admits: Admits) -> None:
         """Forget the names that trackers told of and that are no longer trusted."""

@@ -13,8 +13,10 @@ import msgspec
 from strew import __version__
 from strew.agent.fleet.reach import Reach
 from strew.agent.observe.image_pulls import ImagePulls
+from strew.agent.observe.lifetimes import Lifetimes
 from strew.agent.trust.protection import Protection
 from strew.discovery.announce.protocol import NAME_CHARS_MAX, TRUSTED_KEYS_MAX, MachineFacts
+from strew.node.participation import REASON_CHARS_MAX
 from strew.security.trust.policy import Trust
 from strew.settings.settings import Settings
 from strew.tasks import in_detached_thread
@@ -33,7 +35,9 @@ class ThisMachine:
         trust: Trust,
         protection: Protection,
         reach: Reach,
+        lifetimes: Lifetimes,
     ) -> None:
+        self._lifetimes = lifetimes
         self._reach = reach
         self._protection = protection
         self._trust = trust
@@ -52,18 +56,21 @@ class ThisMachine:
         self._folders = (settings.data, settings.into if settings.follow else None)
 
     def facts(self) -> MachineFacts:
-        """Host name, version, addresses, fullest disk, state of the mirror, and trusted keys."""
+        """Host name, version, addresses, fullest disk, mirror, trusted keys and certificate."""
         if self._reading is None or self._reading.done():
             self._reading = in_detached_thread(self._read_disks)
         images = self._image_pulls.state() if self._image_pulls is not None else ""
         keys = self._trust.key_ids
         is_listed = not self._trust.trusts_members and len(keys) <= TRUSTED_KEYS_MAX
+        trouble = self._lifetimes.trouble()
         return msgspec.structs.replace(
             self._reach.added_to(self._facts),
             images=images,
             trusts=keys if is_listed else (),
             wire=self._protection.state,
             certified=self._protection.is_certified,
+            certificate_trouble=trouble.problem[:REASON_CHARS_MAX] if trouble else "",
+            hand_made_until_s=self._lifetimes.hand_made_until_s(),
         )
 
     def _read_disks(self) -> None:

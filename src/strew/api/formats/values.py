@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 
 import msgspec
 
+from strew.api.formats.lifetimes import LifetimesReport
 from strew.content.digest import ArtifactId
 from strew.content.listing import Kind
 from strew.discovery.announce.protocol import MachineFacts
@@ -86,6 +87,9 @@ NEEDS_CERTIFICATE: Final = "locked"
 DATABASE: Final = "database"
 """GET /readyz of a tracker: status 503 if its database does not answer, even if no other tracker
 has it either."""
+
+STARTING: Final = "starting"
+"""The answer to GET /readyz from a process that has not joined its fleet yet."""
 
 AWAY: Final = "away"
 """GET the nodes: only machines that follow names and are away."""
@@ -655,11 +659,13 @@ class ShutOut(msgspec.Struct, frozen=True):
 
 class StateReport(msgspec.Struct, frozen=True, kw_only=True):
     """The state of the fleet at this process. `shut_out` answers a request to lock. `in_clear` are
-    the clients that have sent it plain requests in the last hour, each as `PROGRAM at HOST`."""
+    the clients that have sent it plain requests in the last hour, each as `PROGRAM at HOST`.
+    `lifetimes` says what ends there; released versions and the answer to a change have none."""
 
     state: Literal["clear", "encrypted", "locked"]
     shut_out: tuple[ShutOut, ...] = ()
     in_clear: tuple[str, ...] = ()
+    lifetimes: LifetimesReport | None = None
 
 
 class EvictionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 import msgspec
 from aiohttp import web
 
+from strew.api.formats.lifetimes import LifetimesReport
 from strew.api.formats.values import PEM, StateReport, StateRequest
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Gate, Handler, shown_by
@@ -39,7 +41,10 @@ class States(Protocol):
 class StateHandlers:
     """The handlers of a process that lasts."""
 
-    def __init__(self, states: States, gate: Gate) -> None:
+    def __init__(
+        self, states: States, gate: Gate, lifetimes: Callable[[], Awaitable[LifetimesReport]]
+    ) -> None:
+        self._lifetimes = lifetimes
         self._states = states
         self._gate = gate
 
@@ -53,7 +58,8 @@ class StateHandlers:
         }
 
     async def _state(self, _request: web.Request) -> web.Response:
-        return json_response(self._states.report())
+        lifetimes = await self._lifetimes()
+        return json_response(msgspec.structs.replace(self._states.report(), lifetimes=lifetimes))
 
     async def _change(self, request: web.Request) -> web.Response:
         body = await body_of(request, REQUEST_BYTES_MAX)

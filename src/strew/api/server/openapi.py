@@ -305,7 +305,10 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "token-new": DescribedOperation("Create a token.", TokenReport, TokenRequest, 201),
     "token-revoke": DescribedOperation("Revoke a token.", TokenReport),
     "authority": DescribedOperation("The certificates that verify this process.", PEM),
-    "state": DescribedOperation("Whether the fleet is clear, encrypted or locked.", StateReport),
+    "state": DescribedOperation(
+        "Whether the fleet is clear, encrypted or locked, and what ends at this process.",
+        StateReport,
+    ),
     "set-state": DescribedOperation("Encrypt or lock the fleet.", StateReport, StateRequest),
     "certify-user": DescribedOperation("A certificate for the holder of a token.", PEM, BYTES),
     "evict": DescribedOperation("Evict a machine from the fleet.", EvictionReport, EvictionRequest),

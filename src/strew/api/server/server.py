@@ -13,9 +13,10 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from strew.api.formats.values import DATABASE
 from strew.api.server.events import EventFeed
-from strew.api.server.gate import Gate, Handler
+from strew.api.server.gate import Gate, Handler, source_of
 from strew.content.manifest import MANIFEST_BYTES_MAX
 from strew.net.web import HEAD_BYTES_MAX, IDLE_S
+from strew.protocol.addresses import is_loopback
 from strew.security.access.routes import route_of
 from strew.tasks import together
 
@@ -32,7 +33,8 @@ class HealthHandlers:
         why_not_ready: Callable[[], str],
         refreshes: Sequence[Callable[[], Coroutine[Any, Any, None]]] = (),
     ) -> None:
-        """`refreshes` are called before metrics are collected, for what takes long to read."""
+        """`why_not_ready` gives a cause, and may add details in further lines. `refreshes` are
+        called before metrics are collected, for what takes long to read."""
         self._refreshes = refreshes
         self._registries = registries
         self._why_not_ready = why_not_ready
@@ -44,8 +46,11 @@ class HealthHandlers:
     async def _healthz(self, _request: web.Request) -> web.Response:
         return web.Response(text="ok\n")
 
-    async def _readyz(self, _request: web.Request) -> web.Response:
+    async def _readyz(self, request: web.Request) -> web.Response:
+        """Anybody may ask, so only callers on this machine get the details."""
         if reason := self._why_not_ready():
+            if not _is_from_this_machine(request):
+                reason = reason.partition("\n")[0]
             return web.Response(text=f"{reason}\n", status=503)
         return web.Response(text="ready\n")
 
@@ -53,6 +58,11 @@ class HealthHandlers:
         await together(refresh() for refresh in self._refreshes)
         body = b"".join(map(generate_latest, self._registries))
         return web.Response(body=body, headers={"Content-Type": METRICS_TYPE})
+
+
+def _is_from_this_machine(request: web.Request) -> bool:
+    reached = request.get_extra_info("sockname", ("",))[0]
+    return request.remote == reached or is_loopback(source_of(request))
 
 
 def application(

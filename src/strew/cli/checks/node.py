@@ -5,8 +5,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from strew.api.formats.values import Fallback, NodeSnapshot
-from strew.cli.checks.machine import Finding, answers
+from strew.api.formats.lifetimes import SOON_S, LifetimesReport
+from strew.api.formats.values import STARTING, Fallback, NodeSnapshot, StateReport
+from strew.cli.checks.machine import Finding, Level, answers, why_not_ready
+from strew.cli.views.lifetimes import expiry_text, quota_text, remedy_for
 from strew.cli.views.openness import PLAIN_PAYLOAD, what_is_open
 from strew.client.connection import connected_to
 from strew.client.machine.key_lookup import fleet_key
@@ -39,11 +41,11 @@ def check_node(settings: Settings) -> Iterator[Finding]:
     addresses = [*settings.at, settings.listen] if settings.listen.port else settings.at
     answered = False
     for address in dict.fromkeys(addresses):
-        for finding in asyncio.run(_check_transfer(settings, address)):
-            answered = True
-            yield finding
-    if answered and (lock := asyncio.run(_check_lock(settings))) is not None:
-        yield lock
+        findings = asyncio.run(_check_process(settings, address))
+        answered |= bool(findings)
+        yield from findings
+    if answered:
+        yield from asyncio.run(_check_access(settings))
     if settings.plain_payload:
         yield Finding("payload", "warning", *PLAIN_PAYLOAD)
     if not answered:
@@ -66,21 +68,69 @@ async def _snapshot(settings: Settings, address: Address) -> NodeSnapshot:
         return await client.node()
 
 
-async def _check_lock(settings: Settings) -> Finding | None:
-    """What the fleet leaves open; None if no process says so."""
+async def _check_access(settings: Settings) -> list[Finding]:
+    """What ends at each process, and what the fleet leaves open; nothing if no process says so."""
+    reports: dict[Address, StateReport] = {}
     for address in dict.fromkeys((*settings.at, settings.listen)):
-        with suppress(StrewError, TimeoutError):
+        with suppress(StrewError, TimeoutError):  # `_check_process` has reported that
             key = fleet_key(settings, address)
             async with (
                 asyncio.timeout(ASK_WITHIN_S),
                 connected_to(settings, address, key) as client,
             ):
-                state = (await client.state()).state
-            if state == "locked":
-                return Finding("access", "ok", "the fleet is locked")
-            detail, remedy = what_is_open(state, settings)
-            return Finding("access", "warning", f"not locked: {detail}", remedy)
-    return None
+                reports[address] = await client.state()
+    findings = [
+        finding
+        for address, report in reports.items()
+        if report.lifetimes is not None
+        for finding in judge_lifetimes(address, report.lifetimes)
+    ]
+    state = next((report.state for report in reports.values()), None)
+    if state == "locked" and any(finding.level == "failed" for finding in findings):
+        detail = "the fleet is locked, and a process cannot keep its certificate"
+        findings.append(Finding("access", "warning", detail, "mend that before it ends"))
+    elif state == "locked":
+        findings.append(Finding("access", "ok", "the fleet is locked"))
+    elif state is not None:
+        detail, remedy = what_is_open(state, settings)
+        findings.append(Finding("access", "warning", f"not locked: {detail}", remedy))
+    return findings
+
+
+def judge_lifetimes(address: Address, report: LifetimesReport) -> Iterator[Finding]:
+    """Give a line to the certificate of a process, to all that ends there within 30 days, and to
+    each quota that is nearly spent."""
+    own = next((end for end in report.expiries if end.what == "certificate"), None)
+    ends = report.ending()
+    if (trouble := report.trouble) is not None:
+        detail = "; ".join([one_line(trouble.problem), *([expiry_text(own)] if own else [])])
+        level: Level = "failed" if trouble.is_grave else "warning"
+        remedy = one_line(trouble.hint) or "see its log"
+        yield Finding("identity", level, f"{address}: {detail}", remedy)
+    elif own is not None and own not in ends:
+        renewal = "" if own.needs_person else ", and renews itself"
+        yield Finding("identity", "ok", f"{address}: {expiry_text(own)}{renewal}")
+    for end in ends:
+        detail = f"{address}: {expiry_text(end)}"
+        if end.left_s < SOON_S:
+            yield Finding("lifetime", "warning", detail, remedy_for(end.what))
+        else:
+            yield Finding("lifetime", "ok", detail)
+    for quota in report.nearly_spent():
+        yield Finding("quota", "warning", f"{address}: {quota_text(quota)}", remedy_for(quota.what))
+
+
+async def _check_process(settings: Settings, address: Address) -> list[Finding]:
+    """The findings for the process at `address`, also if it is shut out of its fleet and so cannot
+    tell its state; none if there is no process."""
+    findings = await _check_transfer(settings, address)
+    reason = await in_detached_thread(why_not_ready, settings, address)
+    if not reason:
+        return findings
+    cause, details, hint = [*map(one_line, reason.splitlines()), "", ""][:3]
+    detail = f"{address} is not ready: {cause}" + (f": {details}" if details else "")
+    level: Level = "warning" if cause == STARTING else "failed"
+    return [Finding("ready", level, detail, hint or "see its log"), *findings]
 
 
 async def _check_transfer(settings: Settings, address: Address) -> list[Finding]:

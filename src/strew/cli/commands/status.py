@@ -3,9 +3,12 @@
 import asyncio
 import sys
 from collections.abc import Iterable, Mapping, Sequence
+from operator import itemgetter
 from typing import Annotated, Any
 
+from strew import clocks
 from strew.api.client.client import NodeClient
+from strew.api.formats.lifetimes import SHOWN_S
 from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
@@ -20,6 +23,7 @@ from strew.cli.terminal.output import Output
 from strew.cli.terminal.screen import Screen
 from strew.cli.terminal.tables import table
 from strew.cli.views.image_mirror import IDLE_MIRRORS
+from strew.cli.views.lifetimes import expiry_text, quota_text, remedy_for, time_left
 from strew.cli.views.live import LiveView
 from strew.cli.views.releases import earlier_failure_lines, release_lines
 from strew.cli.views.transfer import (
@@ -49,13 +53,17 @@ from strew.version import rank
 app = command_app(
     "status",
     "Show the progress of each node for an artifact; slow nodes are last, with the cause. "
-    "Without an artifact, list the releases, failures first, the nodes and the transfers.",
+    "Without an artifact, list the releases, failures first, the nodes, what ends within "
+    "30 days, and the transfers.",
 )
 
 WATCH_EVERY_S = 1.0
 
 VERSIONS_NAMED_MAX = 5
 """Machines named for each older version."""
+
+ENDS_SHOWN_MAX = 10
+"""Tokens, signatures and CAs that get a line, those that end first."""
 
 NAMED_MAX = 3
 """Zones and round trips that are named for each site."""
@@ -127,10 +135,13 @@ async def _load(
 def _overview(fleet: FleetStatus) -> list[str]:
     away = sorted(fleet.away, key=lambda node: node.away_s)
     nodes = sorted(fleet.nodes, key=lambda node: node.site)
+    silent = {node.id for node in fleet.silent}
+    heard = [node for node in fleet.nodes if node.id not in silent]
     lines = release_lines(fleet.releases)
-    lines += _fleet([*away, *nodes]) + _versions(fleet.nodes) + _idle_mirrors(fleet.nodes)
+    lines += _fleet([*away, *nodes]) + _versions(heard) + _idle_mirrors(fleet.nodes)
     lines += _not_sharing(fleet.nodes)
     lines += _in_clear(fleet)
+    lines += _identities(fleet) + _lifetimes(fleet)
     if sites := sites_of(nodes):
         lines += ["", *_sites(sites), *limit_lines(sites)]
     if fleet.transfers:
@@ -200,20 +211,15 @@ def _idle_mirrors(nodes: list[NodeReport]) -> list[str]:
     """Which mirrors of images do little, and why; empty if all work."""
     lines = []
     for state, (cause, remedy) in IDLE_MIRRORS.items():
-        names = [
-            _host_name(node) for node in nodes if node.machine and node.machine.images == state
-        ]
-        if names:
-            where = f"{counted(len(names), 'machine')} ({one_line(first_few(names, NAMED_MAX))})"
-            lines.append(f"images on {where}: {cause}; {remedy}")
+        if idle := [node for node in nodes if node.machine and node.machine.images == state]:
+            lines.append(f"images on {_where(idle)}: {cause}; {remedy}")
     return ["", *lines] if lines else []
 
 
 def _not_sharing(nodes: list[NodeReport]) -> list[str]:
     """Which machines reach no other of their site; empty if all do."""
-    names = [_host_name(node) for node in nodes if node.machine and node.machine.unreached]
-    where = f"{counted(len(names), 'machine')} ({one_line(first_few(names, NAMED_MAX))})"
-    return ["", f"no sharing on {where}: {'; '.join(NOT_SHARING)}"] if names else []
+    alone = [node for node in nodes if node.machine and node.machine.unreached]
+    return ["", f"no sharing on {_where(alone)}: {'; '.join(NOT_SHARING)}"] if alone else []
 
 
 def _in_clear(fleet: FleetStatus) -> list[str]:
@@ -237,6 +243,52 @@ def _in_clear(fleet: FleetStatus) -> list[str]:
     if is_locked:
         lines.insert(0, "the fleet is locked")
     return ["", *lines] if lines else []
+
+
+def _identities(fleet: FleetStatus) -> list[str]:
+    """Which machines have trouble with their certificates, and which do not say; empty if none."""
+    troubled: dict[str, list[NodeReport]] = {}
+    for node in fleet.nodes:
+        if node.machine is not None and node.machine.certificate_trouble:
+            troubled.setdefault(node.machine.certificate_trouble, []).append(node)
+    causes = list(troubled.items())
+    if len(causes) > NAMED_MAX:  # a cause may have a path or a date of its machine
+        others = [node for _, nodes in causes[NAMED_MAX:] for node in nodes]
+        causes[NAMED_MAX:] = [("other causes", others)]
+    lines = [f"certificate trouble on {_where(nodes)}: {one_line(why)}" for why, nodes in causes]
+    if fleet.silent:
+        lines.append(f"no answer from {_where(fleet.silent)}: gossip arrives, but no announce")
+    return ["", *(f"{line}; run 'strew doctor' there" for line in lines)] if lines else []
+
+
+def _lifetimes(fleet: FleetStatus) -> list[str]:
+    """What ends soon and does not renew itself, and the quotas that are nearly spent."""
+    report, now_s = fleet.lifetimes, clocks.unix_s()
+    ends = [end for end in report.ending() if end.what != "certificate"]  # those are by machine
+    lines = [f"{expiry_text(end)}; {remedy_for(end.what)}" for end in ends[:ENDS_SHOWN_MAX]]
+    if len(ends) > ENDS_SHOWN_MAX:
+        lines.append(f"{len(ends) - ENDS_SHOWN_MAX} more end later; --json lists them")
+    hand_made = [
+        (node.machine.hand_made_until_s - now_s, node)
+        for node in fleet.nodes
+        if node.machine is not None and 0 < node.machine.hand_made_until_s < now_s + SHOWN_S
+    ]
+    if hand_made:
+        hand_made.sort(key=itemgetter(0))
+        first = "the first " if len(hand_made) > 1 else ""
+        where = _where([node for _, node in hand_made])
+        lines.append(
+            f"hand-made certificate on {where}: {first}{time_left(hand_made[0][0])}; "
+            + remedy_for("certificate")
+        )
+    lines += (f"{quota_text(quota)}; {remedy_for(quota.what)}" for quota in report.nearly_spent())
+    return ["", *lines] if lines else []
+
+
+def _where(nodes: Sequence[NodeReport]) -> str:
+    """`5 machines (a, b, c and 2 more)`."""
+    names = first_few(list(map(_host_name, nodes)), NAMED_MAX)
+    return f"{counted(len(nodes), 'machine')} ({one_line(names)})"
 
 
 def _host_name(node: NodeReport) -> str:

@@ -8,6 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
+from strew.api.formats.lifetimes import LifetimesReport
 from strew.api.formats.releases import ReleaseReport
 from strew.api.formats.rows import ReleaseRow
 from strew.api.formats.values import NodeReport, StateReport, SwarmNode, SwarmReport
@@ -81,6 +82,13 @@ class FleetStatus(msgspec.Struct, frozen=True):
     protection: StateReport | None = None
     """None from a released version."""
     nodes_in_clear: list[NodeReport] = []
+    silent: list[NodeReport] = []
+    """The members of a locked fleet that gossip, but neither announce here nor answer."""
+
+    @property
+    def lifetimes(self) -> LifetimesReport:
+        """What ends at the process that was asked; nothing if it does not say."""
+        return (self.protection and self.protection.lifetimes) or LifetimesReport()
 
     def facts(self) -> dict[str, Any]:
         """The fields for --json."""
@@ -94,6 +102,9 @@ class FleetStatus(msgspec.Struct, frozen=True):
             "fleet_state": self.protection and self.protection.state,
             "nodes_in_clear": [node.id for node in self.nodes_in_clear],
             "clients_in_clear": list(self.protection.in_clear) if self.protection else [],
+            "expiries": msgspec.to_builtins(list(self.lifetimes.expiries)),
+            "quotas": msgspec.to_builtins(list(self.lifetimes.quotas)),
+            "silent_nodes": [node.id for node in self.silent],
         }
 
 
@@ -253,25 +264,28 @@ async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
     # a released version, or a token that may not ask
     with suppress(NotFoundError, ProtocolError, UsageError, DeniedError):
         protection = await client.state()
+    silent: set[PeerId] = set()
+    if protection is not None and not trackerless and (asked := await _asked(client, nodes)):
+        nodes = [replace(node, machine=node.machine or asked.get(node.id)) for node in nodes]
+        if protection.state == "locked":
+            silent = {n.id for n in nodes if n.id in asked and not (n.machine or n.lease_s)}
     nodes = with_addresses(nodes, client.address, away)
-    is_open = protection is not None and protection.state != "locked"
-    in_clear = await _in_clear(client, nodes, may_ask=not trackerless) if is_open else []
-    if not is_open:
+    if protection is not None and protection.state != "locked":
+        # only release 0.1.0 announces without facts of its machine
+        in_clear = [n for n in nodes if (_is_in_clear(n.machine) if n.machine else n.lease_s > 0)]
+    else:
         in_clear = [node for node in nodes if node.machine and node.machine.plain_payload]
-    return FleetStatus(nodes, away, transfers, releases, protection, in_clear)
+    unheard = [node for node in nodes if node.id in silent]
+    return FleetStatus(nodes, away, transfers, releases, protection, in_clear, unheard)
 
 
-async def _in_clear(
-    client: NodeClient, nodes: list[NodeReport], *, may_ask: bool
-) -> list[NodeReport]:
-    """The nodes that have plain links. Gossip does not say that, so the process asks those that do
-    not announce to it. Only release 0.1.0 announces without facts of its machine."""
-    if may_ask and len(nodes) <= ASKED_MAX and _lack_sites(nodes):
+async def _asked(client: NodeClient, nodes: list[NodeReport]) -> dict[PeerId, MachineFacts | None]:
+    """Have the process ask the nodes that do not announce to it for the facts of their machines,
+    which gossip does not carry. Returns those of all nodes, or none if they were not asked."""
+    if len(nodes) <= ASKED_MAX and _lack_sites(nodes):
         with suppress(StrewError):  # a token that may not ask
-            nodes = with_addresses(await client.nodes(deployments=True), client.address, [])
-    return [
-        node for node in nodes if (_is_in_clear(node.machine) if node.machine else node.lease_s > 0)
-    ]
+            return {node.id: node.machine for node in await client.nodes(deployments=True)}
+    return {}
 
 
 def _is_in_clear(machine: MachineFacts) -> bool:

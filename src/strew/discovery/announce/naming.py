@@ -8,6 +8,7 @@ name is published again, so that older versions cannot return.
 Versions are unix milliseconds. They increase over all names, also those that only nodes know. If a
 clock was ahead once, each new version is one more than the last, until the time has caught up."""
 
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 import msgspec
@@ -26,8 +27,9 @@ from strew.errors import ProtocolError
 from strew.protocol.envelope import envelope_of
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
-from strew.protocol.publication import Publication, ReferenceText, is_withdrawn
+from strew.protocol.publication import Publication, ReferenceText, is_withdrawn, rank
 from strew.protocol.records import FleetRecord, Withdrawal
+from strew.protocol.releases import is_active_name
 
 AHEAD_MAX_S = 86_400.0
 """How far a version that was signed elsewhere may be ahead of this machine's clock. Lower:
@@ -209,42 +211,46 @@ def out_of_turn(record: Publication, last: int, now: float) -> Refused | None:
     return None
 
 
-def renewals(view: RegistryView, now: float, signatory: Signer) -> list[Publication]:
-    """New versions of names that need new signatures, in the order in which to store them. These
-    are unsigned names from older releases, and names signed with these keys that expire soon or
-    lack the signature of a current key. Names that others signed are renewed by their publishers.
+def renewals(
+    names: Sequence[Publication],
+    now: float,
+    signatory: Signer,
+    is_own: Callable[[Publication], bool],
+) -> list[Publication]:
+    """Choose the names to sign again now, the newest first. A name is due if it `is_own`, and
+    expires soon or lacks the signature of a current key.
 
-    A renewed name must not get a higher version than a later publication with the same NAME or file
-    name: nodes would replace that one. So such later publications are renewed too. If others signed
-    one of them, the name is not renewed."""
-    names = [p for p in view.publications_since(0, REFERENCES_MAX) if not is_withdrawn(p)]
-    due = {
-        p.reference
-        for p in names
-        if not signatory.is_current(p, now) and (not p.signatures or signatory.vouches(p))
-    }
-    if not due:
-        return []
-    kept: set[str] = set()
-    """Keys of later names that keep their version."""
-    own: list[Publication] = []
-    for publication in reversed(names):
-        is_own = not publication.signatures or signatory.vouches(publication)
-        if is_own and kept.isdisjoint(_version_group(publication)):
-            own.append(publication)
-        else:
-            kept |= _version_group(publication)
-    moved: set[str] = set()
-    renewed: list[Publication] = []
-    for publication in reversed(own):
-        if publication.reference in due or not moved.isdisjoint(_version_group(publication)):
-            moved |= _version_group(publication)
-            renewed.append(publication)
-    first = next_version(view.last_version(), now)
-    return [
-        signatory.sign(msgspec.structs.replace(publication, version=version), now)
-        for version, publication in enumerate(renewed, first)
-    ]
+    A renewal raises the version by one (`renewed`). So a name keeps its place among the others, and
+    no node installs anything for it. The next name with the same NAME or file name may have exactly
+    that version. Then that name is renewed too; if others have signed it, both stay as they are. If
+    it decides what machines run, it goes ahead, and the earlier name waits for the next call."""
+    moving: dict[str, Publication] = {}
+    above: dict[str, list[Publication]] = {}
+    """By reference, the later names whose version a renewal would reach."""
+    last: dict[str, Publication] = {}
+    for name in sorted(names, key=rank):
+        is_due = not signatory.is_current(name, now)
+        for group in _version_group(name):
+            before, last[group] = last.get(group), name
+            if before and before.reference in moving and before.version + 1 >= name.version:
+                above.setdefault(before.reference, []).append(name)
+                is_due = True
+        if is_due and is_own(name):
+            moving[name.reference] = name
+    newest = {name.reference for name in last.values()}
+    chosen: dict[str, Publication] = {}
+    for reference, name in reversed(moving.items()):
+        later = [other.reference for other in above.get(reference, ())]
+        can_wait = bool(name.signatures) and now < name.expires_s
+        waits = can_wait and any(other in newest or is_active_name(other) for other in later)
+        if not waits and all(other in chosen for other in later):
+            chosen[reference] = name
+    return list(chosen.values())
+
+
+def renewed(name: Publication, now: float, signatory: Signer) -> Publication:
+    """Sign a name again, with the next version and the same time of publication."""
+    return signatory.sign(msgspec.structs.replace(name, version=name.version + 1), now)
 
 
 def _version_group(publication: Publication) -> set[str]:

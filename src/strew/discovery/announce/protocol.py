@@ -158,6 +158,10 @@ class MachineFacts(msgspec.Struct, frozen=True, kw_only=True):
     versions."""
     certified: bool = False
     """Whether it has a certificate of its own."""
+    certificate_trouble: ReasonText = ""
+    """Why it cannot get, renew or save that certificate."""
+    hand_made_until_s: Count = 0
+    """The unix time at which that certificate ends, if a person may have to replace it."""
     plain_payload: bool = False
     """Whether it exchanges chunks unencrypted with others that do."""
     addresses: Hosts = ()

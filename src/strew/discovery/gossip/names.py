@@ -17,13 +17,17 @@ from collections.abc import Iterator
 from strew.discovery.gossip.digests import Digests, named_digest
 from strew.discovery.gossip.protocol import Holder, Named
 from strew.limits.bounded import BoundedMap
-from strew.protocol.envelope import takes_access
+from strew.protocol.envelope import is_lasting, takes_access
 from strew.protocol.messages import Action
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Admits, Publication, is_withdrawn
 
 NAMES_MAX = 16_384
 """Maximum number of names, about 8 MB. Beyond it, the one with the lowest version is deleted."""
+
+TOKEN_RECORD_MS = 367 * 86_400_000
+"""How long the record of a revoked or used token is needed: longer than any token can be made for
+(strew.security.access.tokens.LIFE_MAX_S)."""
 
 CONFLICT_MS = 10_000
 """Maximum difference between conflicting versions. A rumour takes a few seconds, so a publisher
@@ -98,10 +102,16 @@ class Names:
                 del self.conflicts[reference]
 
     def _make_room(self, named: Named) -> bool:
-        """Delete the name with the lowest version, but no record such as an eviction:
-        those are old, and count for ever."""
-        lowest = next((p for p in self._by_version() if not takes_access(p)), None)
-        if lowest is None or rank(named.publication) <= rank(lowest):
+        """Delete the name with the lowest version. Records that take access away are old, but stay,
+        and displace any name. Once they fill half of the table, those of tokens that have expired
+        go first."""
+        new, index = named.publication, self.index
+        spare = NAMES_MAX // 2 - index.access_count()
+        lowest = index.oldest_revocation() if spare < 0 else None
+        if lowest is None or lowest.version + TOKEN_RECORD_MS > new.version:
+            lowest = next((p for p in self._by_version() if not takes_access(p)), None)
+        has_priority = is_lasting(new) or (takes_access(new) and spare > 0)
+        if lowest is None or (rank(new) <= rank(lowest) and not has_priority):
             return False
         self._forget(self.by_reference[lowest.reference])
         self.conflicts.pop(lowest.reference, None)

@@ -12,8 +12,8 @@ from strew.security.trust.notice import NOTICE_LIFE_S
 from strew.security.trust.record import payload_of, signed
 
 RENEWED_BELOW = 0.5
-"""Remaining share of its lifetime below which a name is signed again when it is published for the
-same artifact. Higher: more new versions; lower: it may expire before the next publication."""
+"""Remaining share of its lifetime below which a tracker signs a name again. Higher: more renewals;
+lower: a tracker that is off, or cannot write, has less time before the name expires."""
 
 
 class Signatory:
@@ -21,7 +21,7 @@ class Signatory:
 
     def __init__(self, keys: Sequence[SigningKey], life_s: float) -> None:
         self._keys = tuple(keys)
-        self._life_s = life_s
+        self.life_s = life_s
 
     @property
     def keys(self) -> tuple[PublicKey, ...]:
@@ -33,7 +33,7 @@ class Signatory:
         lifetime of names."""
         if not self._keys:
             return publication
-        return signed(publication, self._keys, now_s + self._life_s)
+        return signed(publication, self._keys, now_s + self.life_s)
 
     def sign_withdrawal(self, withdrawal: Publication) -> Publication:
         """Sign a withdrawal, which never expires."""
@@ -76,12 +76,22 @@ class Signatory:
             dsse.sign(key, dsse.NAME_TYPE, payload) in publication.signatures for key in self._keys
         )
 
+    def signed_first(self, publication: Publication) -> bool:
+        """Whether the first signature of a publication was made with one of these keys. That is the
+        publisher's: the member key and other trackers add theirs after it."""
+        payload, first = payload_of(publication), publication.signatures[:1]
+        return payload is not None and any(
+            signature.key == key.public.id and signature == dsse.sign(key, dsse.NAME_TYPE, payload)
+            for signature in first
+            for key in self._keys
+        )
+
     def is_current(self, publication: Publication, now_s: float) -> bool:
         """Whether a name needs no new signature: it is signed by all keys, and expires late
         enough."""
         signers = {signature.key for signature in publication.signatures}
-        left_s = publication.expires_s - now_s if publication.expires_s else self._life_s
-        has_time = not self._keys or left_s > RENEWED_BELOW * self._life_s
+        left_s = publication.expires_s - now_s if publication.expires_s else self.life_s
+        has_time = not self._keys or left_s > RENEWED_BELOW * self.life_s
         return has_time and signers >= {key.public.id for key in self._keys}
 
 

@@ -21,7 +21,7 @@ from strew.discovery.announce.naming import REFERENCES_MAX
 from strew.discovery.announce.records import ArtifactFacts, Write
 from strew.errors import DatabaseAwayError
 from strew.logs import Logger
-from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.publication import Publication, is_renewal, is_withdrawn
 from strew.tracker.postgres.database import Cursor, Database, notify
 from strew.tracker.state.sqlite import SqliteState
 from strew.tracker.state.state import Overtaken, Placed
@@ -115,7 +115,8 @@ class PostgresState(SqliteState):
         with self._news_lock:
             for _, publication in names:
                 known = self.publication(publication.reference)
-                if known is None or known.version != publication.version:
+                is_new = known is None or known.version != publication.version
+                if is_new and not is_renewal(publication, known):
                     self._news.append(publication)
 
     def _compare(self) -> None:

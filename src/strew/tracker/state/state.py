@@ -10,6 +10,7 @@ import random
 import threading
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
+from itertools import chain, filterfalse, islice
 from typing import Protocol
 
 from strew.content.digest import ArtifactId
@@ -23,6 +24,7 @@ from strew.discovery.announce.records import (
     Write,
 )
 from strew.errors import DeniedError
+from strew.protocol.envelope import is_lasting
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, ReferenceText
@@ -30,6 +32,9 @@ from strew.tracker.state.leases import NodeLeases
 
 ARTIFACTS_MAX = 10_000
 """Manifests a tracker keeps. At the 100 to 200 kB of a usual one that is 2 GB on disk."""
+
+NAMED_WITHIN_S = 600.0
+"""For this time a new manifest may still get its name, so it does not give way to another."""
 
 
 Placed = tuple[int, Publication]
@@ -96,7 +101,7 @@ class MemoryState:
         with self._catalogue_lock:
             if facts.artifact in self._facts:
                 return False
-            self._make_room()
+            self._make_room(facts.added_s)
             self._keep_manifest(facts, raw)
             with self._lock:
                 self._facts[facts.artifact] = facts
@@ -232,7 +237,8 @@ class MemoryState:
         self._last_version = place
 
     def _too_many(self, given: set[ReferenceText]) -> list[Publication]:
-        """The names to drop to make room for these: those that were withdrawn first."""
+        """The names to drop to make room for these: those that were withdrawn first. Evictions and
+        the lock go last."""
         new = sum(self.names.get(reference) is None for reference in given)
         over = len(self.names) + new - REFERENCES_MAX
         if over <= 0:
@@ -240,10 +246,22 @@ class MemoryState:
         gone = [p for p in self.names.withdrawn() if p.reference not in given]
         if over > len(gone):
             raise DeniedError(f"too many versions: this tracker keeps at most {REFERENCES_MAX}")
-        return gone[:over]
+        return [*islice(chain(filterfalse(is_lasting, gone), filter(is_lasting, gone)), over)]
 
-    def _make_room(self) -> None:
-        if len(self._facts) >= ARTIFACTS_MAX and not self.prune(float("inf")):
-            raise DeniedError(
-                f"this tracker keeps {ARTIFACTS_MAX} artifacts, and all of them are in use"
-            )
+    def _make_room(self, now_s: float) -> None:
+        """At the limit, forget manifests without a name: those that no node has, or else the
+        oldest, which nodes can still send."""
+        if len(self._facts) < ARTIFACTS_MAX or self.prune(float("inf")):
+            return
+        for facts in self.artifacts():
+            if facts.added_s < now_s - NAMED_WITHIN_S and not self.names.has_artifact(
+                facts.artifact
+            ):
+                self._forget_manifests([facts.artifact])
+                with self._lock:
+                    del self._facts[facts.artifact]
+                return
+        raise DeniedError(
+            f"this tracker keeps {ARTIFACTS_MAX} artifacts, and all of them are in use",
+            hint="remove old versions with 'strew rm', or set --keep",
+        )
