@@ -5,12 +5,13 @@ from pathlib import Path
 
 import msgspec
 
-from strew.agent.observe.lifetimes import Chain, ending_signatures, ending_tokens, read_chain
+from strew.agent.observe.lifetimes import authority_ends_s, ending_signatures, ending_tokens
 from strew.api.formats.lifetimes import DAY_S
 from strew.cli.views.lifetimes import time_left
 from strew.protocol.publication import Publication
 from strew.security.access.tokens import Record, TokenRole
 from strew.security.certificates.authority import Authority
+from strew.security.certificates.pem import TlsBytes
 from strew.telemetry.steps import at_once
 from tests.discovery.announce.makers import publication
 
@@ -67,15 +68,10 @@ def test_of_several_cas_only_the_issuer_counts(tmp_path: Path) -> None:
     now = datetime.datetime.fromtimestamp(NOW_S, datetime.UTC)
     Authority.make(tmp_path / "old", "old", now - datetime.timedelta(days=3649))
     new = Authority.make(tmp_path / "new", "new", now)
-    own, both = tmp_path / "own.pem", tmp_path / "both.pem"
-    own.write_bytes(new.issue("node", (), now, 90 * DAY_S).certificate)
-    both.write_bytes(b"".join((tmp_path / f"{ca}/ca.pem").read_bytes() for ca in ("old", "new")))
+    own = new.issue("node", (), now).certificate
+    both = b"".join((tmp_path / f"{ca}/ca.pem").read_bytes() for ca in ("old", "new"))
     ends_s = new.certificate.not_valid_after_utc.timestamp()
-    chain = read_chain(own, both)
-    assert chain is not None and chain.authority_ends_s == ends_s
-    assert round(chain.life_s / DAY_S) == 90
-    assert read_chain(None, tmp_path / "new/ca.pem") == Chain(None, ends_s)
-    assert read_chain(tmp_path / "missing", both) is None
+    assert authority_ends_s(TlsBytes(both, own, b"")) == ends_s
 
 
 def test_times_are_rounded_down() -> None:

@@ -7,18 +7,16 @@ only what the caller of the current request may read.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import heapq
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from strew import clocks
 from strew.agent.fleet.known_names import KnownNames
-from strew.agent.observe.metrics import DISK_MAX_S
 from strew.agent.observe.release_metrics import NAMES_MAX
 from strew.api.formats.lifetimes import (
     HAND_MADE,
@@ -39,15 +37,16 @@ from strew.discovery.gossip import names as gossip_names
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_active_name, is_pointer
 from strew.security.access.tokens import ENDED_KEPT_S, TOKENS_MAX, Record
+from strew.security.certificates.identity import RENEW_AT_RATIO
 from strew.security.trust.signing import RENEWED_BELOW, Signatory
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
-from strew.tasks import in_detached_thread
 from strew.telemetry.steps import ROWS, Steps
 from strew.tracker.state.state import ARTIFACTS_MAX
 
 if TYPE_CHECKING:
-    from strew.agent.trust.keeper import Standing
+    from strew.agent.trust.keeper import IdentityKeeper
+    from strew.security.certificates.pem import TlsBytes
     from strew.tracker.service import Tracker
 
 OVERDUE_RATIO: Final = 7 / 24
@@ -123,42 +122,25 @@ def ending_signatures(
     return heapq.nsmallest(NAMES_MAX, found, key=lambda record: record.expires_s)
 
 
-# --- hand-made certificates ----------------------------------------------------------------------
+# --- certificates --------------------------------------------------------------------------------
 
 
-class Chain(NamedTuple):
-    """The lifetime of a hand-made certificate, and the unix time at which the first of the CAs
-    above it ends. Each is None if there is no such certificate."""
-
-    life_s: float | None = None
-    authority_ends_s: float | None = None
-
-
-def read_chain(own: Path | None, authorities: Path) -> Chain | None:
-    """Read the dates in the files of a certificate and its CAs; None if they cannot be read now.
-    A file may have several CAs, as while one is replaced: only those count that lead to `own`."""
+@lru_cache(maxsize=1)
+def authority_ends_s(pem: TlsBytes) -> float | None:
+    """Find the unix time at which the first of the CAs above a certificate ends; None if none does.
+    There may be further CAs, as while one is replaced, which do not count."""
     from cryptography import x509  # slow to import
 
-    from strew.security.certificates.parsing import UNREADABLE
+    from strew.security.certificates.authority import ALWAYS
 
-    with contextlib.suppress(OSError, *UNREADABLE):  # the keeper reports damaged files
-        paths = (own, authorities) if own is not None else (authorities,)
-        first, *others = (
-            found for path in paths for found in x509.load_pem_x509_certificates(path.read_bytes())
-        )
-        chain = [first]
-        while issuers := [
-            other for other in others if other.subject == chain[-1].issuer and other not in chain
-        ]:
-            chain.append(max(issuers, key=lambda issuer: issuer.not_valid_after_utc))
-            if chain[-1].subject == chain[-1].issuer:
-                break
-        ends_s = [certificate.not_valid_after_utc.timestamp() for certificate in chain]
-        if own is None:
-            return Chain(None, min(ends_s))
-        life_s = ends_s[0] - first.not_valid_before_utc.timestamp()
-        return Chain(life_s, min(ends_s[1:], default=None))
-    return None
+    own, *others = x509.load_pem_x509_certificates(pem.chain + b"\n" + pem.ca)
+    chain = [own]
+    while issuers := [ca for ca in others if ca.subject == chain[-1].issuer and ca not in chain]:
+        chain.append(max(issuers, key=lambda issuer: issuer.not_valid_after_utc))
+        if chain[-1].subject == chain[-1].issuer:
+            break
+    end = min((ca.not_valid_after_utc for ca in chain[1:]), default=ALWAYS[1])
+    return end.timestamp() if end < ALWAYS[1] else None
 
 
 # --- the report ----------------------------------------------------------------------------------
@@ -171,7 +153,7 @@ class Lifetimes(Collector):
     def __init__(
         self,
         settings: Settings,
-        standing: Callable[[], Standing],
+        keeper: Callable[[], IdentityKeeper],
         names: KnownNames,
         signatory: Signatory,
         tracker: Tracker | None,
@@ -180,7 +162,7 @@ class Lifetimes(Collector):
         has_tracker: Callable[[], bool],
     ) -> None:
         self._settings = settings
-        self._standing = standing
+        self._keeper = keeper
         self._names = names
         self._signatory = signatory
         self._tracker = tracker
@@ -188,10 +170,6 @@ class Lifetimes(Collector):
         self._has_tracker = has_tracker
         self.vault: Vault | None = None
         """The tokens of this process, once it has its HTTP API."""
-        self._chain = Chain()
-        self._read_for_s: float | None = None
-        """The end of the certificate that was in use when `_chain` was read."""
-        self._reading: asyncio.Future[None] | None = None
         self._signatures: list[Publication] = []
         self._searching = asyncio.Lock()
         self._search_due_s = 0.0
@@ -201,9 +179,7 @@ class Lifetimes(Collector):
         self._settings = settings
 
     async def refresh(self) -> None:
-        """Read the hand-made certificates again, and search the names unless that took long."""
-        if (reading := self._read_soon()) is not None:
-            await asyncio.wait({reading}, timeout=DISK_MAX_S)
+        """Search the names again, unless that has just been done and took long."""
         async with self._searching:
             began_s = clocks.monotonic_s()
             if self._tracker is None and self._has_tracker():
@@ -265,53 +241,45 @@ class Lifetimes(Collector):
 
     def trouble(self) -> Trouble | None:
         """What is wrong with the certificate of this process; None if nothing is."""
-        standing = self._standing()
-        if not standing.is_usable:
-            return Trouble(standing.problem or "it has no valid certificate", standing.hint, True)
-        trouble = Trouble(standing.problem, standing.hint) if standing.problem else None
-        if standing.ends_s is None:
+        ends_s, problem, hint, is_usable = self._keeper().standing()
+        trouble = Trouble(problem, hint, not is_usable) if problem else None
+        if not is_usable:
             return trouble
-        left_s = standing.ends_s - clocks.unix_s()
-        if self.hand_made_until_s():  # until then, it is no fault that no tracker renews it
-            return trouble if left_s < SOON_S else None
-        life_s = self._chain.life_s if self._settings.tls_cert is not None else SHORT_S
-        if life_s is None or left_s >= OVERDUE_RATIO * life_s:
+        if ends_s is None:  # a fleet without a tracker has no certificates
+            return trouble if self._has_tracker() else None
+        left_s, life_s = ends_s - clocks.unix_s(), self._life_s()
+        if self.hand_made_until_s():  # it is no fault that no tracker renews it
+            return None if SOON_S <= left_s <= (1 - RENEW_AT_RATIO) * life_s else trouble
+        if left_s >= OVERDUE_RATIO * life_s:
             return trouble
-        problem = "; ".join(filter(None, ("the certificate was not renewed", standing.problem)))
-        hint = standing.hint or "check that a tracker runs which issues certificates"
-        return Trouble(problem, hint, self._is_locked())
+        problem = "; ".join(filter(None, ("the certificate was not renewed", problem)))
+        return Trouble(problem, hint or "check that a tracker issues it", self._is_locked())
 
     def hand_made_until_s(self) -> int:
         """The unix time at which the certificate ends, if a person may have to replace it; else 0.
         One that lasts a week at most is taken to be renewed by a tracker or a program."""
-        ends_s, settings = self._standing().ends_s, self._settings
-        if ends_s is None or settings.tls_cert is None:
+        settings = self._settings
+        if (
+            settings.tls_cert is None
+            or settings.tls_issuer is not None
+            or self._life_s() <= SHORT_S
+        ):
             return 0
-        if ends_s != self._read_for_s:
-            self._read_soon()
-        is_lasting = (self._chain.life_s or 0.0) > SHORT_S
-        return int(ends_s) if is_lasting and settings.tls_issuer is None else 0
+        return int(self._keeper().standing().ends_s or 0)
+
+    def _life_s(self) -> float:
+        source = self._keeper().source
+        if source is None or (own := source.certificate) is None:
+            return 0.0
+        return (own.not_valid_after_utc - own.not_valid_before_utc).total_seconds()
 
     def _certificates(self) -> Iterator[tuple[str, str, float]]:
-        if (ends_s := self._standing().ends_s) is not None:
+        keeper = self._keeper()
+        if (ends_s := keeper.standing().ends_s) is not None:
             yield "certificate", HAND_MADE if self.hand_made_until_s() else RENEWS_ITSELF, ends_s
-        if self._chain.authority_ends_s is not None:
-            yield "authority", HAND_MADE, self._chain.authority_ends_s
-
-    def _read_soon(self) -> asyncio.Future[None] | None:
-        """Begin to read the hand-made files, if there are any. A tracker's own authority has no
-        end."""
-        own, issuer = self._settings.tls_cert, self._settings.tls_issuer
-        authorities = self._settings.tls_ca or (issuer / "ca.pem" if issuer is not None else None)
-        if authorities is None or not (self._reading is None or self._reading.done()):
-            return self._reading
-        ends_s = self._standing().ends_s
-
-        def read() -> None:
-            self._chain, self._read_for_s = read_chain(own, authorities) or self._chain, ends_s
-
-        self._reading = in_detached_thread(read)
-        return self._reading
+        pem = keeper.source.pem if keeper.source is not None else None
+        if pem is not None and (ends_s := authority_ends_s(pem)) is not None:
+            yield "authority", HAND_MADE, ends_s
 
     # --- names and quotas ------------------------------------------------------------------------
 

@@ -71,6 +71,7 @@ class ThisMachine:
             certified=self._protection.is_certified,
             certificate_trouble=trouble.problem[:REASON_CHARS_MAX] if trouble else "",
             hand_made_until_s=self._lifetimes.hand_made_until_s(),
+            takes_successor=True,
         )
 
     def _read_disks(self) -> None:

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Literal
 
 from strew import __version__, clocks
-from strew.agent.trust.securing import Security
+from strew.agent.trust.hand_made import HandMade
 from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.key_lookup import fleet_key
 from strew.content.reference import Address
@@ -75,6 +75,8 @@ CONNECT_TIMEOUT_S = 3.0
 
 ANSWER_WITHIN_S = 1.0
 """For processes on this machine, which answer in milliseconds."""
+
+REASON_BYTES_MAX = 2048
 
 LIBRARIES = ("aiohttp", "blake3", "cryptography", "msgspec", "pyfastcdc")
 """Libraries with compiled parts, which can be missing although pip succeeded."""
@@ -158,7 +160,7 @@ def _libraries(_: Settings) -> Iterator[Finding]:
 def _certificate(settings: Settings) -> Iterator[Finding]:
     """In profile strict, check the certificate files and whether renewal works."""
     try:
-        security = Security.from_settings(settings)
+        security = HandMade.from_settings(settings)
     except ConfigurationError as error:
         yield Finding("certificate", "failed", error.message, error.hint)
         return
@@ -361,7 +363,7 @@ def _trackers(settings: Settings) -> Iterator[Finding]:
         remedy = "give --join HOST:PORT to check a tracker"
         yield Finding("tracker", "warning", "none given", remedy)
     try:
-        security = Security.from_settings(settings)
+        security = HandMade.from_settings(settings)
     except ConfigurationError:
         return  # reported by _certificate
     for address in settings.join:
@@ -371,30 +373,56 @@ def _trackers(settings: Settings) -> Iterator[Finding]:
 def answers(settings: Settings, address: Address) -> bool:
     """Whether the process at a local address is strew."""
     try:
-        security = Security.from_settings(settings)
+        security = HandMade.from_settings(settings)
     except ConfigurationError:
         return False  # reported by _certificate
     return _tracker(address, security, ANSWER_WITHIN_S).level != "failed"
 
 
+def why_not_ready(settings: Settings, address: Address) -> str:
+    """Ask a process why it cannot take part in its fleet, which needs no credentials. Empty if it
+    can, or does not answer: other checks report that."""
+    with (
+        contextlib.suppress(ConfigurationError, OSError, http.client.HTTPException),
+        contextlib.closing(
+            _connection(address, HandMade.from_settings(settings), ANSWER_WITHIN_S)
+        ) as connection,
+    ):
+        reply = _get(connection, "/readyz")
+        if reply.status == http.client.SERVICE_UNAVAILABLE:
+            return reply.read(REASON_BYTES_MAX).decode(errors="replace")
+    return ""
+
+
+def _connection(
+    address: Address, security: HandMade | None, within_s: float
+) -> http.client.HTTPConnection:
+    if security is None:
+        return http.client.HTTPConnection(*address, timeout=within_s)
+    context = security.keyring.checking_client
+    return http.client.HTTPSConnection(*address, timeout=within_s, context=context)
+
+
+def _get(connection: http.client.HTTPConnection, path: str) -> http.client.HTTPResponse:
+    connection.request("GET", path)
+    reply = connection.getresponse()
+    if reply.status == http.client.MISDIRECTED_REQUEST:  # as in strew.api.client.proving
+        connection.close()
+        connection.request("GET", path, headers={"Host": "localhost"})
+        reply = connection.getresponse()
+    return reply
+
+
 def _tracker(
-    address: Address, security: Security | None, within_s: float = CONNECT_TIMEOUT_S
+    address: Address, security: HandMade | None, within_s: float = CONNECT_TIMEOUT_S
 ) -> Finding:
     """Whether a tracker answers over HTTP, its latency, and the difference between the clocks."""
     started_s = clocks.monotonic_s()
-    if security is None:
-        connection = http.client.HTTPConnection(*address, timeout=within_s)
-    else:
-        connection = http.client.HTTPSConnection(*address, timeout=within_s, context=security.named)
+    connection = _connection(address, security, within_s)
     try:
         connection.connect()
         connected_s = clocks.monotonic_s() - started_s
-        connection.request("GET", "/healthz")
-        reply = connection.getresponse()
-        if reply.status == http.client.MISDIRECTED_REQUEST:  # as in strew.api.client.proving
-            connection.close()
-            connection.request("GET", "/healthz", headers={"Host": "localhost"})
-            reply = connection.getresponse()
+        reply = _get(connection, "/healthz")
         status, date_text = reply.status, reply.headers.get("Date", "")
     except (OSError, http.client.HTTPException) as error:
         refused = refusal(error, str(address))

@@ -162,6 +162,8 @@ class MachineFacts(msgspec.Struct, frozen=True, kw_only=True):
     """Why it cannot get, renew or save that certificate."""
     hand_made_until_s: Count = 0
     """The unix time at which that certificate ends, if a person may have to replace it."""
+    takes_successor: bool = False
+    """Whether it can follow its fleet to a new authority, which released versions cannot."""
     plain_payload: bool = False
     """Whether it exchanges chunks unencrypted with others that do."""
     addresses: Hosts = ()
