@@ -17,6 +17,11 @@ from tests.virtual.world import World
 pytestmark = pytest.mark.virtual
 
 
+@pytest.fixture
+def world(virtual: World) -> World:
+    return virtual
+
+
 def skip(world: World, days: float) -> None:
     """Let days pass, and then some seconds in which the processes notice it."""
     for machine in {id(machine): machine for machine in world.network.machines.values()}.values():
@@ -57,21 +62,22 @@ def test_signatures_renew_themselves_after_the_first_tracker_has_died(world: Wor
     first.result("key", "new", "own.key")
     first.result("push", "secret-file", "other:1", "--sign-with=own.key")
     time.sleep(10)
-    first.stop()
     installed = (node.home / "in/secret-file").stat()
 
-    for days in (190, 170):
-        skip(world, days)
+    skip(world, 190)
+    first.stop()
+    skip(world, 170)
     status = second.result("status")
     [end] = [end for end in status["expiries"] if end["what"] == "signature"]
     assert end["name"] == "other:1" and 4 * DAY_S < end["left_s"] < 5 * DAY_S
     assert "the signature of other:1 ends in 4 days; push" in text_of(second, "status")
-    skip(world, 30)
+    skip(world, 200)
 
     assert (node.home / "hooks").read_text().split() == ["1", "2"]
     now = (node.home / "in/secret-file").stat()
     assert (now.st_ino, now.st_mtime_ns) == (installed.st_ino, installed.st_mtime_ns)
     new = with_key(world, "new", STREW_AT=at)
+    new.machine.epoch_s = second.machine.epoch_s
     new.result("get", "secret-app:1", "-o", "old")
     assert new.run("get", "other:1", "-o", "other").code == 4
     new.start("node", *follow)
@@ -87,18 +93,20 @@ def test_tokens_and_their_uses_are_announced_and_a_scope_hides_their_names(world
     everything, narrow = (first.token("read", f"--scope={scope}") for scope in ("*", "app:*"))
     for name in ("a", "b"):
         Host(world, name, STREW_JOIN_TOKEN=image).join()
+    assert "token secret-image has had 2 of 2 uses" in text_of(first, "status")
+    assert [level for level, _ in findings(first, "quota")] == ["warning"]
+    assert scraped(first, everything).value("strew_quota_used_ratio", what="uses") == 1
+    first.token("join", "--name=secret-image", "--uses=2", "--for=90d")
+    assert not scraped(first, everything).fires("StrewQuotaNearlySpent")
     skip(world, 23)
 
     said = text_of(first, "status")
     assert "token secret-ci ends in 6 days; make a new one" in said
-    assert "token secret-image has had 2 of 2 uses" in said
     assert "job" not in said and "certificate" not in said
     assert findings(first, "lifetime") == [("warning", f"{FIRST}: token secret-ci ends in 6 days")]
-    assert [level for level, _ in findings(first, "quota")] == ["warning"]
     metrics = scraped(first, everything)
     assert 6 * DAY_S < metrics.value("strew_expiry_seconds", name=ci[:16]) < 7 * DAY_S
-    assert metrics.value("strew_quota_used_ratio", what="uses") == 1
-    assert metrics.value("strew_quota_used_ratio", what="tokens") == 0.004
+    assert metrics.value("strew_quota_used_ratio", what="tokens") == 0.005
     assert metrics.value("strew_certificate_trouble") == 0
     own = scraped(first, narrow).samples("strew_expiry_seconds", what="token")
     assert [labels["name"] for labels, _ in own] == [narrow[:16]]
@@ -108,7 +116,6 @@ def test_tokens_and_their_uses_are_announced_and_a_scope_hides_their_names(world
             assert "secret-" not in get(path, token, authority)[1]
 
     first.token("publish", "--name=secret-ci", "--for=90d")
-    first.token("join", "--name=secret-image", "--uses=2", "--for=90d")
     assert "secret-" not in text_of(first, "status")
 
 
@@ -136,7 +143,8 @@ def test_a_machine_that_cannot_take_part_says_why(world: World) -> None:
     assert "no strew process" not in str(findings(early, "sharing"))
     [(level, detail)] = findings(evicted, "ready")
     assert level == "failed" and "evicted" in detail
-    assert "0.1.0" not in text_of(first, "status")
+    said = text_of(first, "status")
+    assert "unknown" not in said and "on 1 machine (early): the clock of this machine" in said, said
     early.machine.epoch_s += 40 * DAY_S
     until(lambda: ready(early)[0] == 200, "the node to be back after its clock was set")
 
