@@ -17,7 +17,7 @@ import base64
 import hashlib
 import hmac
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import Annotated, Final, Literal
 
@@ -78,7 +78,8 @@ JOIN_LIFE_MAX_S = 7 * DAY_S
 last as long as other tokens, because it is built into their image."""
 
 TOKENS_MAX = 1000
-"""Maximum number of valid tokens; more is a mistake in a script."""
+"""Maximum number of valid tokens; more is a mistake in a script. Those of the owners of data
+folders do not count, because trackers that were replaced leave theirs in a database."""
 
 ENDED_MAX = 1000
 """Records of ended tokens that are kept, each about 250 bytes. The whole file is written at each
@@ -154,18 +155,34 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     used_from: Annotated[str, msgspec.Meta(max_length=64)] = ""
     pinned: bool = False
     """Whether it has a pin. Tokens of older releases have none."""
+    owner: Annotated[str, msgspec.Meta(max_length=32)] = ""
+    """The id of the process that has it in `admin.token`; empty with older releases."""
     tracker: bool = False
     """Whether a join token lets in trackers, which get all secrets of the fleet."""
     ephemeral: bool = False
     """Whether a join token lets in instances of an image, which are not expected back."""
 
+    @property
+    def is_owners(self) -> bool:
+        """Whether it was made for the owner of a data folder. No other token lasts for ever."""
+        return self.role == "admin" and not (self.expires_s or self.made_by)
+
     def merged(self, other: Record | None) -> Record:
-        """This record, with the revocation and the uses that another one of its token has."""
-        if other is None or other.verifier != self.verifier:
+        """This record, with what another one of its token has besides: that the token has ended or
+        was used since, and the fields that an earlier release has dropped. No field that is set
+        ever returns to its default."""
+        if other is None or other == self or other.verifier != self.verifier:
             return self
-        is_used_more = (other.joined, bool(other.used_s)) > (self.joined, bool(self.used_s))
-        revoked_s = self.revoked_s or other.revoked_s
-        return msgspec.structs.replace(other if is_used_more else self, revoked_s=revoked_s)
+        fields = {
+            field.name: getattr(other, field.name)
+            for field in msgspec.structs.fields(Record)
+            if getattr(self, field.name) == field.default
+        }
+        if other.joined > self.joined:
+            fields["joined"] = other.joined
+            if not self.used_s:
+                fields["used_from"] = other.used_from
+        return msgspec.structs.replace(self, **fields)
 
     def state(self, now: float) -> Literal["live", "used", "revoked", "expired"]:
         """Whether it is valid, or why not."""
@@ -178,6 +195,37 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def ended_s(self, now: float) -> float:
         """When it became invalid; `now` if it is valid."""
         return self.revoked_s or self.used_s or (self.expires_s if self.expires_s else now)
+
+
+FIELD_VERSIONS: Final[dict[str, int]] = {
+    **dict.fromkeys(("id", "role", "verifier", "made_s", "expires_s", "scope"), 1),
+    **dict.fromkeys(("revoked_s", "used_s", "used_from"), 1),
+    "made_by": 2,
+    **dict.fromkeys(("name", "uses", "joined", "tracker", "ephemeral"), 3),
+    "pinned": 1,
+    "owner": 1,
+}
+"""For each field of Record, the lowest version of the tokens' file whose readers all keep it. A
+release drops the fields that it does not know, and refuses a file of a higher version. strew 0.1.0
+reads version 1, and the builds up to 567ffc8b read version 2.
+
+Every new fleet has `pinned` and `owner`, and these two may be dropped. Without `pinned` a token
+works as before, and only `strew lock` asks to replace it. The next start restores `owner`."""
+
+_LATER_FIELDS: Final = tuple(
+    (field.name, field.default, FIELD_VERSIONS[field.name])
+    for field in msgspec.structs.fields(Record)
+    if FIELD_VERSIONS[field.name] > 1
+)
+
+_NEWEST_VERSION: Final = max(FIELD_VERSIONS.values())
+
+
+def _version_of(record: Record) -> int:
+    """The lowest version whose readers keep and obey all of a record. strew 0.1.0 ignores the scope
+    of a read token."""
+    used = [version for name, unset, version in _LATER_FIELDS if getattr(record, name) != unset]
+    return max([2 if record.role == "read" and record.scope else 1, *used])
 
 
 def is_token(text: str) -> bool:
@@ -231,7 +279,7 @@ def _check_for_tracker(role: TokenRole, maker: Record | None) -> None:
     whose holder can read all that anyway, lets one in."""
     if role != "join":
         raise UsageError("only a join token can be for a tracker", hint="use --role join")
-    if maker is not None and (maker.expires_s or maker.made_by):
+    if maker is not None and not maker.is_owners:
         raise DeniedError(
             "an admin token cannot let in a tracker, which gets all secrets of the fleet",
             hint="run this on a tracker's machine, without --token",
@@ -270,6 +318,19 @@ class Tokens:
     def record(self, token_id: str) -> Record | None:
         """The record of a token."""
         return self._records.get(token_id)
+
+    def version(self, now: float) -> int:
+        """The lowest version of the file from which no release drops a field that is in use. In use
+        are the valid tokens, and those that they were made with, which can still revoke them. Other
+        tokens stay invalid without their fields."""
+        version, makers = 1, set()
+        for record in reversed(self.records()):  # a token comes before its maker
+            if record.id in makers or record.state(now) == "live":
+                makers.add(record.made_by)
+                version = max(version, _version_of(record))
+                if version == _NEWEST_VERSION:
+                    break
+        return version
 
     # --- making ----------------------------------------------------------------------------------
 
@@ -319,8 +380,11 @@ class Tokens:
             )
         if tracker:
             _check_for_tracker(role, maker)
-        self.forget(now)
-        live = sum(record.state(now) == "live" for record in self._records.values())
+        if is_owners:  # nobody has asked for it, and the clock may be wrong
+            self._trim(now)
+        else:
+            self.forget(now)
+        live = sum(each.state(now) == "live" and not each.is_owners for each in self.records())
         if live >= TOKENS_MAX and not is_owners:
             raise DeniedError(
                 f"the limit of {TOKENS_MAX} valid tokens is reached",
@@ -347,6 +411,10 @@ class Tokens:
         )
         self._records[token_id] = record
         return record, text
+
+    def own(self, token_id: str, owner: str) -> None:
+        """Record which process has a token in its `admin.token`."""
+        self._records[token_id] = msgspec.structs.replace(self._records[token_id], owner=owner)
 
     # --- checking --------------------------------------------------------------------------------
 
@@ -418,19 +486,22 @@ class Tokens:
         self._records[token_id] = msgspec.structs.replace(record, joined=joined, used_s=used_s)
         return []
 
-    def merge(self, others: Iterable[Record], spent: Mapping[str, Spent], now: float) -> list[str]:
+    def merge(self, others: Sequence[Record], spent: Mapping[str, Spent], now: float) -> list[str]:
         """Take over the tokens of another tracker, and what has happened to them there. Returns the
         ids that this revokes. `spent` is what the fleet knows of them: the other tracker may have
         been off since before a revocation that is no longer listed here."""
-        revoked = []
+        revoked, makers = [], {other.made_by for other in others}
         for other in others:
             known = self._records.get(other.id)
+            is_old = now - other.ended_s(now) > ENDED_KEPT_S and other.id not in makers
+            if known is None and is_old:
+                continue
             self._records[other.id] = known.merged(other) if known is not None else other
             if known is None and other.state(now) == "live" and other.id in spent:
                 self.spend(other.id, spent[other.id], now, now)
             elif known is not None and other.revoked_s and not known.revoked_s:
                 revoked.append(other.id)
-        self.forget(now)
+        self._trim(now)
         return revoked
 
     def forget(self, now: float) -> None:
