@@ -9,6 +9,7 @@ import pytest
 
 from strew.api.formats.lifetimes import DAY_S
 from strew.security.certificates.own import files_in
+from strew.security.key_files import publisher_key
 from tests.cli.processes import until
 from tests.fleets.checkers.views_asking import Metrics
 from tests.test_locking import FIRST, Host, get, with_key
@@ -116,7 +117,7 @@ def test_tokens_and_their_uses_are_announced_and_a_scope_hides_their_names(world
             assert "secret-" not in get(path, token, authority)[1]
 
     first.token("publish", "--name=secret-ci", "--for=90d")
-    assert "secret-" not in text_of(first, "status")
+    assert "token" not in text_of(first, "status")
 
 
 def test_a_machine_that_cannot_take_part_says_why(world: World) -> None:
@@ -171,16 +172,24 @@ def test_a_tracker_with_a_full_disk_is_ready_and_announces_its_trouble(world: Wo
 
 
 def test_a_hand_made_certificate_and_its_ca_are_announced(world: World) -> None:
-    first = with_key(world, "first")
+    first, node = with_key(world, "first"), with_key(world, "node")
     first.result("key", "ca", "ca")
-    first.machine.skip(3625 * DAY_S)
-    first.result("key", "issue", "own", "--ca=ca", f"--host={first.machine.host}", "--for=20d")
-    first.env |= {"STREW_PROFILE": "strict", "STREW_TLS_CA": "ca/ca.pem"}
-    first.env |= {"STREW_TLS_CERT": "own.pem", "STREW_TLS_KEY": "own.key"}
+    skip(world, 3625)
+    for host, name, days in ((first, "first", 20), (node, "node", 24)):
+        flags = ("--ca=ca", f"--host={host.machine.host}", f"--for={days}d")
+        first.result("key", "issue", name, *flags)
+        files = {"CA": "ca/ca.pem", "CERT": f"{name}.pem", "KEY": f"{name}.key"}
+        host.env |= {f"STREW_TLS_{key}": str(first.home / file) for key, file in files.items()}
+        host.env["STREW_PROFILE"] = "strict"
     first.start("serve")
-    first.machine.skip(14 * DAY_S)
-    time.sleep(60)
+    node.join(f"--trust={publisher_key(first.data).public.text}")
+    skip(world, 14)
     said = text_of(first, "status")
-    assert "hand-made certificate on 1 machine (first): ends in 5 days" in said
+    assert "hand-made certificate on 2 machines (first, node): the first ends in 5 days" in said
     assert "the hand-made authority ends in 10 days" in said
     assert [level for level, _ in findings(first, "lifetime")] == ["warning", "ok"]
+
+    first.result("evict", "node")
+    time.sleep(10)
+    assert [level for level, _ in findings(node, "ready")] == ["failed", "failed"]
+    assert "evicted from its fleet" in "".join(node.service.stderr.lines)

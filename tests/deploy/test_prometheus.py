@@ -9,6 +9,7 @@ import re
 import shutil
 import signal
 import subprocess
+import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -17,6 +18,8 @@ from typing import NamedTuple
 import pytest
 
 from strew.content.reference import parse_address
+from strew.security.access.tokens import DAY_S
+from strew.security.vault import Vault
 from tests.agent.test_metrics import TABLE
 from tests.cli.processes import until
 from tests.deploy.scraping import DEPLOY, Prometheus
@@ -61,6 +64,9 @@ INSTANCES = {
     "StrewTransferStalled": "stuck",
     "StrewTransferPaused": "small",
     "StrewDiskLow": "small",
+    "StrewEndsSoon": "serve",
+    "StrewCertificateTrouble": "failing",
+    "StrewQuotaNearlySpent": "serve",
     "StrewVerifyFailures": "n2",
     "StrewPeersBanned": "n3",
     "StrewOriginSendsTooMuch": "serve",
@@ -102,7 +108,9 @@ class Harmed(NamedTuple):
 @pytest.fixture(scope="module")
 def harmed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harmed]:
     folder = tmp_path_factory.mktemp("fleet")
-    with Fleet(folder) as fleet:
+    fleet = Fleet(folder)
+    make_old_tokens(folder / "home/.local/share/strew/serve")
+    with fleet:
         disk = SmallDisk(folder / "small", SIZE_BYTES // 2)
         fleet.node("small", "--follow", "other:*", wrapped=disk.wrapped)
         fleet.node("failing", "--follow", "other:*", "--run", "false")
@@ -122,11 +130,24 @@ def harmed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harmed]:
                 yield Harmed(fleet, prometheus)
 
 
+def make_old_tokens(data: Path) -> None:
+    """Give a tracker a token that ends tomorrow, and has one of its ten uses left."""
+    vault = Vault(data, lambda: time.time() - 29 * DAY_S)
+    token, _ = vault.make("join", name="image", uses=10, life_s=30 * DAY_S)
+    for _ in range(9):
+        vault.use(token.id, "127.0.0.1")
+
+
 def harm(fleet: Fleet, disk: SmallDisk, artifact: str, prometheus: Prometheus) -> None:
     """Cause what the alerts are about."""
     machines = fleet.machines
     origin = ["127.0.0.1", parse_address(fleet.at).port]
     fill(disk.inside(machines["small"]) / "filling")
+    own = until(lambda: next(machines["failing"].data.glob("tls/own.pem"), None), "a certificate")
+    machines["failing"].signal(signal.SIGSTOP)  # else it may save the file again in between
+    own.unlink()
+    own.mkdir()
+    machines["failing"].signal(signal.SIGCONT)
     only = {"artifact": artifact, "only_sources": True}
     machines["stuck"].api.post("transfers", only)
     for name in SHARERS:

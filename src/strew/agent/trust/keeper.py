@@ -154,6 +154,9 @@ class IdentityKeeper:
         if own is None or self._presented is None:
             hint = "start it with a join token: 'strew token new --role join'"
             return refusal or DeniedError("this machine has no certificate", hint=hint)
+        if self._protection.evictions.rejects(own):
+            hint = "it needs a new certificate, or a new join token"
+            return DeniedError("this machine was evicted from its fleet", hint=hint)
         if is_valid(own, clocks.utc_now()):
             return None
         if refusal is None or clocks.utc_now() < own.not_valid_before_utc:

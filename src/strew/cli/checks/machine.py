@@ -31,7 +31,7 @@ from strew.agent.trust.hand_made import HandMade
 from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.key_lookup import fleet_key
 from strew.content.reference import Address
-from strew.errors import ConfigurationError
+from strew.errors import ConfigurationError, DeniedError
 from strew.net.hosts import ONLY_IPV4, misses_ipv6
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY
 from strew.security.certificates.refusals import refusal
@@ -381,14 +381,24 @@ def answers(settings: Settings, address: Address) -> bool:
 
 def why_not_ready(settings: Settings, address: Address) -> str:
     """Ask a process why it cannot take part in its fleet, which needs no credentials. Empty if it
-    can, or does not answer: other checks report that."""
+    can, or does not answer: other checks report that. Raises DeniedError if it drops the hand-made
+    certificate of these settings."""
     with (
         contextlib.suppress(ConfigurationError, OSError, http.client.HTTPException),
         contextlib.closing(
             _connection(address, HandMade.from_settings(settings), ANSWER_WITHIN_S)
         ) as connection,
     ):
-        reply = _get(connection, "/readyz")
+        connection.connect()
+        try:
+            reply = _get(connection, "/readyz")
+        except ConnectionError:
+            if settings.tls_cert is None:
+                raise
+            raise DeniedError(
+                f"{address} closes the connection after the TLS handshake",
+                hint="the certificate in tls-cert may have been evicted: issue a new one",
+            ) from None
         if reply.status == http.client.SERVICE_UNAVAILABLE:
             return reply.read(REASON_BYTES_MAX).decode(errors="replace")
     return ""

@@ -124,7 +124,10 @@ async def _check_process(settings: Settings, address: Address) -> list[Finding]:
     """The findings for the process at `address`, also if it is shut out of its fleet and so cannot
     tell its state; none if there is no process."""
     findings = await _check_transfer(settings, address)
-    reason = await in_detached_thread(why_not_ready, settings, address)
+    try:
+        reason = await in_detached_thread(why_not_ready, settings, address)
+    except DeniedError as error:
+        return [Finding("ready", "failed", error.message, error.hint), *findings]
     if not reason:
         return findings
     cause, details, hint = [*map(one_line, reason.splitlines()), "", ""][:3]
