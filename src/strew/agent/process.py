@@ -446,7 +446,7 @@ class Process:
             settings, rates, self.port, pacer, self._site, watch, self.fallbacks
         )
         self._connect_reports()
-        self.trackers = Trackers(
+        self.trackers: Trackers = Trackers(
             structs.replace(settings, follow=self._follows),
             self.driver,
             self.clients,
