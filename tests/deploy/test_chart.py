@@ -192,7 +192,7 @@ def test_the_key_is_the_given_one_or_a_secret_of_the_users_or_made_in_the_cluste
     assert plain == rendered() and ("Job", "strew-key") in plain
     assert ("Secret", "strew") not in plain
     theirs = rendered({"fleetKey": {"existingSecret": "theirs"}})
-    assert not [kind for kind, _ in theirs if kind in ("Secret", "Job")]
+    assert [name for kind, name in theirs if kind in ("Secret", "Job")] == ["strew-join"]
     for workload in (theirs["DaemonSet", "strew-node"], theirs["StatefulSet", "strew-serve"]):
         assert '"secret": {"name": "theirs"' in json.dumps(workload)
 
@@ -336,7 +336,20 @@ def test_only_the_trackers_of_a_locked_fleet_may_write_its_join_token() -> None:
     serve, node = pods({"locked": True})
     (subject,) = rendered({"locked": True})["RoleBinding", "strew-join"]["subjects"]
     assert subject["name"] == serve["serviceAccountName"] != node["serviceAccountName"]
-    (endpoint,) = rendered(EVERYTHING)["ServiceMonitor", "strew"]["spec"]["endpoints"]
+
+
+def test_no_way_into_the_fleet_depends_on_the_value_locked() -> None:
+    """The fleet stays locked if that value is reverted."""
+    values = EVERYTHING | {"zones": {"label": ""}}
+    locked, reverted = (rendered(values | {"locked": value}) for value in (True, False))
+    assert locked.keys() - reverted.keys() == {("ServiceAccount", "strew-serve")}
+    changed = {name for name in reverted if locked[name] != reverted[name]}
+    assert changed == {("StatefulSet", "strew-serve"), ("RoleBinding", "strew-join")}
+    serve = reverted["StatefulSet", "strew-serve"]["spec"]["template"]["spec"]
+    (subject,) = reverted["RoleBinding", "strew-join"]["subjects"]
+    assert subject["name"] == serve["serviceAccountName"] == "strew", "it may have roles of a cloud"
+    assert serve["automountServiceAccountToken"]
+    (endpoint,) = reverted["ServiceMonitor", "strew"]["spec"]["endpoints"]
     assert (endpoint["scheme"], endpoint["tlsConfig"]["serverName"]) == ("https", NODE_HOST)
 
 
@@ -358,7 +371,7 @@ def test_a_new_pod_leaves_the_modes_on_the_volume_alone() -> None:
 
 
 def test_temporary_files_of_serve_are_on_its_volume() -> None:
-    (container,) = pods({})[0]["containers"]
+    container = pods({})[0]["containers"][0]
     (folder,) = [entry["value"] for entry in container["env"] if entry["name"] == "TMPDIR"]
     assert {"name": "data", "mountPath": folder} in container["volumeMounts"]
 

@@ -42,7 +42,7 @@ def test_the_role_does_not_take_its_own_results_for_unknown_variables() -> None:
 
 
 WRONG = {
-    "no-serve": ({"strew_serve_group": "missing"}, "must have exactly one machine"),
+    "no-serve": ({"strew_serve_group": "missing"}, "must have at least one machine"),
     "mixed": ({"strew_profile": "strict"}, "the same on all machines"),
     "no-key": ({"strew_repository": "http://packages.example.org"}, "Set strew_repository_key"),
     "no-list": ({"strew_hook_may": "reload app"}, "strew_hook_may must be a list"),

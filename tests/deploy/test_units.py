@@ -85,7 +85,8 @@ class Service:
 
     def __init__(self, root: Path, role: str, **settings: str) -> None:
         self.root = root
-        self.log = root.with_name(f"{root.name}.log")
+        self.log = root.with_name(f"{root.name}-{role}.log")
+        self._notify = self.log.with_suffix(".notify")
         self.data = root / f"var/lib/strew-{role}/data"
         self._role = role
         for name in ("etc/strew/tls", "var/lib", "srv"):
@@ -98,7 +99,7 @@ class Service:
 
     def __enter__(self) -> Self:
         """Returns once the service has told systemd that it is ready."""
-        address = self.root.with_name(f"{self.root.name}.notify")
+        address = self._notify
         unit = UNITS / f"strew-{self._role}.service"
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
             notify.bind(str(address))
@@ -130,8 +131,7 @@ class Service:
         """Add a line to the settings, and run what `systemctl reload` runs. Returns its code."""
         with (self.root / f"etc/strew/{self._role}.toml").open("a") as file:
             file.write(f"{line}\n")
-        address = self.root.with_name(f"{self.root.name}.notify")
-        env = {"PATH": os.environ["PATH"], "NOTIFY_SOCKET": str(address)}
+        env = {"PATH": os.environ["PATH"], "NOTIFY_SOCKET": str(self._notify)}
         return subprocess.call([*self.process.args, "ExecReload"], env=env, timeout=90)
 
     def stop(self) -> int:
@@ -225,11 +225,15 @@ def test_a_reload_fails_only_if_the_settings_are_wrong(role: str, machines: Path
 
 @pytest.mark.faults
 def test_a_node_joins_by_token_and_installs_for_a_group(machines: Path, tmp_path: Path) -> None:
+    """It runs beside the tracker, whose secrets its hook cannot read."""
     with Service(machines / "a", "serve") as serve:
         admin = Admin(serve, tmp_path)
         token = admin("token", "new", "--role", "join", "--token", admin.admin_token)["token"]
         settings = {"follow": "site:*", "into": "/srv/www", "join_token": token}
-        node = Service(machines / "b", "node", join=serve.address, **settings)
+        key, own = "/var/lib/strew-serve/data/authority.key", "/etc/strew/node.toml"
+        paths = f"{own} /etc/strew/serve.toml {key} /proc/{serve.process.pid}/root{key}"
+        settings["run"] = f"sh -c 'grep -ls . {paths} > /srv/www/readable; true'"
+        node = Service(serve.root, "node", join=serve.address, **settings)
         into = node.give_to_service("srv/www", GROUP, 0o2750)
         with node:
             for version in ("1", "2"):
@@ -242,6 +246,9 @@ def test_a_node_joins_by_token_and_installs_for_a_group(machines: Path, tmp_path
                 assert installed.parent.stat().st_mode & stat.S_ISGID
             assert node.is_readable(installed, GROUP)
             assert not node.is_readable(installed, STRANGER)
+            assert (serve.data / "authority.key").exists()
+            until(lambda: (into / "readable").read_text() == f"{own}\n", "the hook's list")
+            assert node.reload("keep = 3") == 0
 
 
 @pytest.mark.faults

@@ -9,6 +9,7 @@ goes untested.
 
 import ctypes
 import errno
+import grp
 import os
 import platform
 import pwd
@@ -94,12 +95,14 @@ def main(unit_path: Path, root: Path, log: Path, directive: str = "ExecStart") -
         if file.exists() or not name.startswith("-"):
             variables |= dict(line.partition("=")[::2] for line in file.read_text().splitlines())
     user = pwd.getpwnam(unit.value("User"))
+    group = int(unit.value("Group", str(user.pw_gid)))
+    further = [grp.getgrnam(name).gr_gid for name in unit.value("SupplementaryGroups").split()]
     variables |= {"HOME": user.pw_dir, "USER": user.pw_name, "LOGNAME": user.pw_name}
     for name in unit.value("StateDirectory").split():
         folder = Path(STATE, name)
         folder.mkdir(parents=True, exist_ok=True)
         folder.chmod(int(unit.value("StateDirectoryMode", "0755"), 8))
-        os.chown(folder, user.pw_uid, user.pw_gid)
+        os.chown(folder, user.pw_uid, group)
     if credentials(unit, user.pw_uid):
         variables["CREDENTIALS_DIRECTORY"] = CREDENTIALS
     os.chdir(unit.value("WorkingDirectory", "/"))
@@ -110,8 +113,8 @@ def main(unit_path: Path, root: Path, log: Path, directive: str = "ExecStart") -
     assert unit.value("CapabilityBoundingSet") == "" and unit.is_set("NoNewPrivileges")
     for capability in range(CAPABILITIES_MAX):
         libc.prctl(PR_CAPBSET_DROP, capability, 0, 0, 0)
-    os.initgroups(user.pw_name, user.pw_gid)
-    os.setgid(user.pw_gid)
+    os.setgroups([*os.getgrouplist(user.pw_name, group), *further])
+    os.setgid(group)
     os.setuid(user.pw_uid)
     assert libc.prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0
     assert not unit.unread(), f"directives that are not tested: {unit.unread()}"
@@ -216,6 +219,13 @@ def mounts(unit: Unit, root: Path) -> None:
             bind(place, place)
     for name in read_only[unit.value("ProtectSystem")]:
         mount("-o", "remount,bind,ro", root / name)
+    (nothing := root / "run/inaccessible").touch(0)
+    for path in " ".join(unit.values("InaccessiblePaths")).split():
+        place = root / path.removeprefix("-").lstrip("/")
+        if place.is_dir():
+            mount("-t", "tmpfs", "-o", "ro,mode=000", "tmpfs", place)
+        elif place.exists() or not path.startswith("-"):
+            mount("--bind", nothing, place)
 
 
 # --- system calls -----------------------------------------------------------------------------

@@ -1,7 +1,7 @@
 # The variables of the role. docs/fleet.md has a whole example. Other names that begin with strew_
 # are refused.
 
-# Inventory groups: the one machine that runs `strew serve`, and those that run a node.
+# Inventory groups: the machines that run `strew serve`, and those that run a node.
 strew_serve_group: strew_serve
 strew_node_group: strew_nodes
 
@@ -22,8 +22,8 @@ strew_installer: "{{ 'apt' if ansible_facts.pkg_mgr == 'apt' else 'dnf' }}"
 # Empty keeps the installed version. Otherwise `latest`, or a version and its release: 0.2.0-1.
 strew_version: ""
 
-# shared-key (also called lab) or strict, the same on all machines. With strict, the nodes get join
-# tokens, and the role locks the fleet, which cannot be undone.
+# shared-key (also called lab) or strict, the same on all machines. With strict, the role locks
+# the fleet, which cannot be undone.
 strew_profile: shared-key
 
 # Address or host name at which the other machines reach this one.

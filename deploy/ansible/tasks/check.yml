@@ -52,8 +52,8 @@
     label: "{{ item.variable }}"
   loop:
     - variable: strew_serve_group
-      holds: "{{ groups[strew_serve_group] | default([]) | length == 1 }}"
-      otherwise: The group {{ strew_serve_group }} must have exactly one machine.
+      holds: "{{ groups[strew_serve_group] | default([]) | length > 0 }}"
+      otherwise: The group {{ strew_serve_group }} must have at least one machine.
     - variable: strew_profile
       holds: >-
         {{ strew_profile in ['shared-key', 'lab', 'strict'] and strew_profile ==

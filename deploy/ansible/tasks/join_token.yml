@@ -1,16 +1,6 @@
-# Gives a join token to each node that needs a certificate: a new one, or one whose zone changes. A
-# node that has the fleet key gets its certificate by itself, until the fleet is locked. One token
-# serves all these machines, which use it up.
-
-- name: Look at what the node has
-  ansible.builtin.shell: |
-    test ! -e {{ strew_node_data }}/{{ strew_certificate_file }} || echo certificate
-    test ! -s /etc/strew/fleet.key || echo key
-    test ! -e {{ strew_token_file }} || echo token
-    grep -s '^zone = ' /etc/strew/node.toml || true
-  register: strew_node_has
-  changed_when: false
-  check_mode: false
+# Gives a join token to each node that needs a certificate: a new one, one of another fleet, or one
+# whose zone changes. A node that has the fleet key gets its certificate by itself, until the fleet
+# is locked. One token serves all these machines, which use it up.
 
 - name: Note whether the node needs a join token
   vars:
@@ -20,6 +10,7 @@
   ansible.builtin.set_fact:
     strew_needs_token: >-
       {{ has | select('match', 'zone') | list != zone_lines
+         or has | select('match', 'fleet ') | difference(strew_way.stdout_lines) | length > 0
          or not ('certificate' in has or ('key' in has and not strew_is_locked)) }}
 
 - name: Make a join token

@@ -6,18 +6,51 @@
 - name: Leave the nodes alone if serve fails
   any_errors_fatal: true
   block:
-    - name: Set up serve
-      ansible.builtin.include_tasks: serve.yml
-      when: strew_serve_group in group_names
+    # Also if the run is limited to some nodes.
+    - name: Find the addresses of the trackers
+      ansible.builtin.setup:
+        gather_subset: ["!all", network]
+      delegate_to: "{{ item }}"
+      delegate_facts: true
+      loop: "{{ groups[strew_serve_group] }}"
+      run_once: true
+      when: hostvars[item].ansible_facts.default_ipv4 is not defined
 
-# Also if the run is limited to some nodes.
-- name: Find the address of serve
-  ansible.builtin.setup:
-    gather_subset: ["!all", network]
-  delegate_to: "{{ strew_serve_host }}"
-  delegate_facts: true
-  run_once: true
-  when: hostvars[strew_serve_host].ansible_facts.default_ipv4 is not defined
+    - name: Find the trackers that have a fleet
+      ansible.builtin.stat:
+        path: "{{ strew_serve_data }}/fleet.key"
+      delegate_to: "{{ item }}"
+      loop: "{{ groups[strew_serve_group] }}"
+      run_once: true
+      register: strew_tracker_keys
+
+    - name: Check that the trackers have one fleet
+      ansible.builtin.assert:
+        that: >-
+          strew_tracker_keys.results | selectattr('stat.exists') | map(attribute='stat.checksum')
+          | unique | list | length < 2
+        fail_msg: >-
+          The trackers {{ strew_in_fleet | join(', ') }} have different fleet keys. Stop strew-serve
+          on the one that is to join the others, and move {{ strew_serve_data }} away.
+        quiet: true
+
+    - name: Set up the first tracker
+      ansible.builtin.include_tasks: serve.yml
+      vars:
+        strew_founds: "{{ not strew_in_fleet }}"
+      when: inventory_hostname == strew_serve_host
+
+    - name: Set up the further trackers
+      ansible.builtin.include_tasks: serve.yml
+      vars:
+        strew_founds: false
+      when: strew_serve_group in group_names and inventory_hostname != strew_serve_host
+
+    - name: Have the founder of a new fleet join the other trackers
+      ansible.builtin.include_tasks: serve.yml
+      vars:
+        strew_founds: false
+      when: inventory_hostname == strew_serve_host and strew_has_several_trackers and not strew_in_fleet
 
 - name: Read the public key of serve
   ansible.builtin.command: strew key show --data {{ strew_serve_data }} --json
@@ -45,4 +78,4 @@
   retries: 5
   delay: 3
   changed_when: true
-  when: strew_enrols and not strew_is_locked and strew_is_last_batch
+  when: strew_is_strict and strew_enrols and not strew_is_locked and strew_is_last_batch

@@ -38,8 +38,19 @@
   changed_when: false
   when: strew_node_settings.into is defined
 
+- name: Look at what the node has
+  ansible.builtin.shell: |
+    test ! -e {{ strew_node_data }}/{{ strew_certificate_file }} || echo certificate
+    test ! -s /etc/strew/fleet.key || echo key
+    test ! -e {{ strew_token_file }} || echo token
+    grep -s '^zone = ' /etc/strew/node.toml || true
+    set -- {{ strew_node_data }}; {{ strew_print_fleet }}
+  register: strew_node_has
+  changed_when: false
+  check_mode: false
+
 - name: Let the node in
-  ansible.builtin.include_tasks: "{{ 'join_token' if strew_enrols else 'fleet_key' }}.yml"
+  ansible.builtin.include_tasks: "{{ 'join_token' if strew_by_token else 'fleet_key' }}.yml"
 
 - name: Run the node
   ansible.builtin.include_tasks: process.yml
@@ -48,4 +59,7 @@
     strew_wanted: >-
       {{ strew_derived_for_both
          | combine(strew_derived_for_node, strew_node_settings, strew_trusted) }}
-    strew_has_new_key: "{{ strew_secret_file is changed }}"
+    # The unit hides the folder of a tracker only if that exists when the node starts.
+    strew_must_restart: >-
+      {{ strew_secret_file is changed
+         or (strew_serve_group in group_names and inventory_hostname not in strew_in_fleet) }}

@@ -36,5 +36,5 @@
         name: strew-{{ strew_process }}
         enabled: true
         state: >-
-          {{ 'restarted' if strew_has_new_key or strew_changed_keys | difference(strew_reloadable)
+          {{ 'restarted' if strew_must_restart or strew_changed_keys | difference(strew_reloadable)
              else 'reloaded' if strew_changed_keys else 'started' }}

@@ -6,7 +6,9 @@
     if test -e {{ strew_tls }}/ca/ca.pem || ! strew lock --help 2>/dev/null | grep -q -e --dry-run
     then echo hand-made
     fi
+    if strew token new --help 2>/dev/null | grep -q -e --tracker; then echo trackers-join; fi
     cat {{ strew_serve_data }}/{{ strew_state_file }} 2>/dev/null || true
+    set -- {{ strew_serve_data }}; {{ strew_print_fleet }}
   delegate_to: "{{ strew_serve_host }}"
   run_once: true
   register: strew_way
@@ -17,4 +19,12 @@
   ansible.builtin.assert:
     that: strew_is_strict or not strew_is_locked
     fail_msg: The fleet is locked, which cannot be undone. Set strew_profile to strict.
+    quiet: true
+
+- name: Check that further trackers can join
+  ansible.builtin.assert:
+    that: not strew_has_several_trackers or (strew_enrols and 'trackers-join' in strew_way.stdout_lines)
+    fail_msg: >-
+      The group {{ strew_serve_group }} must have exactly one machine while the fleet has hand-made
+      certificates, or a strew without 'strew token new --tracker'.
     quiet: true

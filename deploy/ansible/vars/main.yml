@@ -1,30 +1,46 @@
 # What the role derives from its variables. `strew_process` is serve or node.
 
-strew_serve_host: "{{ groups[strew_serve_group][0] }}"
+# The tracker at which tokens are made. A new machine at the head of the group must not found a
+# second fleet, so this is the first one that has a fleet already.
+strew_serve_host: "{{ (strew_in_fleet + groups[strew_serve_group]) | first }}"
+strew_in_fleet: "{{ strew_tracker_keys.results | selectattr('stat.exists') | map(attribute='item') | list }}"
+strew_has_several_trackers: "{{ groups[strew_serve_group] | length > 1 }}"
 strew_serve_data: /var/lib/strew-serve/data
 strew_node_data: /var/lib/strew-node/data
 strew_state_file: fleet.state
 strew_certificate_file: tls/own.pem
 strew_token_file: /etc/strew/join.token
+strew_tracker_token_file: /var/lib/strew-serve/join.token # where no hook of a node can read it
 strew_tls: /etc/strew/tls
 strew_is_strict: "{{ strew_profile == 'strict' }}"
 strew_is_hand_made: >-
   {{ strew_is_strict and ('hand-made' in strew_way.stdout_lines or 'tls-cert' in strew_serve_settings) }}
-strew_enrols: "{{ strew_is_strict and not strew_is_hand_made }}"
+strew_enrols: "{{ 'hand-made' not in strew_way.stdout_lines and not strew_is_hand_made }}"
+# A node that has the fleet key from an earlier run goes on with it, until the fleet is to be locked.
+strew_by_token: "{{ strew_enrols and (strew_is_strict or 'key' not in strew_node_has.stdout_lines) }}"
 strew_is_locked: "{{ 'locked' in strew_way.stdout_lines }}"
+strew_needs_tracker_token: "{{ inventory_hostname not in strew_in_fleet + [strew_serve_host] }}"
 strew_is_last_batch: "{{ ansible_play_hosts | last in ansible_play_batch }}"
 strew_is_ipv6: "{{ ':' in strew_address }}"
 strew_is_host_name: "{{ not strew_is_ipv6 and strew_address is not match('[0-9.]+$') }}"
 
-# The role's defaults are not in hostvars.
-strew_serve_address: >-
-  {{ hostvars[strew_serve_host].strew_address
-     | default(hostvars[strew_serve_host].ansible_facts.default_ipv4.address) }}
-strew_serve_at: >-
-  {{ ('[%s]' if ':' in strew_serve_address else '%s') % strew_serve_address
-  }}:{{ hostvars[strew_serve_host].strew_serve_port | default(strew_serve_port) }}
+# HOST:PORT of each tracker, by its name in the inventory. The role's defaults are not in hostvars.
+strew_trackers: >-
+  {%- set found = {} -%}
+  {%- for name in groups[strew_serve_group] -%}
+  {%- set host = hostvars[name].strew_address | default(hostvars[name].ansible_facts.default_ipv4.address) -%}
+  {%- set port = hostvars[name].strew_serve_port | default(strew_serve_port) -%}
+  {%- set _ = found.update({name: ('[%s]:%s' if ':' in host else '%s:%s') % (host, port)}) -%}
+  {%- endfor -%}
+  {{ found }}
+strew_other_trackers: >-
+  {{ groups[strew_serve_group] | reject('eq', inventory_hostname) | map('extract', strew_trackers) | list }}
 
-strew_as_owner: --at {{ strew_serve_at }} --data {{ strew_serve_data }}
+strew_as_owner: --at {{ strew_trackers[strew_serve_host] }} --data {{ strew_serve_data }}
+
+# Prints a line that tells the fleet in the data folder $1 from others, and does not reveal its key.
+strew_print_fleet: >-
+  test ! -s "$1/fleet.key" || echo "fleet $(tr -d '[:space:]' < "$1/fleet.key" | sha256sum | cut -c-16)"
 
 # An empty value leaves a setting out of the file.
 strew_derived_for_both:
@@ -40,11 +56,13 @@ strew_ports:
   serve: "{{ strew_serve_port }}"
   node: "{{ strew_node_port }}"
 strew_derived_for_serve:
+  join: "{{ [] if strew_founds else strew_other_trackers }}"
+  join-token: "{{ strew_tracker_token_file if strew_needs_tracker_token or strew_tracker_token.stat.exists else '' }}"
   tls-issuer: "{{ strew_tls ~ '/ca' if strew_is_hand_made else '' }}"
 strew_derived_for_node:
-  join: ["{{ strew_serve_at }}"]
+  join: "{{ groups[strew_serve_group] | map('extract', strew_trackers) | list }}"
   join-token: >-
-    {{ strew_token_file if strew_enrols and (strew_needs_token or 'token' in strew_node_has.stdout_lines)
+    {{ strew_token_file if strew_by_token and (strew_needs_token or 'token' in strew_node_has.stdout_lines)
        else '' }}
   label: "{{ strew_labels.items() | map('join', '=') | list }}"
 strew_trusted:
@@ -83,6 +101,8 @@ strew_results:
   - strew_secret_file
   - strew_serve_keys
   - strew_token
+  - strew_tracker_keys
+  - strew_tracker_token
   - strew_verified
   - strew_way
 

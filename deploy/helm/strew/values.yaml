@@ -20,8 +20,8 @@ fleetKey:
   value: "" # 64 hex digits
   existingSecret: "" # a Secret with the key `fleet.key`; after you change it, restart the pods
 
-# Each machine gets a certificate of its own, and can neither publish nor pass as another. Commands
-# outside the tracker's pod, and Prometheus, then need tokens. This cannot be undone.
+# true: a machine can neither publish nor pass as another, and the fleet key alone lets nobody in.
+# This cannot be undone: with false again, the fleet stays locked, and new machines still join.
 locked: false
 
 # IPv4 or IPv6. Empty: the first family of the cluster.

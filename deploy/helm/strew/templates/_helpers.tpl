@@ -229,6 +229,11 @@ command:
   - |
     if test -s /dev/shm/zone; then STREW_ZONE=$(cat /dev/shm/zone); export STREW_ZONE; fi
     case $POD_ADDRESS in *:*) STREW_LISTEN="[::]:{{ .values.port }}" ;; esac
+    {{- /* A token also makes a node trust the tracker's key, which the setting `trust` may leave out on purpose. */}}
+    {{- if and (eq .role "node") (not (.values.settings).trust) }}
+    # A new machine joins by its token. A member takes the fleet key from the Secret, where it can be replaced.
+    test -e "$STREW_DATA/addresses" || unset STREW_FLEET_KEY
+    {{- end }}
     {{- if .root.Values.caBundle }}
     cat /etc/ssl/certs/ca-certificates.crt /etc/strew/ca.pem > "$SSL_CERT_FILE" || exit
     {{- end }}
@@ -250,9 +255,7 @@ env:
   - {name: STREW_DATA, value: {{ .data }}}
   {{- if eq .role "node" }}
   - {name: STREW_INTO, value: /machine/files}
-  {{- if .root.Values.locked }}
   - {name: STREW_JOIN_TOKEN, value: /etc/strew/join.token}
-  {{- end }}
   {{- else }}
   # These two are also for commands in this pod. `strew push -` keeps its input in TMPDIR.
   - {name: TMPDIR, value: /data}
@@ -297,7 +300,7 @@ securityContext:
           name: {{ include "strew.keySecret" .root }}
           items:
             - {key: fleet.key, path: fleet.key}
-      {{- if and .root.Values.locked (eq .role "node") }}
+      {{- if eq .role "node" }}
       - secret:
           name: {{ include "strew.joinSecret" .root }}
           items:

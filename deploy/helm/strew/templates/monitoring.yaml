@@ -24,13 +24,11 @@ spec:
       interval: {{ .interval }}
       authorization:
         credentials: {name: {{ .tokenSecret }}, key: token}
-      {{- if $.Values.locked }}
       scheme: https
       tlsConfig:
         serverName: node.strew.internal # all certificates of the fleet have this name
         ca:
           secret: {name: {{ include "strew.joinSecret" $ }}, key: ca.pem}
-      {{- end }}
       {{- if $.Values.zones.label }}
       # Each rule appends one level to the zone, if the machine has that label. None is shortened.
       relabelings:

@@ -62,6 +62,7 @@ spec:
       {{- include "strew.podMetadata" $role | nindent 6 }}
     spec:
       serviceAccountName: {{ include "strew.serveAccount" . }}
+      automountServiceAccountToken: true # for the container `access`
       {{- include "strew.pod" $role | nindent 6 }}
       {{- if gt $replicas 1 }}
       topologySpreadConstraints:
@@ -87,9 +88,7 @@ spec:
           volumeMounts:
             {{- include "strew.mounts" .Values.serve | nindent 12 }}
             - {name: data, mountPath: /data}
-        {{- if .Values.locked }}
-        {{- include "strew.lockContainer" . | nindent 8 }}
-        {{- end }}
+        {{- include "strew.accessContainer" . | nindent 8 }}
       volumes:
         {{- include "strew.volumes" $role | nindent 8 }}
   volumeClaimTemplates:

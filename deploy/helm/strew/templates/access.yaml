@@ -1,6 +1,5 @@
-{{- if .Values.locked }}
 {{- $name := include "strew.joinSecret" . }}
-# The container `lock` of the trackers fills it.
+# The container `access` of the trackers fills it.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -8,6 +7,7 @@ metadata:
   labels:
     {{- include "strew.labels" . | nindent 4 }}
 type: Opaque
+{{- if .Values.locked }}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -19,6 +19,7 @@ metadata:
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -38,4 +39,3 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
   - {kind: ServiceAccount, name: {{ include "strew.serveAccount" . }}, namespace: {{ .Release.Namespace }}}
-{{- end }}
