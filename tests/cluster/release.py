@@ -9,7 +9,6 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from strew.fleet_key import FleetKey
 from strew.security.certificates.identity import NODE_HOST
 from tests.cluster.cluster import IDLE_IMAGE, REGISTRY, WITHIN_S, Cluster, eventually
 from tests.cluster.hosts import Host
@@ -32,6 +31,7 @@ class Release:
     def __init__(self, cluster: Cluster, folder: Path) -> None:
         self.cluster = cluster
         self._folder = folder
+        self._read_token = ""
 
     def prepare(self) -> None:
         """Create the namespaces, and volumes for the trackers."""
@@ -69,15 +69,29 @@ class Release:
         values = values or {}
         image = {"repository": REPOSITORY} | values.get("image", {"tag": IMAGE_TAG})
         self._helm("install", chart, values | {"image": image}, "--create-namespace")
+        self.wait_until_ready()
 
-    def upgrade(self, values: dict[str, Any]) -> None:
+    def upgrade(self, values: dict[str, Any], *, waits: bool = True) -> None:
         """Upgrade to today's chart, with the values of the release and these."""
         self._helm("upgrade", CHARTS / "strew", values, "--reuse-values")
+        if waits:
+            self.wait_until_ready()
+
+    def roll_back(self) -> None:
+        self.cluster.control.run("helm", "rollback", "strew", "-n", "strew")
+        self.wait_until_ready()
+
+    def apply(self, values: dict[str, Any]) -> None:
+        """Apply today's chart as a tool for GitOps does, which renders it without the cluster."""
+        words = ("helm", "template", "strew", CHARTS / "strew", "-n", "strew", "--no-hooks")
+        given = json.dumps(values | {"image": {"repository": REPOSITORY, "tag": IMAGE_TAG}})
+        manifests = self.cluster.control.run(*words, "--values=-", given=given)
+        self.kubectl("apply", "--filename=-", given=manifests)
+        self.wait_until_ready()
 
     def _helm(self, command: str, chart: Path, values: dict[str, Any], flag: str) -> None:
         words = ("helm", command, "strew", chart, "-n", "strew", flag, "--values=-")
         self.cluster.control.run(*words, given=json.dumps(values))
-        self.wait_until_ready()
 
     def uninstall(self) -> None:
         self.cluster.control.run("helm", "uninstall", "strew", "-n", "strew")
@@ -110,24 +124,37 @@ class Release:
         return base64.b64decode(secret["data"]["fleet.key"]).decode()
 
     def api(self, path: str, host: str = "strew-serve.strew.svc") -> Any:
-        """What serve answers at /api/v1/`path`, when it is asked by the name `host`. A locked
-        fleet is asked as Prometheus does."""
-        token, url = (
-            FleetKey.parse(self.key()).viewer_token(),
-            [f"http://{SERVICE}:7300/api/v1/{path}"],
-        )
+        """What serve answers at /api/v1/`path`, when it is asked by the name `host`."""
+        if not self._read_token:
+            self._read_token = self.strew("token", "new", "--role=read").strip()
+        return json.loads(self._get(f"{SERVICE}:7300", f"api/v1/{path}", self._read_token, host))
+
+    def metrics(self, token: str) -> str:
+        """The metrics of the node on m2."""
+        address = self.cluster.network.host(2)
+        return self._get(f"{address}:7301", "metrics", token, address)
+
+    def _get(self, address: str, path: str, token: str, host: str) -> str:
+        """Ask a process as the ServiceMonitor does. Released charts had it ask without TLS."""
+        url = [f"http://{address}/{path}"]
         if join := self.kubectl("get", "secret", "strew-join", "--ignore-not-found", "-o=json"):
             authority = self._folder / "ca.pem"
             authority.write_bytes(base64.b64decode(json.loads(join)["data"]["ca.pem"]))
-            token = self.strew("token", "new", "--role=read").strip()
-            url = ["--cacert", str(authority), "--connect-to", f"::{SERVICE}:"]
-            url.append(f"https://{NODE_HOST}:7300/api/v1/{path}")
-        answer = self.cluster.control.run(
+            url = ["--cacert", str(authority), "--connect-to", f"::{address}"]
+            url.append(f"https://{NODE_HOST}/{path}")
+        return self.cluster.control.run(
             *("curl", "--silent", "--show-error", "--fail", "--header", f"Host: {host}"),
             *("--retry", 60, "--retry-delay", 1, "--retry-all-errors"),  # DNS may lag
             *("--oauth2-bearer", token, *url),
         )
-        return json.loads(answer)
+
+    def node_ids(self) -> set[str]:
+        return {node["id"] for node in self.api("nodes")}
+
+    def joined_by_token(self) -> int:
+        """How many machines the chart's tokens have let in."""
+        tokens = json.loads(self.strew("token", "ls", "--json").splitlines()[-1])["tokens"]
+        return sum(token["joined"] for token in tokens if token["name"] == "helm")
 
     def push(self, reference: str, content: bytes, *flags: str) -> None:
         """Publish through the standard input of `kubectl exec`."""

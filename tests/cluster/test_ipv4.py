@@ -2,6 +2,7 @@
 of the last commit."""
 
 import hashlib
+import json
 import os
 import random
 import re
@@ -26,7 +27,7 @@ from tests.cluster.release import (
     installed,
 )
 from tests.members import make_file
-from tests.upgrade.released import FOURTH
+from tests.upgrade.released import FOURTH, LAST
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
 
@@ -46,6 +47,8 @@ def test_the_guide_works_as_typed(cluster: Cluster, release: Release, tmp_path: 
 
 def test_a_push_reaches_all_machines(cluster: Cluster, release: Release, tmp_path: Path) -> None:
     release.install()
+    assert release.joined_by_token() == 2
+    assert "strew_" in release.metrics(release.strew("token", "read").strip())
     nodes = cluster.get("nodes")["items"]
     runtimes = [node["status"]["nodeInfo"]["containerRuntimeVersion"] for node in nodes]
     assert re.fullmatch(r"containerd://1\.6\S+ containerd://2\.\S+", " ".join(runtimes))
@@ -170,13 +173,30 @@ def test_a_release_is_upgraded(
     release.install({"image": {}}, chart=checkout(FOURTH, tmp_path) / "deploy/helm/strew")
     release.push("model:v7", V7, EVERYWHERE)
     release.give_token("model:*")
-    key, version = release.key(), release.strew("--version")
+    key, version, ids = release.key(), release.strew("--version"), release.node_ids()
 
-    release.upgrade({"image": {"tag": IMAGE_TAG}})
+    # The rolling update is held up while m2 still has the released pod.
+    def update_nodes(way: str) -> None:
+        patch = {"spec": {"updateStrategy": {"type": way}}}
+        release.kubectl("patch", "daemonset/strew-node", f"--patch={json.dumps(patch)}")
+
+    update_nodes("OnDelete")
+    release.upgrade({"image": {"tag": IMAGE_TAG}}, waits=False)
+    release.kubectl("rollout", "status", "statefulset/strew-serve", TIMEOUT)
+    assert "the fleet is encrypted" in release.kubectl("logs", SERVE, "--container=access")
+    on_m1 = ("--field-selector=spec.nodeName=m1", "--selector=app.kubernetes.io/component=node")
+    release.kubectl("delete", "pods", *on_m1, TIMEOUT)
+    release.push("tool:1", V8, EVERYWHERE)
+    assert all_have(cluster, "tool", V8) and "in clear" in release.strew("status")
+    update_nodes("RollingUpdate")
+    release.wait_until_ready()
+    eventually(lambda: "in clear" not in release.strew("status"), "the encryption of all links")
+
     assert release.key() == key and release.strew("--version") != version
+    assert release.node_ids() == ids
     for pod in release.pods().values():
         assert not any(it["restartCount"] for it in pod["status"]["containerStatuses"])
-    assert [name["reference"] for name in release.api("names")] == ["model:v7"]
+    assert {name["reference"] for name in release.api("names")} == {"model:v7", "tool:1"}
     release.start_example("copying", cluster.machines[1], "model:v7")
     assert release.pod_has("copying", "/models/model", V7)
     release.upgrade(VOLUMES)
@@ -299,10 +319,11 @@ def test_a_node_with_another_key_is_not_ready(cluster: Cluster, release: Release
     release.kubectl(
         "patch", "secret", "strew", f'--patch={{"stringData": {{"fleet.key": "{"ab" * 32}"}}}}'
     )
-    release.kubectl("delete", "pods", "--field-selector=spec.nodeName=m2", TIMEOUT)
+    release.kubectl("delete", "pod", SERVE, TIMEOUT)
     events = ("get", "events", "--field-selector=reason=Unhealthy")
     eventually(lambda: "statuscode: 503" in release.kubectl(*events), "a failed probe")
-    assert release.kubectl("get", "daemonset", "-o=jsonpath={..status.numberReady}") == "1"
+    ready = ("get", "daemonset", "-o=jsonpath={..status.numberReady}")
+    eventually(lambda: release.kubectl(*ready) == "0", "both nodes to be not Ready")
 
 
 def test_a_second_tracker_is_added_and_stands_in(cluster: Cluster, release: Release) -> None:
@@ -332,14 +353,25 @@ def test_a_second_tracker_is_added_and_stands_in(cluster: Cluster, release: Rele
 
 
 @pytest.mark.parametrize("is_new", [True, False], ids=["new", "running"])
-def test_one_value_locks_the_fleet(
+def test_one_value_locks_the_fleet_and_reverting_it_shuts_nobody_out(
     cluster: Cluster, release: Release, tmp_path: Path, is_new: bool
 ) -> None:
     machine = cluster.machines[1]
-    release.install(VOLUMES | {"locked": is_new})
-    release.push("model:v7", V7)
-    if not is_new:
+    if is_new:
+        release.install(VOLUMES | {"locked": True})
+        release.push("model:v7", V7)
+        release.apply(VOLUMES)
+    else:
+        release.install(VOLUMES, chart=checkout(LAST, tmp_path) / "deploy/helm/strew")
+        release.push("model:v7", V7)
+        ids = release.node_ids()
+        release.upgrade({})
         release.upgrade({"locked": True})
+        release.roll_back()
+        assert release.node_ids() == ids
+    assert "set locked=true" in release.kubectl("logs", SERVE, "--container=access")
+    token = release.strew("token", "new", "--role=read", "--scope=*").strip()
+    assert "strew_" in release.metrics(token)
     file = make_file(tmp_path / "model", 3_000_000)
     with pytest.raises(AssertionError, match="locked"):
         release.push_from_outside(file, "model:v8")

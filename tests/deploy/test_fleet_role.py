@@ -192,6 +192,12 @@ def test_from_nothing_to_a_release_and_through_changes(fleet: Fleet) -> None:
 def test_a_running_fleet_is_locked_without_a_restart(fleet: Fleet) -> None:
     fleet.edit("fleet.yml", "profile: strict", "profile: shared-key")
     fleet.play()
+    fleet.on(WEB2, "test ! -e /etc/strew/fleet.key")
+    fleet.assert_kept_secret(WEB2, "/etc/strew/join.token")
+
+    # A node that has the fleet key from an earlier role keeps getting it.
+    fleet.on(WEB2, "echo outdated > /etc/strew/fleet.key")
+    fleet.play("--limit web2")
     first = fleet.pids()
     assert fleet.on(WEB2, "stat -c '%a %U' /etc/strew/fleet.key") == "600 root\n"
     fleet.assert_kept_secret(WEB2, "/etc/strew/fleet.key")
@@ -199,6 +205,25 @@ def test_a_running_fleet_is_locked_without_a_restart(fleet: Fleet) -> None:
     fleet.release()
     assert fleet.pids() == first
     assert "The fleet is locked" in fleet.play(succeeds=False)
+
+
+def test_trackers_join_by_token_and_one_carries_the_fleet(fleet: Fleet) -> None:
+    fleet.edit("inventory.yml", "    web1:\nstrew_nodes", "    web1:\n    web2:\nstrew_nodes")
+    fleet.play()
+    assert fleet.changes() == {"web1": 0, "web2": 0}
+    fleet.assert_kept_secret(WEB2, "/var/lib/strew-serve/join.token")
+    as_hook = (
+        "nsenter --mount -t $(systemctl show --value -p MainPID strew-node) runuser -u strew --"
+    )
+    assert "Permission denied" in fleet.on(WEB2, f"! {as_hook} ls /var/lib/strew-serve")
+
+    # The first tracker is installed again, and must not found a second fleet.
+    fleet.on(WEB1, "systemctl stop strew-serve; rm -r /var/lib/strew-serve")
+    push = "echo > a; strew push a app:{} --stage --wait --expect 2 --deadline 2m"
+    fleet.on(WEB2, push.format(1))
+    fleet.play()
+    fleet.on(WEB2, "systemctl stop strew-serve")
+    fleet.on(WEB1, push.format(2))
 
 
 def test_hand_made_certificates_and_a_machine_with_dnf(fleet: Fleet, tmp_path: Path) -> None:

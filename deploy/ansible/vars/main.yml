@@ -62,7 +62,7 @@ strew_derived_for_serve:
 strew_derived_for_node:
   join: "{{ groups[strew_serve_group] | map('extract', strew_trackers) | list }}"
   join-token: >-
-    {{ strew_token_file if strew_by_token and (strew_needs_token or 'token' in strew_node_has.stdout_lines)
+    {{ strew_token_file if strew_enrols and (strew_needs_token | default(false) or 'token' in strew_node_has.stdout_lines)
        else '' }}
   label: "{{ strew_labels.items() | map('join', '=') | list }}"
 strew_trusted:
