@@ -77,6 +77,7 @@ from strew.agent.trust.locking import Locking
 from strew.agent.trust.profile import hand_made_for
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.revocations import Revocations
+from strew.agent.trust.token_keeping import TokenKeeper
 from strew.agent.trust.trusting import Trusting, trusting_of
 from strew.agent.trust.turning import Turning
 from strew.agent.volumes.keeping import Volumes
@@ -291,7 +292,7 @@ class Process:
         """This tracker has got the authority, or a new one."""
         assert self.tracker is not None and self.tracker.gate.guard.vault is not None
         issuer.evictions, self.keeper.source = self.protection.evictions, self.custody
-        self.tracker.gate.guard.vault.repin(issuer.pin)
+        self.tracker.gate.guard.vault.pin = issuer.pin
         if self._turning is not None:
             self._turning.make_with(issuer)
         self.spawn(self._show_authority(self.tracker))
@@ -551,6 +552,7 @@ class Process:
         tracker, settings = self.tracker, self.settings
         self._clock = SteadyClock()
         self._revocations: Revocations | None = None
+        self._token_keeper: TokenKeeper | None = None
         clock = tracker.clock if tracker is not None else self._clock
         # a tracker saves its own followers
         folder = settings.data_folder if tracker is None and self.saved_names else None
@@ -709,6 +711,7 @@ class Process:
         if vault is not None:
             handlers |= self._access_handlers(gate, vault)
             handlers |= self._fellow_handlers(vault, handlers)
+            self._token_keeper = TokenKeeper(self.settings, vault, gate, self.protection)
         return application(gate, handlers, running, feed)
 
     def _content_handlers(self, fleet: FleetView) -> Mapping[str, Handler]:
@@ -931,6 +934,8 @@ class Process:
             keep("names", self.saved_names.keep)
             await self._start_volumes()
             keep("retention", self.retention.run)
+            if self._token_keeper is not None:
+                keep("tokens", self._token_keeper.run)
         if self._revocations is not None:
             keep("revocations", partial(self._revocations.run, self.settings.join))
         if self.follower is not None:
