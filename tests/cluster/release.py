@@ -151,10 +151,10 @@ class Release:
     def node_ids(self) -> set[str]:
         return {node["id"] for node in self.api("nodes")}
 
-    def joined_by_token(self) -> int:
-        """How many machines the chart's tokens have let in."""
+    def join_tokens(self) -> list[dict[str, Any]]:
+        """The tokens that the chart has made."""
         tokens = json.loads(self.strew("token", "ls", "--json").splitlines()[-1])["tokens"]
-        return sum(token["joined"] for token in tokens if token["name"] == "helm")
+        return [token for token in tokens if token["name"] == "helm"]
 
     def push(self, reference: str, content: bytes, *flags: str) -> None:
         """Publish through the standard input of `kubectl exec`."""

@@ -47,7 +47,7 @@ def test_the_guide_works_as_typed(cluster: Cluster, release: Release, tmp_path: 
 
 def test_a_push_reaches_all_machines(cluster: Cluster, release: Release, tmp_path: Path) -> None:
     release.install()
-    assert release.joined_by_token() == 2
+    assert [token["joined"] for token in release.join_tokens()] == [2]
     assert "strew_" in release.metrics(release.strew("token", "read").strip())
     nodes = cluster.get("nodes")["items"]
     runtimes = [node["status"]["nodeInfo"]["containerRuntimeVersion"] for node in nodes]
@@ -197,6 +197,15 @@ def test_a_release_is_upgraded(
     for pod in release.pods().values():
         assert not any(it["restartCount"] for it in pod["status"]["containerStatuses"])
     assert {name["reference"] for name in release.api("names")} == {"model:v7", "tool:1"}
+
+    # The way back that the reference describes.
+    release.kubectl("delete", "rolebinding", "strew-join")
+    for token in release.join_tokens():
+        release.strew("token", "revoke", token["id"])
+    release.roll_back()
+    assert release.strew("--version") == version
+    release.upgrade({"image": {"tag": IMAGE_TAG}})
+
     release.start_example("copying", cluster.machines[1], "model:v7")
     assert release.pod_has("copying", "/models/model", V7)
     release.upgrade(VOLUMES)

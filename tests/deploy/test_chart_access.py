@@ -15,7 +15,7 @@ from strew.client.machine.data_folders import ADDRESSES_FILE
 from strew.security.access.tokens import DAY_S, id_of
 from strew.security.fleet_state import STATE_FILE, state_in
 from tests.deploy.test_chart import pods
-from tests.members import Members, Process
+from tests.members import Members, Process, make_file
 
 
 class Container:
@@ -109,6 +109,32 @@ def test_the_fleet_is_encrypted_and_its_secret_always_gets_a_valid_token(
         del fleet.env["STREW_FLEET_KEY"]
         node = fleet.member("next", "--join-token", secret["token"], by=[serve.at])
         assert state_in(node.data) == "locked"
+
+
+@pytest.mark.parametrize("is_locked", [False, True])
+def test_a_restarted_node_follows_a_tracker_that_has_lost_its_volume(
+    is_locked: bool, tmp_path: Path
+) -> None:
+    with Members(tmp_path) as fleet:
+        serve, secret = fleet.tracker("serve"), dict[str, str]()
+
+        def fill_secret() -> None:
+            assert Container(fleet, serve, secret, is_locked=is_locked).is_ready_after_a_look()
+            (tmp_path / "join.token").write_text(secret["token"])
+
+        fill_secret()
+        key = fleet.env.pop("STREW_FLEET_KEY")
+        node = fleet.member("one", "--join-token", "join.token", by=[serve.at], follow="app:*")
+        fleet.env["STREW_FLEET_KEY"] = key
+        assert node.running.stop() == serve.running.stop() == 0
+        serve.forget()
+        serve.start()
+        fill_secret()
+        node.start()
+        file = make_file(tmp_path / "source/app", 1000)
+        fleet.env |= {"STREW_AT": serve.at, "STREW_DATA": str(serve.data)}
+        done = fleet.call("push", str(file), "app:1", "--expect=1", "--deadline=60s")
+        assert done.code == 0, done.out
 
 
 @pytest.mark.parametrize(

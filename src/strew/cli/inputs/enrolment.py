@@ -71,7 +71,7 @@ async def renewed(settings: Settings, token: str | None) -> Welcome | None:
                 raise DeniedError(f"{error.message}; {refusal.message}", hint=error.hint) from None
         if error is not None and not isinstance(error, NotFoundError):
             token = None
-        elif error is not None and token is not None and state_in(settings.data_folder) == "locked":
+        elif error is not None and token is not None and _needs_token(settings, holding):
             with suppress(StrewError):  # the keeper reports that no tracker knows this machine
                 return await enrolled(settings, token)
     own = holding.certified
@@ -83,6 +83,13 @@ async def renewed(settings: Settings, token: str | None) -> Welcome | None:
             _log.info("the join token gives no other certificate", reason=error.message)
     restore_id(settings)
     return None
+
+
+def _needs_token(settings: Settings, holding: Holding) -> bool:
+    """Whether a machine that no tracker knows must join by token. One that came with a token does
+    so in an unlocked fleet too, because only a token brings the tracker's new signing key."""
+    enrolment = holding.certified.enrolment if holding.certified is not None else None
+    return bool(enrolment and enrolment.token) or state_in(settings.data_folder) == "locked"
 
 
 def restore_id(settings: Settings) -> None:
