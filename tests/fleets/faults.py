@@ -28,7 +28,7 @@ class Faults:
         self._rng = fleet.world.generator("faults")
 
     @contextlib.contextmanager
-    def _disturbing(self, kind: str, *machines: str) -> Iterator[Host]:
+    def disturbing(self, kind: str, *machines: str) -> Iterator[Host]:
         fleet = self._fleet
         disturbance = Disturbance(kind, list(machines), fleet.now)
         fleet.records.disturbances.append(disturbance)
@@ -37,8 +37,8 @@ class Faults:
         fleet.log(f"{kind} of {', '.join(machines)} is over")
 
     @contextlib.contextmanager
-    def _stopping(self, kind: str, machine: str) -> Iterator[Host]:
-        with self._disturbing(kind, machine) as host:
+    def stopping(self, kind: str, machine: str) -> Iterator[Host]:
+        with self.disturbing(kind, machine) as host:
             host.stops += 1
             yield host
             host.stops -= 1
@@ -46,7 +46,7 @@ class Faults:
 
     def kill(self, machine: str, for_s: float, disk_calls: int) -> None:
         """SIGKILL, at once or in place of a later call that changes the disk."""
-        with self._stopping("kill", machine) as host:
+        with self.stopping("kill", machine) as host:
             if disk_calls:
                 host.service.disk_calls_left = disk_calls
                 with contextlib.suppress(subprocess.TimeoutExpired):
@@ -56,7 +56,7 @@ class Faults:
             time.sleep(for_s)
 
     def restart(self, machine: str, for_s: float) -> None:
-        with self._stopping("restart", machine) as host:
+        with self.stopping("restart", machine) as host:
             self.stop(host)
             time.sleep(for_s)
 
@@ -73,13 +73,13 @@ class Faults:
             service.kill()
 
     def switch_off(self, machine: str, for_s: float) -> None:
-        with self._stopping("switch_off", machine) as host:
+        with self.stopping("switch_off", machine) as host:
             self._world.switch_off(host.machine)
             time.sleep(for_s)
             self._world.switch_on(host.machine)
 
     def pause(self, machine: str, for_s: float) -> None:
-        with self._disturbing("pause", machine) as host:
+        with self.disturbing("pause", machine) as host:
             service = host.service
             service.send_signal(signal.SIGSTOP)
             time.sleep(for_s)
@@ -90,7 +90,7 @@ class Faults:
         apart = [hosts[name].machine for name in machines]
         cuts = [(a, b) for a in apart for b in network.machines.values() if b not in apart]
         cuts += [] if one_way else [(b, a) for a, b in cuts]
-        with self._disturbing("partition", *machines):
+        with self.disturbing("partition", *machines):
             network.cuts += cuts
             network.changed()
             time.sleep(for_s)
@@ -114,19 +114,19 @@ class Faults:
             getattr(self, kind)(machine, for_s)
 
     def bad_link(self, machine: str, for_s: float, loss: float, delay_s: float) -> None:
-        with self._disturbing("bad_link", machine) as host:
+        with self.disturbing("bad_link", machine) as host:
             host.machine.loss, host.machine.delay_s = loss, delay_s
             time.sleep(for_s)
             host.machine.loss, host.machine.delay_s = 0.0, type(host.machine).delay_s
 
     def full_disk(self, machine: str, for_s: float, free_bytes: int) -> None:
-        with self._disturbing("full_disk", machine) as host:
+        with self.disturbing("full_disk", machine) as host:
             host.machine.disk.size_bytes = used_bytes(host.machine) + free_bytes
             time.sleep(for_s)
             host.machine.disk.size_bytes = None
 
     def bad_disk(self, machine: str, for_s: float, failing: float, call_s: float) -> None:
-        with self._disturbing("bad_disk", machine) as host:
+        with self.disturbing("bad_disk", machine) as host:
             disk = host.machine.disk
             disk.failing, disk.call_s = failing, call_s
             time.sleep(for_s)
@@ -147,7 +147,7 @@ class Faults:
             return
         path = self._rng.choice(files)
         self._fleet.log(f"{path} rots")
-        with self._disturbing("rot", machine), self._installed.tampering(machine, stays=True):
+        with self.disturbing("rot", machine), self._installed.tampering(machine, stays=True):
             fd, at = posix.open(path, os.O_RDWR), self._rng.randrange(path.stat().st_size)
             before = posix.stat(fd)
             posix.pwrite(fd, bytes([posix.pread(fd, 1, at)[0] ^ 1]), at)
@@ -157,7 +157,7 @@ class Faults:
 
     def lose_data(self, machine: str) -> None:
         """A node loses its data folder, and a tracker the files of its artifacts."""
-        with self._stopping("lose_data", machine) as host:
+        with self.stopping("lose_data", machine) as host:
             host.service.kill()
             shutil.rmtree(host.data / "held" if host.role == "serve" else host.data, True)
             time.sleep(1.0)
@@ -175,36 +175,36 @@ class Faults:
         made = as_owner("new", "--role=admin", "--name=lost")
         if made.code != 0:
             return
-        with self._stopping("restore", machine) as host:
+        with self.stopping("restore", machine) as host:
             self.stop(host)
-            _copy(data, backup)
+            copy_folder(data, backup)
         time.sleep(2.0)
         revoked = as_owner("revoke", made.last["id"])
         time.sleep(for_s)
-        with self._stopping("restore", machine) as host:
+        with self.stopping("restore", machine) as host:
             self.stop(host)
             shutil.rmtree(data)
-            _copy(backup, data)
+            copy_folder(backup, data)
         time.sleep(0.2)
         if revoked.code == 0:
             words = ["token", "ls", f"--token={made.last['token']}"]
             fleet.command("use_revoked", at | {"revoked_s": made.began_s}, words)
 
     def wrong_clock(self, machine: str, for_s: float, by_s: float) -> None:
-        with self._disturbing("wrong_clock", machine) as host:
+        with self.disturbing("wrong_clock", machine) as host:
             host.machine.epoch_s += by_s
             time.sleep(for_s)
             host.machine.epoch_s -= by_s
 
 
-def _copy(source: Path, target: Path) -> None:
+def copy_folder(source: Path, target: Path) -> None:
     """shutil.copytree cannot copy links in the virtual world."""
     if source.is_symlink():
         target.symlink_to(source.readlink())
     elif source.is_dir():
         target.mkdir()
         for entry in sorted(source.iterdir()):
-            _copy(entry, target / entry.name)
+            copy_folder(entry, target / entry.name)
         shutil.copystat(source, target)
     else:
         shutil.copy2(source, target)

@@ -213,10 +213,11 @@ class Fleet:
             self._new_token("read", "--scope=*") if with_read_token and self.shape.trackers else ""
         )
 
-    def join(self, name: str) -> Host:
+    def join(self, name: str, *, starts: bool = True) -> Host:
         """Start a further node in the first site. `Shape.settings` may have settings for it."""
         self.add(name, f"10.1.2.{len(self.hosts)}", self.first_site, "node")
         self._configure(host := self.hosts[name])
+        host.stops = int(not starts)
         self.start_service(host)
         return host
 

@@ -56,6 +56,9 @@ class Run:
     """A fleet with all its checkers. Another family of seeds adds its own `actors`, and replaces
     `finish`."""
 
+    FOLDER = "strew-fleet"
+    """Runs with the same seed and the same name here wait for each other."""
+
     def __init__(self, world: World, plan: Plan, log: Callable[[str], None]) -> None:
         fleet = self.fleet = Fleet(world, plan.shape, log)
         installed = self.installed = Installed(fleet)
@@ -136,10 +139,10 @@ class _Standard(logging.Handler):
 
 
 @contextlib.contextmanager
-def _folder_for(seed: int) -> Iterator[Path]:
+def _folder_for(name: str, seed: int) -> Iterator[Path]:
     """Paths are in messages and in hashed sets, so a seed always has the same folder."""
     parent = "/dev/shm" if os.access("/dev/shm", os.W_OK) else tempfile.gettempdir()
-    folder = Path(parent, f"strew-fleet-{os.getuid()}-{seed}")
+    folder = Path(parent, f"{name}-{os.getuid()}-{seed}")
     lock = os.open(parent, os.O_RDONLY)
     while True:
         folder.mkdir(exist_ok=True)
@@ -188,7 +191,7 @@ def run_plan(plan: Plan, story: Story | None = None, run_class: type[Run] = Run)
     run follows the plan."""
     _prepare_forks()
     gc.freeze()
-    with _folder_for(plan.seed) as folder:
+    with _folder_for(run_class.FOLDER, plan.seed) as folder:
         reading, writing = os.pipe()
         if (pid := os.fork()) == 0:
             try:

@@ -16,7 +16,6 @@ import posix
 import random
 import resource
 import signal
-import ssl
 import sys
 import warnings
 from collections import Counter
@@ -33,7 +32,7 @@ import strew
 from strew.cli.main import main
 from strew.net import hosts
 from strew.store.system.cores import available_cores
-from tests.virtual import chance, clocks, loops, sockets, threads
+from tests.virtual import certificates, chance, clocks, loops, sockets, threads
 from tests.virtual.disks import Disks
 from tests.virtual.machines import Machine, Site
 from tests.virtual.network import Network
@@ -43,9 +42,6 @@ from tests.virtual.threads import Replacements
 
 FIRST_PID = 1 << 23
 """Above all real ones."""
-
-NO_CHECK_TIME = 0x200000
-"""X509_V_FLAG_NO_CHECK_TIME: OpenSSL would judge certificates by the real clock."""
 
 _OPTIONAL = (
     "strew.__main__",
@@ -71,6 +67,8 @@ class World:
         """The living ones, by id."""
         self.on_end: list[Callable[[Process], None]] = []
         """Told of each process that ends."""
+        self.checks_dates = False
+        """Whether TLS refuses a certificate that is not valid by the clock of its machine."""
         self._dead: list[Process] = []
         """Those that have threads left. Freeing these would run their clean-up."""
         self._generators: Counter[str] = Counter()
@@ -144,7 +142,7 @@ class World:
 
     def _replacements(self) -> Replacements:
         """The calls by which a process asks about itself, or signals another."""
-        scheduler, kill, wrap = self.scheduler, os.kill, ssl.SSLContext.wrap_bio
+        scheduler, kill = self.scheduler, os.kill
 
         def own() -> Process:
             return scheduler.current.process
@@ -164,10 +162,6 @@ class World:
         def chdir(folder: Any) -> None:
             posix.chdir(folder)
             own().cwd = posix.getcwd()
-
-        def wrap_bio(context: ssl.SSLContext, *arguments: Any, **named: Any) -> ssl.SSLObject:
-            context.verify_flags |= NO_CHECK_TIME
-            return wrap(context, *arguments, **named)
 
         def refuse(*_: Any) -> None:
             raise NotImplementedError("a virtual process cannot fork, or replace its program")
@@ -189,7 +183,6 @@ class World:
             (signal, "getsignal"): lambda number: own().handlers.get(number, signal.SIG_DFL),
             (signal, "raise_signal"): lambda number: own().send_signal(number),
             (resource, "getrlimit"): lambda _: (1 << 30, 1 << 30),
-            (ssl.SSLContext, "wrap_bio"): wrap_bio,
         }
 
     def end(self) -> None:
@@ -277,6 +270,7 @@ def virtual_world(seed: int, folder: Path, epoch_s: float) -> Iterator[World]:
     with _alarms_reach_first_thread(scheduler), pytest.MonkeyPatch.context() as patch:
         for replacements in (
             lambda: clocks.replacements(scheduler),
+            lambda: certificates.replacements(lambda: world.checks_dates),
             lambda: chance.replacements(scheduler),
             lambda: threads.replacements(scheduler),
             world.disks.replacements,

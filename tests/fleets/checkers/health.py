@@ -9,7 +9,7 @@ from tests.virtual.processes import Process
 TURNS_PER_S_MAX = 8000
 """Iterations of a process's event loops. One that spins makes 20,000."""
 
-MAY_END = ("full_disk", "bad_disk", "wrong_clock")
+MAY_END = ("full_disk", "bad_disk", "wrong_clock", "lost_file", "evicted")
 """A service may refuse to start during these faults."""
 
 

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterable
 
 from tests.fleets.checkers.installed import Installed
-from tests.fleets.faults import Faults, _copy
+from tests.fleets.faults import Faults, copy_folder
 from tests.fleets.fleet import Fleet, Host
 from tests.fleets.releasing.judge import SETTLES_S, Judge
 from tests.fleets.releasing.model import Conditions, Course, Machine
@@ -114,7 +114,7 @@ class Machines(Faults):
         """The first tracker starts again, and some nodes take long to return. The next step does
         not wait for them."""
         self._judge.note(f"tracker1 restarts, and {' '.join(slow)} take {take_s:g} s")
-        with self._stopping("restart", "tracker1") as host:
+        with self.stopping("restart", "tracker1") as host:
             self.stop(host)
             self._delay(slow, take_s, self.pause)
         time.sleep(1.0)
@@ -128,7 +128,7 @@ class Machines(Faults):
         """A node stops while its tracker is down."""
         if self.may_stop(machine):
             time.sleep(NOTICED_S[True])
-            with self._stopping("restart", "tracker1") as host:
+            with self.stopping("restart", "tracker1") as host:
                 self.stop(host)
                 self.leave([machine], is_orderly=True)
             for _ in range(restarts - 1):
@@ -193,9 +193,9 @@ class Machines(Faults):
         self._judge.note("backup")
         self._backed_up = self._pushed()
         shutil.rmtree(self._backup, ignore_errors=True)
-        with self._stopping("restart", "tracker1") as host:
+        with self.stopping("restart", "tracker1") as host:
             self.stop(host)
-            _copy(host.data, self._backup)
+            copy_folder(host.data, self._backup)
         time.sleep(5.0)
 
     def restore_backup(self, nodes_take_s: float, nodes_stop: str = "") -> None:
@@ -204,10 +204,10 @@ class Machines(Faults):
         if not self._backup.exists():
             return
         self._judge.note(f"restore, with nodes that take {nodes_take_s:g} s")
-        with self._stopping("restore", "tracker1") as host:
+        with self.stopping("restore", "tracker1") as host:
             self.stop(host)
             shutil.rmtree(host.data)
-            _copy(self._backup, host.data)
+            copy_folder(self._backup, host.data)
             self._delay(self._machines, nodes_take_s, self.restart if nodes_stop else self.pause)
             time.sleep(1.5 * (nodes_stop == "before"))
         self._unsaved |= self._pushed() - self._backed_up

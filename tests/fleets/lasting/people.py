@@ -1,0 +1,173 @@
+"""What the administrator and the build server do, by the guides."""
+
+import itertools
+import json
+import threading
+import time
+from dataclasses import dataclass
+from typing import NoReturn
+
+from tests.fleets.checkers.installed import Installed
+from tests.fleets.contents import Content
+from tests.fleets.faults import Faults
+from tests.fleets.fleet import Fleet, Host
+from tests.fleets.lasting.plans import DAY_S, Founding
+from tests.fleets.plans import LAPTOP
+from tests.fleets.records import Command
+
+STARTS_S = 2.0
+
+PAUSES_S = (2.0, 5.0, 15.0, 40.0, 120.0, 180.0)
+"""A command that fails is typed again after each of these. A process tries to renew its
+certificate at least every 5 minutes."""
+
+
+@dataclass(frozen=True)
+class Token:
+    text: str
+    ends_s: float
+    """As `strew token new` has printed it."""
+
+    @property
+    def id(self) -> str:
+        return self.text.partition(".")[0]
+
+
+class People:
+    """The laptop of the fleet is its build server."""
+
+    def __init__(self, fleet: Fleet, faults: Faults, installed: Installed) -> None:
+        self._fleet, self._faults, self._installed = fleet, faults, installed
+        self._shape: Founding = fleet.shape
+        self._numbers = itertools.count(1)
+        self.is_locked = False
+        self.fleet_key = self.publisher = ""
+        self.ci: Token | None = None
+        """None if the build server needs a new token."""
+        self.newest: Content | None = None
+        """What the last push to the name app has published."""
+        for host in fleet.hosts.values():
+            self._take_keys(host)
+            host.stops = 1  # until `found` starts it
+        fleet.on_line.append(self._read_welcome)
+
+    def _read_welcome(self, _: object, line: str) -> None:
+        if not self.publisher and line.startswith('{"type":"listening"'):
+            self.publisher = json.loads(line)["publisher"]
+
+    @property
+    def trackers(self) -> list[Host]:
+        return [host for host in self._fleet.servers if host.role == "serve"]
+
+    def fail(self, promise: str, text: str) -> NoReturn:
+        """Report a violation, and wait for the end of the run."""
+        self._fleet.violated(promise, text)
+        threading.Event().wait()
+        raise AssertionError
+
+    # --- commands --------------------------------------------------------------------------------
+
+    def type_at(self, host: Host, *words: str) -> Command:
+        """Run a command on a tracker's machine, as the user of the tracker."""
+        env = {"STREW_DATA": str(host.data), "STREW_JOIN_TOKEN": "", "STREW_SIGN_WITH": ""}
+        at = {"at": [host.name]}
+        return self._fleet.command(words[0], at, words, machine=host.name, env=env)
+
+    def insist(self, host: Host, *words: str) -> Command:
+        """Run a command on a tracker's machine until it succeeds, as it must."""
+        for pause_s in (0.0, *PAUSES_S):
+            time.sleep(pause_s)
+            if (command := self.type_at(host, *words)).code == 0:
+                self._fleet.judged("a command works on a tracker's machine")
+                return command
+        self.fail("owner", f"'strew {' '.join(words)}' fails on {host.name}: {command.last}")
+
+    def new_token(self, host: Host, role: str, *flags: str) -> Token:
+        made = self.insist(host, "token", "new", f"--role={role}", *flags).last
+        return Token(made["token"], made["expires_s"])
+
+    def with_token(self, token: str, *words: str, at: list[str] | None = None) -> Command:
+        """Run a command on the build server."""
+        key = self.fleet_key * self._shape.ci_has_key
+        env = {"STREW_TOKEN": token, "STREW_FLEET_KEY": key}
+        return self._fleet.command(words[0], {"at": at}, words, env=env)
+
+    def ci_token(self) -> str:
+        """The token of the build server. It gets a new one when the printed end is near."""
+        if self.ci is None or self.ci.ends_s < time.time() + DAY_S:
+            self.ci = self.new_token(self.trackers[0], "publish", "--name=ci", "--for=366d")
+        return self.ci.text
+
+    def build(self, name: str) -> tuple[Content, list[str]]:
+        """A new version, and the words that push it."""
+        number = next(self._numbers)
+        content = Content(f"build {number}", {"": b"build %d" % number})
+        content.write(path := self._fleet.hosts[LAPTOP].machine.folder / f"{number}/{name}")
+        self._installed.expect(name, content)
+        return content, ["push", str(path), f"{name}:{number}"]
+
+    def push(self, token: str = "") -> Command:
+        content, words = self.build("app")
+        if (command := self.with_token(token or self.ci_token(), *words)).code == 0:
+            self.newest = content
+        return command
+
+    # --- machines --------------------------------------------------------------------------------
+
+    @staticmethod
+    def _take_keys(host: Host) -> None:
+        host.env = {name: host.env[name] for name in ("HOME", "TMPDIR")}
+
+    def start(self, host: Host) -> None:
+        host.stops -= 1
+        self._fleet.start_service(host)
+        time.sleep(STARTS_S)
+
+    def restart(self, host: Host) -> None:
+        self._faults.restart(host.name, 0.0)
+        time.sleep(STARTS_S)
+
+    def found(self) -> None:
+        """Start the first tracker, and let the other machines join."""
+        first, *others = self.trackers
+        joins = first.settings.pop("join", None)
+        first.save_settings()
+        self.start(first)
+        self.fleet_key = (first.data / "fleet.key").read_text().strip()
+        for host in others:
+            if host.name in self._shape.joins_by_key:
+                signer = host.machine.folder / "publisher.key"
+                signer.write_bytes((first.data / signer.name).read_bytes())
+                signer.chmod(0o600)
+                host.env |= {"STREW_FLEET_KEY": self.fleet_key, "STREW_SIGN_WITH": str(signer)}
+                first.settings["join"] = joins
+                first.save_settings()
+                self.restart(first)
+            else:
+                host.env["STREW_JOIN_TOKEN"] = self.new_token(first, "join", "--tracker").text
+            self.start(host)
+        for host in self._fleet.nodes:
+            if host.name in self._shape.joins_by_key:
+                host.env |= {"STREW_FLEET_KEY": self.fleet_key, "STREW_TRUST": self.publisher}
+            else:
+                host.env["STREW_JOIN_TOKEN"] = self.new_token(first, "join").text
+            self.start(host)
+
+    def new_node(self) -> Host:
+        """A further machine, which is not started yet."""
+        host = self._fleet.join(f"guest{next(self._numbers)}", starts=False)
+        self._take_keys(host)
+        return host
+
+    def let_in(self, host: Host, *flags: str) -> Token:
+        """Start a machine with a join token."""
+        token = self.new_token(self.trackers[0], "join", *flags)
+        host.env["STREW_JOIN_TOKEN"] = token.text
+        self.start(host)
+        return token
+
+    def retire(self, host: Host) -> None:
+        self._faults.stop(host)
+        self._fleet.retire(host.name)
+        for tracker in self.trackers:
+            self.type_at(tracker, "forget", host.name)
