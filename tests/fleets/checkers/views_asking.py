@@ -25,9 +25,9 @@ RULES = {
 """The condition of each alert that comes with strew."""
 
 _THRESHOLD = re.compile(
-    r"(?:\w+ (?:by|without) \([\w, ]*\) \()?(\w+)(\{.*\})?\)? (>|>=|==) ([\d.]+)"
+    r"(?:\w+ (?:by|without) \([\w, ]*\) \()?(\w+)(\{.*\})?\)? (>|>=|==|<) ([\d.]+)"
 )
-_COMPARISONS = {">": operator.gt, ">=": operator.ge, "==": operator.eq}
+_COMPARISONS = {">": operator.gt, ">=": operator.ge, "==": operator.eq, "<": operator.lt}
 
 
 class NoAnswer(Exception):
@@ -58,10 +58,19 @@ class Metrics:
         return found[0][1] if len(found) == 1 else None
 
     def fires(self, alert: str, /, **labels: str) -> bool:
-        """Whether the condition of an alert holds. It must compare one metric with a number."""
+        """Whether the condition of an alert holds."""
+        return bool(self.firing(alert, **labels))
+
+    def firing(self, alert: str, /, **labels: str) -> list[dict[str, str]]:
+        """The labels of the samples for which the condition of an alert holds. It must compare one
+        metric with a number."""
         metric, selector, sign, limit = _THRESHOLD.fullmatch(RULES[alert].strip()).groups()
-        samples = self.samples(metric, **_labels(selector), **labels)
-        return any(_COMPARISONS[sign](value, float(limit)) for _, value in samples)
+        excluded = set(re.findall(r'(\w+)!="([^"]*)"', selector or ""))
+        return [
+            own
+            for own, value in self.samples(metric, **_labels(selector), **labels)
+            if _COMPARISONS[sign](value, float(limit)) and not excluded & own.items()
+        ]
 
 
 def table_in(text: str, title: str) -> list[dict[str, str]]:

@@ -20,7 +20,7 @@ from typing import Any
 import aiohttp
 
 from tests.fleets.checkers.installed import Installed
-from tests.fleets.checkers.views_asking import RULES, Metrics
+from tests.fleets.checkers.views_asking import Metrics
 from tests.fleets.faults import Faults
 from tests.fleets.fleet import Fleet, Host
 from tests.fleets.lasting.people import PAUSES_S, People
@@ -192,13 +192,14 @@ class Checker:
         if not self._soon(is_true, NOTICES_S):
             self._people.fail("ready", f"{host.name} is ready during {during}: {problems[-1]}")
 
-    def alerts(self) -> list[dict[str, str]]:
-        """The labels of what ends so soon that an alert fires for a tracker."""
+    def alert_names(self, what: str, name: str, *others: str) -> None:
+        """A week is left of a token or a signature, which has one of these names."""
         tracker = self._people.trackers[0]
         token = self._people.new_token(tracker, "read", "--scope=*", "--name=prometheus")
         status, text = self._get_by_tls(tracker, "/metrics", token.text)
         if status != 200:
             self._people.fail("alert", f"{tracker.name} cannot be scraped: {status} {text}")
-        metrics = Metrics(text)
-        rules = [alert for alert, rule in RULES.items() if "strew_expiry_seconds" in rule]
-        return [labels for alert in rules for labels in metrics.firing(alert)]
+        firing = Metrics(text).firing("StrewEndsSoon", what=what)
+        if not {labels["name"] for labels in firing} & {name, *others}:
+            self._people.fail("alert", f"no alert names the {what} {name} a week before its end")
+        self._fleet.judged(f"an alert names a {what} a week before its end")

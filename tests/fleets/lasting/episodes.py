@@ -1,6 +1,7 @@
 """What happens to a fleet in ten years. Each function is one kind of step: it causes a fault, ends
 it, and has the checker look."""
 
+import contextlib
 import shutil
 import threading
 import time
@@ -94,7 +95,14 @@ class Episodes:
     def replace_authority(self, at: str, off: list[str]) -> None:
         if not self._people.is_locked:
             return
-        raise NotImplementedError
+        with contextlib.ExitStack() as stack:
+            for machine in off:
+                stack.enter_context(self._days.off(machine))
+            self._people.insist(self._fleet.hosts[at], "lock", "--new-authority")
+            self._checker.all_work("a new authority")
+            self._days.run(2)  # the old one counts for a minute
+        self._backups.clear()  # "make a new backup of the tracker"
+        self._check("a new authority")
 
     # --- time ------------------------------------------------------------------------------------
 
@@ -120,11 +128,8 @@ class Episodes:
         token = people.new_token(people.trackers[0], "publish", "--name=nightly", f"--for={days}d")
         if people.push(token.text).code != 0:
             people.fail("push", "a new token cannot push")
-        self._days.suspend(days - WARNED_DAYS - 2.1)
-        self._days.run(2)
-        if not any("nightly" in " ".join(labels.values()) for labels in checker.alerts()):
-            people.fail("alert", f"no alert names a token that ends in {WARNED_DAYS} days")
-        self._fleet.judged("an alert names a token a week before its end")
+        self._days.suspend(days - WARNED_DAYS)
+        checker.alert_names("token", "nightly", token.id)
         self._days.suspend(WARNED_DAYS + 1)
         checker.all_work("the end of a token")
         if people.push(token.text).code == 0:
@@ -132,13 +137,19 @@ class Episodes:
         self._fleet.judged("a token that has ended stays out")
 
     def outlive_signatures(self) -> None:
-        """Nothing is pushed for more than a year. A new machine still gets the last version."""
-        for _ in range(13):
-            self._days.suspend(30)
-        self._people.let_in(host := self._people.new_node())
+        """Nothing is pushed for more than a year. A new machine still gets the last version that
+        the tracker has signed, and an alert names one that a person has signed."""
+        people, is_released = self._people, self._fleet.shape.is_released
+        version = "" if is_released else people.push_with_own_key()
+        for days in (180, 185 - WARNED_DAYS):
+            self._days.suspend(days)
+        if version:
+            self._checker.alert_names("signature", version)
+        self._days.suspend(30)
+        people.let_in(host := people.new_node())
         self._checker.have_newest("a year without a push", [host])
         self._fleet.judged("a version outlasts its first signature")
-        self._people.retire(host)
+        people.retire(host)
 
     def wrong_clock(self, machine: str, by_s: int, at_boot: bool, days: int, pushes: bool) -> None:
         host, during = self._fleet.hosts[machine], "a wrong clock"

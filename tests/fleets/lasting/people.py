@@ -7,6 +7,7 @@ import time
 from dataclasses import dataclass
 from typing import NoReturn
 
+from strew.security.key_files import new_signing_key
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.contents import Content
 from tests.fleets.faults import Faults
@@ -111,6 +112,16 @@ class People:
         if (command := self.with_token(token or self.ci_token(), *words)).code == 0:
             self.newest = content
         return command
+
+    def push_with_own_key(self) -> str:
+        """Publish a version that no tracker can sign again, and return its name."""
+        first, key = self.trackers[0], self._fleet.world.folder / f"{next(self._numbers)}.key"
+        trusted = f"{new_signing_key(key).public.text}=signed:*"
+        for tracker in self.trackers:
+            self.insist(tracker, "key", "trust", trusted)
+        *_, version = words = self.build("signed")[1]
+        self.insist(first, *words, f"--sign-with={key}")
+        return version
 
     # --- machines --------------------------------------------------------------------------------
 
