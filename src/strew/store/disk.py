@@ -5,7 +5,7 @@
     FOLDER/manifests/    all manifests
     FOLDER/held/ID/      artifacts that are not installed elsewhere
     FOLDER/held/cache/   cached artifacts
-    FOLDER/reserve       space for a start on a full disk
+    FOLDER/reserve       space for a start, or a removal, on a full disk
 
 A published artifact is served from its original path, which is only read (`Source`). A downloaded
 one is served from its target.

@@ -181,6 +181,8 @@ class Episodes:
             self._checker.ready_is_true(host, "a full disk")
             if is_tracker:
                 people.insist(host, "rm", version)
+                if version in str(people.insist(host, "ls").last["names"]):
+                    people.fail("owner", f"{machine} still lists {version} after its removal")
                 self._fleet.judged("rm works on a full disk")
             else:
                 self._checker.push_arrives("a week with a full disk", but_for=[host])

@@ -1,8 +1,10 @@
-"""Space in a data folder that lets a process start while its disk is full.
+"""Space in a data folder that lets a process start, and a tracker remove versions, while its disk is
+full.
 
 SQLite cannot even read without some space for its own files. So a running process keeps a file of
 RESERVE_BYTES, which the next start deletes if other programs have filled the disk. The process then
-answers, shares what it has, and says what is missing.
+answers, shares what it has, and says what is missing. A tracker also deletes the file to record a
+removal, which is how its owner makes room.
 """
 
 import contextlib
@@ -33,7 +35,7 @@ def use(folder: Path) -> None:
     with contextlib.suppress(FileNotFoundError):
         (folder / FILE).unlink()
         _log.error(
-            "the disk of the data folder is full, starting with what was reserved",
+            "the disk of the data folder is full, using what was reserved",
             folder=str(folder),
             missing_bytes=SPARE_RATIO * RESERVE_BYTES - free_bytes,
         )

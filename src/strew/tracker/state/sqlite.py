@@ -5,6 +5,7 @@ floor never falls; so are manifests. Facts and names are also kept in memory, wh
 reads them; manifests are read from disk when asked for.
 """
 
+import contextlib
 import sqlite3
 from pathlib import Path
 from typing import Final
@@ -13,9 +14,10 @@ import msgspec
 
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.discovery.announce.records import ArtifactFacts
-from strew.errors import ConfigurationError, DiskError
+from strew.errors import ConfigurationError, DiskError, NoRoomError
 from strew.logs import Logger
 from strew.protocol.publication import Publication, is_withdrawn
+from strew.store.system import reserve
 from strew.store.system.posix import full_disk_error
 from strew.store.system.private import keep_database_private
 from strew.tracker.state.state import MemoryState, Placed
@@ -142,7 +144,15 @@ class SqliteState(MemoryState):
             row = (p.reference, place, msgspec.json.encode(p))
             statements.append((f"INSERT OR REPLACE INTO {table} VALUES (?, ?, ?)", row))
         floor = max((place for place, _ in placed), default=self._last_version)
-        self._write([*statements, ("UPDATE floor SET version = ?", (floor,))])
+        statements.append(("UPDATE floor SET version = ?", (floor,)))
+        try:
+            self._write(statements)
+        except NoRoomError:
+            if not all(is_withdrawn(publication) for _, publication in placed):
+                raise
+            with contextlib.suppress(OSError):  # the second attempt reports the full disk
+                reserve.use(self._path.parent)
+            self._write(statements)
 
     def _forget_manifests(self, artifacts: list[ArtifactId]) -> None:
         self._write([("DELETE FROM manifests WHERE artifact = ?", (a,)) for a in artifacts])
