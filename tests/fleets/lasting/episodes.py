@@ -82,8 +82,9 @@ class Episodes:
 
     def revoke(self, at: str, wrong_by_s: int = 0) -> None:
         people, tracker = self._people, self._fleet.hosts[at]
-        token = self._spare or people.new_token(tracker, "admin", "--name=lost", "--for=366d")
-        self._spare = None
+        token, self._spare = self._spare, None
+        if token is None or token.ends_s < time.time() + DAY_S:
+            token = people.new_token(tracker, "admin", "--name=lost", "--for=366d")
         if people.with_token(token.text, "token", "ls", at=[at]).code != 0:
             people.fail("owner", f"{at} refuses an admin token that it has made")
         with self._days.wrong([at], wrong_by_s):
@@ -228,7 +229,7 @@ class Episodes:
     def _note_loss(self, host: Host, file: str, saved: bytes) -> None:
         """docs/reference/trackers.md says that new tokens must be made if their file is lost."""
         if file == "tokens.json":
-            self._people.ci = None
+            self._people.ci = self._spare = None
         elif file == "admin.token" and (host.data / file).read_bytes() != saved:
             self._checker.ended[saved.decode().strip()] = "was replaced in admin.token"
 

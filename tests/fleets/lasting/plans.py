@@ -156,5 +156,8 @@ def draw_plan(seed: int, *, is_released: bool = False) -> Plan:
             del author.steps[before:]
         if number in quiet_after:
             author.quiet(quiet_after[number])
+    kinds = [step.kind for step in author.steps]
+    if "back_up" in kinds and rng.random() < 0.4:  # an old backup, from before the lock
+        author.steps.insert(0, author.steps.pop(kinds.index("back_up")))
     author.add("grow_old", is_off=rng.random() < 0.5)
     return Plan(seed, shape, dict(enumerate(author.steps)))
