@@ -149,8 +149,9 @@ def test_instances_of_an_image_come_and_go_without_warnings(virtual: World) -> N
         return [machine["name"] for machine in pushed.final["away"]]
 
     assert away() == ["lasting"] and stays.has(1) and new.has(1) and not evicted.has(1)
-    time.sleep(100)  # until its lease has ended
+    time.sleep(30)  # an alert comes after two minutes
     assert dies.machine.host not in get("/api/v1/targets", reader, authority)[1]
+    time.sleep(70)  # until its lease has ended
     assert dies.machine.host not in printed(tracker, "status")
     assert machines(tracker)["c"]["ends_s"] and machines(tracker)["lasting"]["ends_s"] is None
 

@@ -272,8 +272,7 @@ class FleetView:
         record = self._state.node(peer)
         if record is None:
             return True
-        is_late = self._clock() > record.heard_s + interval_of_lease(record) + LATE_S
-        return is_late and self.member(peer) is not None
+        return self._is_late(record) and self.member(peer) is not None
 
     async def followers_of_names(self, clients: Clients | None) -> list[NodeReport]:
         living = await self.deployments(clients) if clients is not None else self.nodes()
@@ -292,9 +291,18 @@ class FleetView:
     def targets(self, caller: Caller) -> Steps[list[TargetGroup]]:
         members = self.gossip.members() if self.gossip is not None else []
         ephemeral = self.followers.ephemeral
-        members = [m for m in members if m.id not in ephemeral or self._is_living(m)]
-        members = without_forgotten(members, self.index)
-        return targeting(members, self._state.nodes(), self.own, caller)
+        gone = {m.id for m in members if m.id in ephemeral and self._has_gone(m)}
+        members = without_forgotten((m for m in members if m.id not in gone), self.index)
+        records = (record for record in self._state.nodes() if record.peer.id not in gone)
+        return targeting(members, records, self.own, caller)
+
+    def _has_gone(self, member: Member) -> bool:
+        """Whether a member has left or died by gossip, and does not announce in time either."""
+        record = self._state.node(member.id)
+        return not self._is_living(member) and (record is None or self._is_late(record))
+
+    def _is_late(self, record: NodeRecord) -> bool:
+        return self._clock() > record.heard_s + interval_of_lease(record) + LATE_S
 
     # --- artifacts -------------------------------------------------------------------------------
 

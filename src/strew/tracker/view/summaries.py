@@ -7,8 +7,6 @@ from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from statistics import median
 from typing import Final
 
-import msgspec
-
 from strew.api.formats.rows import troubles_of
 from strew.api.formats.values import (
     ArtifactReport,
@@ -331,11 +329,12 @@ def report_of_board(
             has_newer = row.by_gossip.state == "waiting" if row.by_gossip else replaced(row.id)
             state, have_chunks = ("waiting", 0) if has_newer else (state, facts.chunk_count)
         have = board.have_of(row.id) if lists_chunks else None
-        node = _swarm_node(row, state, have_chunks, have, facts.published_unix_s, now)
+        node = _swarm_node(
+            row, state, have_chunks, have, facts.published_unix_s, now, row.id in ephemeral
+        )
         tally.add(node)
         if lists:
-            is_ephemeral = row.id in ephemeral
-            nodes.append(msgspec.structs.replace(node, ephemeral=True) if is_ephemeral else node)
+            nodes.append(node)
     yield
     summary = tally.summary(
         facts.artifact, facts.size_bytes, facts.chunk_count, missing, board.away
@@ -385,6 +384,7 @@ def _swarm_node(
     have: bytes | None,
     published_s: float,
     now: float,
+    is_ephemeral: bool,
 ) -> SwarmNode:
     # gossip has no bytes and rates: all processes give the same answer, though each knows its own
     reported = row.by_gossip or row
@@ -392,6 +392,7 @@ def _swarm_node(
     # as waiting, but its hook may not have ended.
     has_time = state == "seeding" or (row.is_live and not row.by_gossip)
     return SwarmNode(
+        ephemeral=is_ephemeral,
         id=row.id,
         host=row.host,
         port=row.port,
