@@ -48,10 +48,7 @@ def test_a_second_tracker_carries_a_locked_fleet_after_the_first_has_died(
     revoked = first.token(role="publish")
     first.admin("token", "revoke", revoked[:16])
     image = first.token("--uses=9", "--for=90d")
-    ci.env |= {
-        "STREW_FLEET_KEY": first.key,
-        "STREW_TOKEN": first.token("--for=90d", role="publish"),
-    }
+    ci.env["STREW_TOKEN"] = first.token("--for=90d", role="publish")
     first.service.kill()
     for day in range(0, 15, 5):
         push(ci, day, one)
@@ -133,7 +130,7 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     lock(first, one, off)
     join(second, first)
     image, reader = first.token("--uses=9"), first.token("--scope=app:*", role="read")
-    ci.env |= {"STREW_FLEET_KEY": first.key, "STREW_TOKEN": first.token(role="publish")}
+    ci.env["STREW_TOKEN"] = first.token(role="publish")
     push(ci, 1, one, off)
     off.stop()
     old = authority_of(first)
@@ -164,6 +161,4 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     second.node(STREW_JOIN_TOKEN=image)
     assert Holding(second.data).is_valid()
     from_node = f"--from={one.machine.host}:7301"
-    ci.run(
-        "get", "app:3", "got", f"--at={TRACKER}", from_node, STREW_TOKEN=reader, STREW_FLEET_KEY=""
-    )
+    ci.run("get", "app:3", f"--at={TRACKER}", from_node, STREW_TOKEN=reader)

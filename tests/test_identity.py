@@ -52,7 +52,7 @@ def test_a_tracker_with_a_full_disk_renews_from_memory(computers: list[Computer]
         time.sleep(15)
     assert (tracker.data / "tls/own.pem").read_bytes() == before and one.certified
     assert tracker.said("certificate in trouble") and readiness(tracker, 7300) == 200
-    assert "app:1" in tracker.admin("ls")
+    assert "app:1" in tracker.run("ls")
     tracker.stop()
     tracker.machine.disk.size_bytes = None
     tracker.serve()

@@ -660,18 +660,7 @@ class Process:
             registries.append(tracker.metrics)
             vault = gate.guard.vault
             if vault is not None and self.trusting.trust.own:
-                self._revocations = Revocations(
-                    tracker,
-                    vault,
-                    self.driver,
-                    self.names,
-                    self.clients,
-                    admits=self._admits,
-                    trust=self.trusting.trust,
-                    member=member_key(self.key).public.id,
-                    issuer=lambda: self.issuer,
-                    evict=self._by_certificate(vault),
-                )
+                self._revocations = self._revocations_of(tracker, vault)
         else:
             gate = self._gate_of_node(guard)
             events = GossipEvents(fleet, self._clock, self._gossip.telemetry)
@@ -730,6 +719,20 @@ class Process:
             handlers |= self._fellow_handlers(vault, handlers)
             self._token_keeper = TokenKeeper(self.settings, vault, gate, self.protection)
         return application(gate, handlers, running, feed)
+
+    def _revocations_of(self, tracker: Tracker, vault: Vault) -> Revocations:
+        return Revocations(
+            tracker,
+            vault,
+            self.driver,
+            self.names,
+            self.clients,
+            admits=self._admits,
+            trust=self.trusting.trust,
+            member=member_key(self.key).public.id,
+            issuer=lambda: self.issuer,
+            evict=self._by_certificate(vault),
+        )
 
     def _content_handlers(self, fleet: FleetView) -> Mapping[str, Handler]:
         reading, uplink = self.artifacts.readers.reading, self.buckets.up

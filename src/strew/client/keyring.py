@@ -6,6 +6,7 @@ Otherwise the tracker issues one for the command's token.
 
 from __future__ import annotations
 
+import math
 import os
 from contextlib import suppress
 from functools import partial
@@ -42,8 +43,12 @@ from strew.tasks import in_thread
 ID_FILE = "node.id"
 """See strew.agent.data_folder, which takes long to import."""
 
-REUSED_S = 86_400.0
-"""How long commands use the certificate of a token. It lasts a week, or as long as the token."""
+REUSED_S = 30.0
+"""How long commands use the certificate of a token without asking for a new one. It must be less
+than the time for which a replaced authority counts (strew.agent.trust.keeper.OVERLAP_S)."""
+
+KEPT_S = 86_400.0
+"""How long they use it while no tracker answers. It lasts a week, or as long as the token."""
 
 
 def tls_for(
@@ -152,17 +157,23 @@ async def _of_token(
     """The certificate for a token, which the process at `address` wants. Raises StrewError."""
     from strew.security.certificates.authority import new_key, request_of
 
-    path = _file_of(data, token)
+    path, age_s = _file_of(data, token), math.inf
     with suppress(OSError):
-        if 0 <= clocks.unix_s() - path.stat().st_mtime < reused_s:
-            return TlsFiles(path, path, path)
+        age_s = clocks.unix_s() - path.stat().st_mtime
+    if 0 <= age_s < reused_s:
+        return TlsFiles(path, path, path)
     keyring, key = Keyring(None, "locked", pin=pin_of(token)), new_key()
     asked = sorted(trackers or (address,), key=lambda tracker: tracker != address)
     connector = aiohttp.TCPConnector(socket_factory=small_socket)
     async with aiohttp.ClientSession(connector=connector) as session:
         tls = Negotiator(keyring, asked, asked)
         clients = [NodeClient(session, tracker, None, token, tls=tls) for tracker in asked]
-        certificate = await _issued_by_any(clients, request_of(key))
+        try:
+            certificate = await _issued_by_any(clients, request_of(key))
+        except (UnavailableError, NotFoundError):
+            if 0 <= age_s < KEPT_S:
+                return TlsFiles(path, path, path)
+            raise
     await in_thread(write_private, path, key + certificate + keyring.authority.encode())
     return TlsFiles(path, path, path)
 

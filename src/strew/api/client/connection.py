@@ -273,8 +273,8 @@ class Connection:
                 elif isinstance(error, aiohttp.ClientConnectorError) and is_of_handshake(error):
                     await tls.adapt(self._session, address, error)
                     continue
-                elif is_cut_off(error):
-                    await tls.keyring.recheck(address)
+                elif is_cut_off(error) and await tls.keyring.recheck(address):
+                    continue
                 raise
             if FLEET_STATE in answer.headers:
                 tls.forget(address)

@@ -72,7 +72,7 @@ class Keyring:
         pin: bytes = b"",
         holder: Certified | None = None,
         certify: Certify | None = None,
-        recheck: Callable[[Address], Awaitable[object]] | None = None,
+        recheck: Certify | None = None,
         is_hand_made: bool = False,
         new_context: Callable[[int], ssl.SSLContext] = ssl.SSLContext,
     ) -> None:
@@ -170,16 +170,24 @@ class Keyring:
             self.use(files)
         return files is not None
 
-    async def recheck(self, address: Address) -> None:
+    async def recheck(self, address: Address) -> bool:
         """The process at an address has closed a connection without a word. Raises DeniedError if
-        the reason is that the own certificate has ended."""
-        if self.files is not None and self._recheck is not None:
-            try:
-                await self._recheck(address)
-            except DeniedError:
-                raise
-            except (StrewError, OSError):
-                pass  # no answer says nothing about the certificate
+        the reason is that the own certificate has ended. Returns True if that was outdated, and a
+        new one is in use: the process has then refused the connection before any request."""
+        if self.files is None or self._recheck is None:
+            return False
+        try:
+            files = await self._recheck(address)
+        except DeniedError:
+            raise
+        except (StrewError, OSError):
+            return False  # no answer says nothing about the certificate
+        from strew.security.certificates.parsing import is_outdated_by  # slow to load
+
+        if files is None or not is_outdated_by(self.files.chain, files.read().chain):
+            return False
+        self.use(files)
+        return True
 
     # --- contexts --------------------------------------------------------------------------------
 

@@ -20,6 +20,7 @@ from strew.security.certificates.identity import (
     Certified,
     Enrolment,
     digits_of,
+    is_valid,
 )
 
 UNREADABLE = (
@@ -71,6 +72,20 @@ def certified_by_der(der: bytes) -> Certified:
         return certified_by(x509.load_der_x509_certificate(der))
     except UNREADABLE as error:
         raise DeniedError(f"the certificate cannot be read: {error}") from None
+
+
+def is_outdated_by(old: bytes, new: bytes) -> bool:
+    """Whether the issuer of a new certificate refuses an old one, by its dates or because another
+    authority has issued it. Both are in PEM."""
+    try:
+        before, now = x509.load_pem_x509_certificate(old), x509.load_pem_x509_certificate(new)
+        issuers = (
+            each.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
+            for each in (before, now)
+        )
+        return len(set(issuers)) > 1 or not is_valid(before, now.not_valid_before_utc)
+    except (x509.ExtensionNotFound, *UNREADABLE):
+        return False
 
 
 def _enrolment_in(uris: list[str]) -> Enrolment | None:
