@@ -20,6 +20,7 @@ from pathlib import Path
 from signal import signal as handle_real_signal  # the world replaces these two
 from time import process_time
 
+from strew.client.loading import without_collection
 from tests.arguments import derive_arguments_once
 from tests.fleets.checkers.ending import Ending
 from tests.fleets.checkers.health import Health
@@ -31,6 +32,8 @@ from tests.fleets.faults import Faults
 from tests.fleets.fleet import Fleet
 from tests.fleets.operations import Operations
 from tests.fleets.plans import Plan, Step
+from tests.forks import COMMON, use_libraries
+from tests.virtual.loops import hashed_by_address
 from tests.virtual.world import World, import_strew, virtual_world
 
 EPOCH_S = 1_800_000_000.0
@@ -55,6 +58,9 @@ class Outcome:
 class Run:
     """A fleet with all its checkers. Another family of seeds adds its own `actors`, and replaces
     `finish`."""
+
+    FOLDER = "strew-fleet"
+    """Runs with the same seed and the same name here wait for each other."""
 
     def __init__(self, world: World, plan: Plan, log: Callable[[str], None]) -> None:
         fleet = self.fleet = Fleet(world, plan.shape, log)
@@ -136,10 +142,10 @@ class _Standard(logging.Handler):
 
 
 @contextlib.contextmanager
-def _folder_for(seed: int) -> Iterator[Path]:
+def _folder_for(name: str, seed: int) -> Iterator[Path]:
     """Paths are in messages and in hashed sets, so a seed always has the same folder."""
     parent = "/dev/shm" if os.access("/dev/shm", os.W_OK) else tempfile.gettempdir()
-    folder = Path(parent, f"strew-fleet-{os.getuid()}-{seed}")
+    folder = Path(parent, f"{name}-{os.getuid()}-{seed}")
     lock = os.open(parent, os.O_RDONLY)
     while True:
         folder.mkdir(exist_ok=True)
@@ -179,8 +185,11 @@ def _run_here(plan: Plan, story: Story, run_class: type[Run], folder: Path, end:
 @cache
 def _prepare_forks() -> None:
     """Do once what each run would do again."""
-    import_strew()
-    derive_arguments_once("serve", "node", "push", "get", "share", "rm", "rollback", "status")
+    with without_collection():
+        import_strew()
+        hashed_by_address()
+        derive_arguments_once(*COMMON, "activate", "share", "rm", "rollback", "status")
+        use_libraries()
 
 
 def run_plan(plan: Plan, story: Story | None = None, run_class: type[Run] = Run) -> Outcome:
@@ -188,7 +197,7 @@ def run_plan(plan: Plan, story: Story | None = None, run_class: type[Run] = Run)
     run follows the plan."""
     _prepare_forks()
     gc.freeze()
-    with _folder_for(plan.seed) as folder:
+    with _folder_for(run_class.FOLDER, plan.seed) as folder:
         reading, writing = os.pipe()
         if (pid := os.fork()) == 0:
             try:

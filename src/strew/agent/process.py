@@ -58,6 +58,7 @@ from strew.agent.install.places import FlatPlaces, Places, VersionPlaces
 from strew.agent.links.links import Links
 from strew.agent.links.storing import StoreThread
 from strew.agent.links.watch import LinkWatch
+from strew.agent.observe.lifetimes import Lifetimes
 from strew.agent.observe.metrics import AgentMetrics, Readings, watch_event_loop
 from strew.agent.observe.release_metrics import FleetReleases
 from strew.agent.observe.telemetry_reporter import TelemetryReporter
@@ -84,6 +85,7 @@ from strew.agent.trust.turning import Turning
 from strew.agent.volumes.keeping import Volumes
 from strew.agent.volumes.resolving import Resolver
 from strew.api.client.client import Clients, NodeClient
+from strew.api.formats.values import STARTING
 from strew.api.handlers.contents import ContentHandlers
 from strew.api.handlers.files import FileHandlers
 from strew.api.handlers.fleet import FleetHandlers
@@ -330,7 +332,8 @@ class Process:
             self.follower.not_begun if self.follower is not None else tuple,
         )
         self.metrics.registry.register(self.readings)
-        self._refreshes = [self.readings.refresh]
+        self.metrics.registry.register(self.lifetimes)
+        self._refreshes = [self.readings.refresh, self.lifetimes.refresh]
         if self.tracker is not None:
             self.metrics.watch_tracker(self.tracker)
             fleet = self.tracker.fleet
@@ -438,10 +441,8 @@ class Process:
         self.rates = RateKeeper(
             settings, rates, self.port, pacer, self._site, watch, self.fallbacks
         )
-        self._machine = ThisMachine(
-            settings, self.metrics.image_pulls, self.trusting.trust, self.protection, self._reach
-        )
-        self.trackers = Trackers(
+        self._connect_reports()
+        self.trackers: Trackers = Trackers(
             structs.replace(settings, follow=self._follows),
             self.driver,
             self.clients,
@@ -460,6 +461,26 @@ class Process:
             readers=self._readers if tracker is None else None,
         )
         self._reporter = TelemetryReporter(self.sampler, self.trackers)
+
+    def _connect_reports(self) -> None:
+        """What describes this machine, and what ends on it."""
+        self.lifetimes = Lifetimes(
+            self.settings,
+            lambda: self.keeper,
+            self.names,
+            self.trusting.signatory,
+            self.tracker,
+            is_locked=self._is_locked,
+            has_tracker=lambda: self.trackers.answering is not None,
+        )
+        self._machine = ThisMachine(
+            self.settings,
+            self.metrics.image_pulls,
+            self.trusting.trust,
+            self.protection,
+            self._reach,
+            self.lifetimes,
+        )
 
     def _connect_transfers(self, on_transfer: Callable[[Transfer], None] | None) -> None:
         """What works for the artifacts' state machines, and reports on them."""
@@ -665,7 +686,7 @@ class Process:
                 **ProgressHandlers(observer, feed, has_publications=False).handlers(),
             }
             self.progress = observer
-        gate.fleet, gate.upcoming = fleet, self.swarms.upcoming
+        gate.fleet, gate.upcoming, self.lifetimes.vault = fleet, self.swarms.upcoming, vault
         node = self._node_requests = NodeRequests(
             self.settings,
             self.driver,
@@ -797,13 +818,15 @@ class Process:
             self.custody,
             self._establish,
         )
-        return StateHandlers(self._locking, gate).handlers()
+        return StateHandlers(self._locking, gate, self.lifetimes.fresh_report).handlers()
 
     def _why_not_ready(self) -> str:
+        """Why this process cannot take part in its fleet; further lines may have the details and
+        the remedy."""
         if self.node is None:
-            return "starting"
-        if (obstacle := self.keeper.obstacle()) is not None:
-            return obstacle.message
+            return STARTING
+        if not (standing := self.keeper.standing()).is_usable:
+            return f"no usable certificate\n{standing.problem}\n{standing.hint}"
         return "refused by the fleet" if self.trackers.is_denied else ""
 
     def _anchors(self) -> tuple[str, ...]:
@@ -1014,6 +1037,7 @@ class Process:
             self.space,
             self._machine,
             self.readings,
+            self.lifetimes,
             self._node_requests,
         ):
             part.apply(settings)

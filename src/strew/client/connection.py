@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import aiohttp
@@ -17,21 +18,28 @@ import msgspec
 
 from strew import clocks
 from strew.api.client.client import FleetTls, NodeClient
+from strew.api.client.connection import NoAnswerError
 from strew.api.client.failover import FailoverClient, TrackerChoice
 from strew.api.client.negotiating import Negotiator
 from strew.client.keyring import tls_for
-from strew.client.machine.data_folders import is_loopback
-from strew.client.machine.key_lookup import fleet_key
+from strew.client.machine.data_folders import folders_listening_at, is_loopback
+from strew.client.machine.key_lookup import fleet_key, key_unless_token
 from strew.client.output.text import short_id
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Link, Name, Reference
-from strew.errors import ConfigurationError, DeadlineExceededError, IntegrityError, UsageError
+from strew.errors import (
+    ConfigurationError,
+    DeadlineExceededError,
+    IntegrityError,
+    StrewError,
+    UsageError,
+)
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.paths import small_socket
 from strew.protocol.publication import Publication
 from strew.security.certificates.keyring import Keyring
 from strew.settings.config import Configuration
-from strew.settings.settings import Settings
+from strew.settings.settings import TRACKER_PORT, Settings
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
@@ -39,6 +47,9 @@ if TYPE_CHECKING:
     from strew.agent.trust.trusting import Trusting
     from strew.api.client.connection import ClientTls
     from strew.client.output.listener import Listener
+
+Patience = Callable[[Callable[[], Awaitable[None]]], Awaitable[None]]
+"""Repeats a greeting until it is answered, or gives up; see strew.client.fleet.waiting."""
 
 
 class Found(NamedTuple):
@@ -61,13 +72,19 @@ def trackers_of(settings: Settings, reference: Reference | None) -> tuple[Addres
 
 @asynccontextmanager
 async def connected(
-    settings: Settings, reference: Reference | None = None, *, by_token: bool = False
+    settings: Settings,
+    reference: Reference | None = None,
+    *,
+    by_token: bool = False,
+    waits: Patience | None = None,
 ) -> AsyncIterator[NodeClient]:
     """A client for the process that knows `reference`, with the access token of --token if given.
-    Of several the first that answers, and another one if it dies. Raises ConfigurationError if no
-    fleet key is found, unless it is `by_token` alone."""
+    Of several the first that answers, and another one if it dies. Raises ConfigurationError if
+    there is neither a fleet key nor a token; `by_token` leaves out the key.
+
+    A command that `waits` begins only when a tracker has answered."""
     addresses = trackers_of(settings, reference)
-    key = None if by_token else fleet_key(settings, *addresses)
+    key = None if by_token else key_unless_token(settings, *addresses)
     tls = _tls(settings, key, settings.token or "", *addresses)
     async with _session() as session:
         clients = [
@@ -81,12 +98,30 @@ async def connected(
             )
             for address in addresses
         ]
-        if len(clients) == 1:
-            yield clients[0]
-            return
-        trackers = TrackerChoice(clients)
-        await trackers.choose()
-        yield FailoverClient(trackers)
+        trackers, is_one = TrackerChoice(clients), len(clients) == 1
+        greet = partial(_greet, clients[0]) if is_one else trackers.choose
+        if waits is not None and any(map(_may_restart, addresses)):
+            await waits(greet)
+        elif waits is not None or not is_one:  # later steps wait for a tracker that has answered
+            await greet()
+        yield clients[0] if is_one else FailoverClient(trackers)
+
+
+def _may_restart(address: Address) -> bool:
+    """False for an unusual port of this machine at which no process is known to have listened."""
+    is_usual = not is_loopback(address) or address.port == TRACKER_PORT
+    return is_usual or bool(folders_listening_at(address))
+
+
+async def _greet(client: NodeClient) -> None:
+    """Raises NoAnswerError unless a process answers. It need not be ready, and any other error
+    is left to the next request."""
+    try:
+        await client.greet()
+    except NoAnswerError:
+        raise
+    except StrewError:
+        pass
 
 
 async def at_one(found: Configuration) -> Configuration:
@@ -109,7 +144,7 @@ async def at_one(found: Configuration) -> Configuration:
 async def connected_to(
     settings: Settings,
     address: Address,
-    key: FleetKey,
+    key: FleetKey | None,
     token: str = "",
     *,
     large: bool = False,
@@ -118,7 +153,9 @@ async def connected_to(
     """A client for the process at `address`. `large` keeps the default segment size, to test
     whether full-size packets pass. Raises ConfigurationError if the profile's certificates are
     missing. Unless it `borrows` the certificate of a process on this machine, it shows only the
-    key."""
+    key. Without a `key` it shows the token of the settings."""
+    if key is None:
+        token = token or settings.token or ""
     security: FleetTls | None = Negotiator(Keyring(key))
     if borrows:
         shown = token or settings.token or ""
@@ -172,19 +209,14 @@ def _tls(
     return security.for_named if security is not None else None
 
 
-async def resolve(
-    client: NodeClient, reference: Reference, trusting: Trusting | None = None
-) -> Found:
-    """Resolve a reference. With `trusting`, the name must have a trusted signature, and older
-    versions of it are rejected from then on. NotFoundError, UnavailableError, DeniedError;
-    IntegrityError if the signature is not trusted."""
+async def resolve(client: NodeClient, reference: Reference) -> Found:
+    """Resolve a reference, without a check of its signature. NotFoundError, UnavailableError,
+    DeniedError; IntegrityError if the answer is for another name."""
     if isinstance(reference, Name | Link):
         name = reference.name if isinstance(reference, Link) else reference
         publication = await client.resolve(name)
         if publication.reference != str(name):
             raise IntegrityError(f"{client.address} answered with {publication.reference}")
-        if trusting is not None:
-            await in_thread(trusting.require, publication, clocks.unix_s())
         return Found(publication.artifact, publication.reference, publication)
     return Found(reference, "", None)
 
@@ -206,12 +238,11 @@ async def require_trusted(
     publication: Publication, settings: Settings, key: FleetKey | None
 ) -> None:
     """Accept a name, and reject its older versions from then on. Raises IntegrityError if its
-    signature is not trusted. The signatures of members cannot be checked without the fleet key, so
-    then only a trusted key in the settings is obeyed."""
+    signature is not trusted."""
 
     def require() -> None:
-        with open_trust(settings, key or FleetKey(secrets.token_bytes(SECRET_BYTES))) as trusting:
-            if key is not None or trusting.trust.anchors:
+        with open_trust(settings, key) as trusting:
+            if trusting is not None:
                 trusting.require(publication, clocks.unix_s())
 
     await in_thread(require)
@@ -236,7 +267,19 @@ def warn_of_node_certificate(agent: Process, out: Listener) -> None:
 
 
 @contextmanager
-def open_trust(settings: Settings, key: FleetKey) -> Iterator[Trusting]:
+def open_trust(settings: Settings, key: FleetKey | None) -> Iterator[Trusting | None]:
+    """The trusted publishers of a command. The signatures of members cannot be checked without the
+    fleet key, so then it is None unless the settings name a trusted key."""
+    with _open_trust(settings, key or _nobodys_key()) as trusting:
+        yield trusting if key is not None or trusting.trust.anchors else None
+
+
+def _nobodys_key() -> FleetKey:
+    return FleetKey(secrets.token_bytes(SECRET_BYTES))
+
+
+@contextmanager
+def _open_trust(settings: Settings, key: FleetKey) -> Iterator[Trusting]:
     """The trusted publishers of a command, with minimum versions kept in its state folder."""
     from strew.agent.trust.trusting import open_trusting, trusting_of
     from strew.client.machine.state_folder import state_folder
@@ -255,12 +298,12 @@ def open_trust(settings: Settings, key: FleetKey) -> Iterator[Trusting]:
             copy_floors(data, trusting.records.floors())
 
 
-def display_trust(settings: Settings, key: FleetKey) -> Trusting:
+def display_trust(settings: Settings, key: FleetKey | None) -> Trusting:
     """The trusted publishers of a command that only displays signatures. In profile strict, there
     need be none."""
     from strew.agent.trust.trusting import trusting_of
 
-    return trusting_of(msgspec.structs.replace(settings, profile="lab"), key)
+    return trusting_of(msgspec.structs.replace(settings, profile="lab"), key or _nobodys_key())
 
 
 class Reached(NamedTuple):

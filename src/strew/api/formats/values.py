@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 
 import msgspec
 
+from strew.api.formats.lifetimes import LifetimesReport
 from strew.content.digest import ArtifactId
 from strew.content.listing import Kind
 from strew.discovery.announce.protocol import MachineFacts
@@ -16,7 +17,6 @@ from strew.protocol.history import History
 from strew.protocol.history_changes import NameChange
 from strew.protocol.packing import PackMode
 from strew.protocol.publication import (
-    PATTERN_CHARS_MAX,
     SIGNATURES_MAX,
     ArtifactText,
     Count,
@@ -86,6 +86,9 @@ NEEDS_CERTIFICATE: Final = "locked"
 DATABASE: Final = "database"
 """GET /readyz of a tracker: status 503 if its database does not answer, even if no other tracker
 has it either."""
+
+STARTING: Final = "starting"
+"""The answer to GET /readyz from a process that has not joined its fleet yet."""
 
 AWAY: Final = "away"
 """GET the nodes: only machines that follow names and are away."""
@@ -610,12 +613,20 @@ class TokenRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     trackers. If they are `ephemeral`, they are not expected back once they have gone."""
 
     role: TokenRole
-    scope: Annotated[str, msgspec.Meta(max_length=PATTERN_CHARS_MAX)] = ""
+    scope: str = ""
     seconds: Annotated[float, msgspec.Meta(gt=0)] | None = None
     uses: int = 1
     name: TokenName = ""
     tracker: bool = False
     ephemeral: bool = False
+
+
+class FleetKeyAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Answer to GET /api/v1/fleet-key: the key, encrypted for the signer of the request
+    (strew.security.access.signing), or the `reason` why the caller does not get it."""
+
+    sealed: bytes = b""
+    reason: str = ""
 
 
 class TokenReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -710,11 +721,13 @@ class ShutOut(msgspec.Struct, frozen=True):
 
 class StateReport(msgspec.Struct, frozen=True, kw_only=True):
     """The state of the fleet at this process. `shut_out` answers a request to lock. `in_clear` are
-    the clients that have sent it plain requests in the last hour, each as `PROGRAM at HOST`."""
+    the clients that have sent it plain requests in the last hour, each as `PROGRAM at HOST`.
+    `lifetimes` says what ends there; released versions and the answer to a change have none."""
 
     state: Literal["clear", "encrypted", "locked"]
     shut_out: tuple[ShutOut, ...] = ()
     in_clear: tuple[str, ...] = ()
+    lifetimes: LifetimesReport | None = None
     is_replaced: bool = False
     """Whether the request has replaced the authority."""
 

@@ -31,7 +31,7 @@ from strew.agent.trust.hand_made import HandMade
 from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.key_lookup import fleet_key
 from strew.content.reference import Address
-from strew.errors import ConfigurationError
+from strew.errors import ConfigurationError, DeniedError
 from strew.net.hosts import ONLY_IPV4, misses_ipv6
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY
 from strew.security.certificates.refusals import refusal
@@ -75,6 +75,8 @@ CONNECT_TIMEOUT_S = 3.0
 
 ANSWER_WITHIN_S = 1.0
 """For processes on this machine, which answer in milliseconds."""
+
+REASON_BYTES_MAX = 2048
 
 LIBRARIES = ("aiohttp", "blake3", "cryptography", "msgspec", "pyfastcdc")
 """Libraries with compiled parts, which can be missing although pip succeeded."""
@@ -353,6 +355,9 @@ def _fleet_key(settings: Settings) -> Iterator[Finding]:
         detail = "not here yet: the first start of the node gets it with the join token"
         yield Finding("fleet key", "ok", detail)
         return
+    if settings.token is not None and not settings.join:
+        yield Finding("fleet key", "ok", "not needed: commands use the token")
+        return
     yield Finding("fleet key", "warning", "not set: trackers will reject this node", remedy)
 
 
@@ -377,26 +382,60 @@ def answers(settings: Settings, address: Address) -> bool:
     return _tracker(address, security, ANSWER_WITHIN_S).level != "failed"
 
 
+def why_not_ready(settings: Settings, address: Address) -> str:
+    """Ask a process why it cannot take part in its fleet, which needs no credentials. Empty if it
+    can, or does not answer: other checks report that. Raises DeniedError if it drops the hand-made
+    certificate of these settings."""
+    with (
+        contextlib.suppress(ConfigurationError, OSError, http.client.HTTPException),
+        contextlib.closing(
+            _connection(address, HandMade.from_settings(settings), ANSWER_WITHIN_S)
+        ) as connection,
+    ):
+        connection.connect()
+        try:
+            reply = _get(connection, "/readyz")
+        except ConnectionError:
+            if settings.tls_cert is None:
+                raise
+            raise DeniedError(
+                f"{address} closes the connection after the TLS handshake",
+                hint="the certificate in tls-cert may have been evicted: issue a new one",
+            ) from None
+        if reply.status == http.client.SERVICE_UNAVAILABLE:
+            return reply.read(REASON_BYTES_MAX).decode(errors="replace")
+    return ""
+
+
+def _connection(
+    address: Address, security: HandMade | None, within_s: float
+) -> http.client.HTTPConnection:
+    if security is None:
+        return http.client.HTTPConnection(*address, timeout=within_s)
+    context = security.keyring.checking_client
+    return http.client.HTTPSConnection(*address, timeout=within_s, context=context)
+
+
+def _get(connection: http.client.HTTPConnection, path: str) -> http.client.HTTPResponse:
+    connection.request("GET", path)
+    reply = connection.getresponse()
+    if reply.status == http.client.MISDIRECTED_REQUEST:  # as in strew.api.client.proving
+        connection.close()
+        connection.request("GET", path, headers={"Host": "localhost"})
+        reply = connection.getresponse()
+    return reply
+
+
 def _tracker(
     address: Address, security: HandMade | None, within_s: float = CONNECT_TIMEOUT_S
 ) -> Finding:
     """Whether a tracker answers over HTTP, its latency, and the difference between the clocks."""
     started_s = clocks.monotonic_s()
-    if security is None:
-        connection = http.client.HTTPConnection(*address, timeout=within_s)
-    else:
-        connection = http.client.HTTPSConnection(
-            *address, timeout=within_s, context=security.keyring.checking_client
-        )
+    connection = _connection(address, security, within_s)
     try:
         connection.connect()
         connected_s = clocks.monotonic_s() - started_s
-        connection.request("GET", "/healthz")
-        reply = connection.getresponse()
-        if reply.status == http.client.MISDIRECTED_REQUEST:  # as in strew.api.client.proving
-            connection.close()
-            connection.request("GET", "/healthz", headers={"Host": "localhost"})
-            reply = connection.getresponse()
+        reply = _get(connection, "/healthz")
         status, date_text = reply.status, reply.headers.get("Date", "")
     except (OSError, http.client.HTTPException) as error:
         refused = refusal(error, str(address))

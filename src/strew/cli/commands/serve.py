@@ -19,14 +19,12 @@ from strew.agent.data_folder import TRACKER_FILE, open_guard, open_tracker, peer
 from strew.agent.fleet.tracker_copies import TrackerCopies
 from strew.agent.process import Process, open_process
 from strew.agent.supervision import is_restarting, supervised
-from strew.agent.trust.custody import Custody, make_authority, require_secrets
 from strew.agent.trust.issuers import issuers_in
 from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import Trusting, open_trusting
 from strew.api.formats.values import ProbeRequest
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import join_as_tracker
-from strew.cli.inputs.enrolment import restore_id
 from strew.cli.inputs.flags import (
     ConfigFlags,
     FleetFlags,
@@ -48,13 +46,12 @@ from strew.cli.signals import EXIT_BY_SIGNAL, hangup_signal, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.views.join_commands import (
-    STRICT,
+    HAND_MADE,
     dashboard_address,
     dashboard_lines,
     join_command,
-    push_command,
-    reachable,
     token_command,
+    welcome_lines,
 )
 from strew.cli.views.openness import PLAIN_PAYLOAD, what_is_open
 from strew.client.connection import connected_to
@@ -74,7 +71,8 @@ from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import in_detached_thread, in_thread, next_beat
 
-if TYPE_CHECKING:  # the driver is an extra
+if TYPE_CHECKING:  # slow to import, and the driver is an extra
+    from strew.agent.trust.custody import Custody
     from strew.tracker.postgres.database import Database
 
 app = command_app(
@@ -120,7 +118,6 @@ async def _serve(source: SettingsSource, out: Output) -> int:
     folder = settings.data_folder
     disk = await in_thread(DiskStore, folder, keep_free=settings.keep_free)
     try:
-        await in_thread(restore_id, settings)
         await join_as_tracker(dataclasses.replace(found, settings=settings))
         async with _database(settings) as database:
             key = await in_thread(_shared_key, settings, database)
@@ -276,6 +273,8 @@ async def _warn_of_other_signers(
 
 def _custody(settings: Settings, database: Database | None) -> Custody:
     """The authority of this tracker. Raises ConfigurationError or DiskError."""
+    from strew.agent.trust.custody import Custody
+
     folder = settings.data_folder
     if database is None:
         return Custody(settings, peer_id_in(folder), Holders(folder))
@@ -287,6 +286,8 @@ def _custody(settings: Settings, database: Database | None) -> Custody:
 
 def _shared_key(settings: Settings, database: Database | None) -> FleetKey:
     """The fleet key. Trackers on one database have the same one, and sign with the same key."""
+    from strew.agent.trust.custody import make_authority, require_secrets
+
     if database is None:
         require_secrets(settings)
         return serving_key(settings)
@@ -320,9 +321,12 @@ def _print_welcome(
     trusting: Trusting,
     out: Output,
 ) -> None:
-    """Print the commands to join and publish, which contain the fleet key."""
+    """Print how to join and publish. Only the event has the fleet key, while that is enough."""
     own = trusting.signatory.keys[0].text
-    join, publish = join_command(key, address, trusting), push_command(key, address)
+    needs_tokens = agent.protection.is_locked and settings.tls_cert is None
+    join = (
+        token_command(settings, address) if needs_tokens else join_command(key, address, trusting)
+    )
     page = dashboard_lines(agent.protection, address, link_token(key, clocks.unix_s()))
     session = session_token(key, clocks.unix_s(), LINK_S)
     out.event(
@@ -337,23 +341,12 @@ def _print_welcome(
     data = shlex.quote(str(settings.data_folder))
     out.line(f"tracker and origin at {address}, data in {data}")
     out.line()
-    if agent.protection.is_locked and settings.tls_cert is None:
-        tokens = token_command(settings, address)
-        out.line(f"  the fleet is locked; to add machines, run here:\n    {tokens} --uses 10")
-        out.line(f"  to publish, run here:\n    strew push PATH NAME:TAG --at {reachable(address)}")
-        out.lines(f"  {line}" for line in page)
-        out.line()
-        return
-    out.line("  to join, on each machine:")
-    out.line(f"    {join}")
-    out.line("  to publish:")
-    out.line(f"    {publish}")
+    out.lines(welcome_lines(settings, address))
+    out.line(f"  versions are signed with {own}")
     out.line("  to watch:")
     out.lines(f"    {line}" for line in page)
-    out.line("  to add a machine with a one-time token instead of that key, run here:")
-    out.line(f"    {token_command(settings, address)}")
     if settings.tls_cert is not None:
-        out.note(STRICT)
+        out.note(HAND_MADE)
     out.line()
     if not agent.protection.is_locked:
         out.note("not locked: " + "; ".join(what_is_open(agent.protection.state, settings)))

@@ -105,6 +105,8 @@ class Fault(StrEnum):
     REVOKED = "revoked"
     MEMBER = "member"
     """Derived from the fleet key, but publishing needs a token here."""
+    JOINS = "joins"
+    """A join token, which allows no request."""
     UNREADABLE = "unreadable"
     """The signature has an unknown format."""
     STALE = "stale"
@@ -155,6 +157,9 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     used_from: Annotated[str, msgspec.Meta(max_length=64)] = ""
     pinned: bool = False
     """Whether it has a pin. Tokens of older releases have none."""
+    gets_key: bool = False
+    """Whether its holder may have the fleet key, with which a command exchanges chunks. Whoever
+    made a publish token with an older release did not grant that."""
     owner: Annotated[str, msgspec.Meta(max_length=32)] = ""
     """The id of the process that has it in `admin.token`; empty with older releases."""
     tracker: bool = False
@@ -204,13 +209,15 @@ FIELD_VERSIONS: Final[dict[str, int]] = {
     **dict.fromkeys(("name", "uses", "joined", "tracker", "ephemeral"), 3),
     "pinned": 1,
     "owner": 1,
+    "gets_key": 1,
 }
 """For each field of Record, the lowest version of the tokens' file whose readers all keep it. A
 release drops the fields that it does not know, and refuses a file of a higher version. strew 0.1.0
 reads version 1, and the builds up to 567ffc8b read version 2.
 
-Every new fleet has `pinned` and `owner`, and these two may be dropped. Without `pinned` a token
-works as before, and only `strew lock` asks to replace it. The next start restores `owner`."""
+Every new fleet has `pinned`, `owner` and `gets_key`, and these may be dropped. Without `pinned` a
+token works as before, and only `strew lock` asks to replace it. The next start restores `owner`.
+Without `gets_key` a token allows less, and a push says why."""
 
 _LATER_FIELDS: Final = tuple(
     (field.name, field.default, FIELD_VERSIONS[field.name])
@@ -413,6 +420,7 @@ class Tokens:
             scope=scope,
             uses=uses,
             pinned=bool(pin),
+            gets_key=role == "publish",
             tracker=tracker,
             ephemeral=ephemeral,
         )
@@ -439,8 +447,10 @@ class Tokens:
         """Check a credential by its id. `proves` is called with the verifier."""
         record = self._records.get(token_id)
         proved = proves(record.verifier if record is not None else bytes(32))
-        if record is None or not proved or record.role == "join":
+        if record is None or not proved:
             return Fault.UNKNOWN
+        if record.role == "join":
+            return Fault.JOINS
         state = record.state(now)
         if state != "live":
             return Fault.REVOKED if state == "revoked" else Fault.EXPIRED
