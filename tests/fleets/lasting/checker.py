@@ -34,7 +34,6 @@ TRIES_S = 8.0
 """How long an evicted machine may try to get in. A member needs less than a second."""
 
 
-
 class Checker:
     def __init__(self, fleet: Fleet, faults: Faults, installed: Installed, people: People) -> None:
         self._fleet, self._faults, self._installed, self._people = fleet, faults, installed, people

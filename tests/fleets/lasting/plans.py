@@ -31,7 +31,13 @@ TLS_FILES = ("tls/own.key", "tls/own.pem", "tls/ca.pem")
 FILES = {
     "lost secret": ("authority.key", "authority.key", "publisher.key", "fleet.key"),
     "lost token file": ("admin.token", "admin.token", "tokens.json"),
-    "lost file of a tracker": (*TLS_FILES, "enrolled.jsonl", "node.id", "fleet.state", "trust.json"),
+    "lost file of a tracker": (
+        *TLS_FILES,
+        "enrolled.jsonl",
+        "node.id",
+        "fleet.state",
+        "trust.json",
+    ),
     "lost file of a node": (*TLS_FILES, "fleet.key", "node.id", "fleet.state", "trust.json"),
 }
 
