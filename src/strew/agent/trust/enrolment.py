@@ -121,7 +121,9 @@ class Enrolled:
                     return
                 except StrewError as error:
                     errors.append(error)
-            if errors and (is_locked or (certified and not _is_unknown(errors))):
+            of_joined = errors[: len(self._settings.join)]  # a recorded issuer may be gone
+            is_unknown = bool(of_joined) and _is_unknown(of_joined)
+            if errors and (is_locked or (certified and not is_unknown)):
                 await self._return_by_token(telling(errors))
                 return
         await self._enrol(errors)

@@ -140,7 +140,7 @@ class Fellows:
                 except UnavailableError as error:
                     raise UnavailableError(
                         f"{address} may have the authority of the fleet: {error.message}",
-                        hint="start that tracker; if it is gone, take it out of --join",
+                        hint="start or upgrade that tracker; if it is gone, take it out of --join",
                     ) from None
             await custody.establish()
             _log.info("this tracker has made the authority of its fleet")
