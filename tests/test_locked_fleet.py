@@ -140,8 +140,11 @@ def test_a_wrong_clock_is_named(virtual: World, monkeypatch: pytest.MonkeyPatch,
     monkeypatch.setattr(
         Authority, "certify", lambda *given: certify(*given[:4], given[4] + ahead, *given[5:])
     )
-    done = Host(virtual, "a", STREW_JOIN_TOKEN=token).run("node", f"--join={FIRST}")
-    assert done.code == 5 and "the clock of this machine says" in done.out, done.out
+    node = Host(virtual, "a", STREW_JOIN_TOKEN=token).join()
+    time.sleep(5)
+    assert node.service.is_alive, "it waits for its clock"
+    node.stop()
+    assert "the clock of this machine says" in node.service.stderr.read()
 
 
 def test_plain_payload_is_shown(virtual: World) -> None:

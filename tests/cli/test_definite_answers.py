@@ -145,8 +145,21 @@ def test_doctor_reports_a_disk_that_refuses_a_write(
     assert finding.level == "failed" and finding.detail.endswith("Disk quota exceeded")
 
 
-def test_a_failed_handshake_gives_the_reason_of_openssl(tmp_path: Path) -> None:
+def test_machines_without_ed25519_share_a_fleet_with_others(tmp_path: Path) -> None:
     (tmp_path / "openssl.cnf").write_text(WITHOUT_ED25519)
+    wrapped = ("env", f"OPENSSL_CONF={tmp_path}/openssl.cnf")
+    with Members(tmp_path) as members:
+        at = members.tracker("serve", wrapped=wrapped).at
+        node = members.member("node", by=[at], follow="app:*")
+        path = make_file(tmp_path / "app.bin", 1000)
+        words = ("push", str(path), "app:1", "--at", at, "--wait", "--expect", "1")
+        assert members.start(*words, wrapped=wrapped).event("result")
+        assert (tmp_path / "node/app.bin").read_bytes() == path.read_bytes()
+        assert members.start("ls", "--at", node.at, wrapped=wrapped).event("result")
+
+
+def test_a_failed_handshake_gives_the_reason_of_openssl(tmp_path: Path) -> None:
+    (tmp_path / "openssl.cnf").write_text(WITHOUT_ED25519.replace("ECDSA+SHA256:", ""))
     wrapped = ("env", f"OPENSSL_CONF={tmp_path}/openssl.cnf")
     with Members(tmp_path) as members:
         at = members.tracker("serve").at

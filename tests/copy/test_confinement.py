@@ -82,7 +82,7 @@ async def until(true: Callable[[], object]) -> None:
 
 async def test_only_the_routes_for_reading_the_artifact_answer(machines: Machines) -> None:
     key, session = machines.ticket.key, machines.holder.clients.session
-    assert session is not None and machines.holder.security is not None
+    assert session is not None and machines.holder.hand_made is not None
     tls = machines.holder.hand_made.keyring.client
     for victim in machines.victims:
         answered = set()

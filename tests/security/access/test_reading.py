@@ -94,7 +94,11 @@ def paths(limited: Limited) -> Iterator[tuple[str, str, bool]]:
     is about something hidden."""
     node = limited.fleet.api.json("nodes")[0]["id"]
     for row in ROUTES:
-        if isinstance(row.admits, Pass) or row.method != "GET" or row.op in ("events", "tokens"):
+        if (
+            isinstance(row.admits, Pass)
+            or row.method != "GET"
+            or row.op in ("events", "tokens", "access")
+        ):
             continue
         path = row.path.replace("{node}", node)
         if "{id}" in path:

@@ -42,7 +42,7 @@ from strew.errors import DatabaseAwayError, DeniedError, NotFoundError, StrewErr
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.protocol.records import Issuing, Revocation, Spent
-from strew.security.access.joining import COPY_HELD_S, Cursor, SecretsRequest
+from strew.security.access.joining import COPY_HELD_S, Cursor, FellowRequest
 from strew.security.certificates import copying
 from strew.security.certificates.authority import Applicant, Authority, digest_of
 from strew.security.certificates.issuing import Issuer
@@ -72,7 +72,7 @@ SILENT_S = 2 * COPY_HELD_S
 REQUEST_BYTES_MAX = 8192
 
 _log = Logger(__name__)
-_request_decoder = msgspec.json.Decoder(SecretsRequest)
+_request_decoder = msgspec.json.Decoder(FellowRequest)
 
 
 @dataclass
@@ -160,7 +160,7 @@ class Fellows:
             return handle
 
         changing = ("token-new", "token-revoke", "evict", "set-state")
-        return {"secrets": self._answer} | {op: settled(others[op]) for op in changing}
+        return {"fellows": self._answer} | {op: settled(others[op]) for op in changing}
 
     async def settle(self) -> None:
         """Wait until the fellows that are in touch have all that this tracker has."""
@@ -199,7 +199,7 @@ class Fellows:
         answer = await in_thread(copying.seal_copy, asked, applicant, issuer.authority, copy)
         return json_response(answer)
 
-    async def _admit(self, asked: SecretsRequest, applicant: Applicant, source: str) -> Issuer:
+    async def _admit(self, asked: FellowRequest, applicant: Applicant, source: str) -> Issuer:
         """Raises DeniedError unless a tracker of this fleet has sent a request, and NotFoundError
         if there is nothing to give."""
         custody = self._custody

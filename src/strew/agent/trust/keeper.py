@@ -187,11 +187,11 @@ class IdentityKeeper:
         async with self._looking:
             if (source := self.source) is None:
                 return
-            await self._reconcile(source)
+            await self._reconcile(source, "new certificate loaded")
             is_wanted = source.wants() or self._of_request is not None
             if source.has_news() or (is_wanted and clocks.monotonic_s() >= self._next_try_s):
                 await self._ask(source)
-                await self._reconcile(source)
+                await self._reconcile(source, "certificate renewed")
             elif not is_wanted:
                 self._failures, self._next_try_s = 0, -math.inf
             self._report()
@@ -211,8 +211,9 @@ class IdentityKeeper:
             pause_s = min(pause_s, RETRY_MAX_RATIO * life.total_seconds())
         self._next_try_s = clocks.monotonic_s() + pause_s
 
-    async def _reconcile(self, source: Source) -> None:
-        """Bring files and memory together, and present what the memory has in any case."""
+    async def _reconcile(self, source: Source, event: str) -> None:
+        """Bring files and memory together, and present what the memory has in any case. `event` is
+        logged if that is another certificate."""
         try:
             if not source.is_saved():
                 await in_thread(source.reconcile)
@@ -220,11 +221,11 @@ class IdentityKeeper:
         except StrewError as error:
             self._of_files = error
         if source.pem is not None and source.pem != self._presented:
-            self._present(source.pem)
+            self._present(source.pem, event)
         if self._retired is not None and clocks.monotonic_s() >= self._retired[1]:
             self._end_overlap()
 
-    def _present(self, pem: TlsBytes) -> None:
+    def _present(self, pem: TlsBytes, event: str) -> None:
         keyring, before = self._protection.keyring, self._presented
         assert keyring is not None and self.source is not None and self.source.certificate
         if before is not None and before.ca != pem.ca and not keyring.is_hand_made:
@@ -233,7 +234,7 @@ class IdentityKeeper:
         keyring.use(replace(pem, ca=pem.ca + self._retired[0]) if self._retired else pem)
         self._presented = pem
         until = f"{self.source.certificate.not_valid_after_utc:%F %T}"
-        _log.info("enrolled" if before is None else "certificate renewed", until=until)
+        _log.info("enrolled" if before is None else event, until=until)
         self._on_change()
 
     def _end_overlap(self) -> None:

@@ -123,11 +123,11 @@ from strew.security.access.joining import (
     ChallengeRequest,
     EnrolAnswer,
     EnrolRequest,
+    FellowAnswer,
+    FellowRequest,
     JoinAnswer,
     RenewAnswer,
     RenewRequest,
-    SecretsAnswer,
-    SecretsRequest,
     Welcome,
     prove,
     unseal,
@@ -788,17 +788,17 @@ class NodeClient(Connection):
         """See strew.api.client.enrolling."""
         return self._decode(await self._post_json("/api/v1/renewals", request), RenewAnswer)
 
-    async def tracker_secrets(self, request: SecretsRequest) -> SecretsAnswer:
+    async def tracker_secrets(self, request: FellowRequest) -> FellowAnswer:
         """See strew.api.client.enrolling."""
         body = await self._exchange(
             "POST",
-            "/api/v1/secrets",
+            "/api/v1/fellows",
             {hdrs.CONTENT_TYPE: "application/json"},
             data=msgspec.json.encode(request),
             limit_bytes=2 * COPY_BYTES_MAX,
             within_s=COPY_HELD_S + ANSWER_WITHIN_S,
         )
-        return self._decode(body, SecretsAnswer)
+        return self._decode(body, FellowAnswer)
 
     async def authorities(self) -> bytes:
         """The certificates by which the process can be verified, in PEM."""

@@ -98,6 +98,7 @@ class JoinHandlers:
             "join": self._limited(self._join),
             "enrol": self._limited(self._enrol),
             "renew": self._renew,
+            "fellows": _shares_nothing,  # strew.agent.trust.fellows replaces it
         }
 
     def _own_issuer(self) -> Issuer:
@@ -235,6 +236,10 @@ class JoinHandlers:
             raise DeniedError(f"join token {record.id} {reason}", hint=_ANOTHER)
         self._gate.note(request, "join", id=record.id)
         _log.info("a node joined with a token", source=source, token=record.id)
+
+
+async def _shares_nothing(_request: web.Request) -> web.StreamResponse:
+    raise NotFoundError("this process has no authority to share")
 
 
 def _require_same(issuer: Issuer, authority: Authority) -> None:

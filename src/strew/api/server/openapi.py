@@ -85,12 +85,12 @@ from strew.security.access.joining import (
     ChallengeRequest,
     EnrolAnswer,
     EnrolRequest,
+    FellowAnswer,
+    FellowRequest,
     JoinAnswer,
     JoinRequest,
     RenewAnswer,
     RenewRequest,
-    SecretsAnswer,
-    SecretsRequest,
 )
 from strew.security.access.links import SessionAnswer, SessionRequest
 from strew.security.access.routes import HF_WRITES, OCI_WRITES, Pass, Route
@@ -333,10 +333,10 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "renew": DescribedOperation(
         "Prove the key of a certificate, and get the next one.", RenewAnswer, RenewRequest
     ),
-    "secrets": DescribedOperation(
+    "fellows": DescribedOperation(
         "Prove the key of a tracker, and get the authority, tokens and enrolled machines.",
-        SecretsAnswer,
-        SecretsRequest,
+        FellowAnswer,
+        FellowRequest,
     ),
 }
 """By op of strew.security.access.routes, each of which must be here."""

@@ -158,8 +158,8 @@ class Cursor(msgspec.Struct, frozen=True):
     serial: int = 0
 
 
-class SecretsRequest(msgspec.Struct, frozen=True):
-    """Body of POST /api/v1/secrets; see strew.security.certificates.copying."""
+class FellowRequest(msgspec.Struct, frozen=True):
+    """Body of POST /api/v1/fellows; see strew.security.certificates.copying."""
 
     node: NodeId
     request: Pem
@@ -169,7 +169,7 @@ class SecretsRequest(msgspec.Struct, frozen=True):
     proof: Signature = b""
 
 
-class SecretsAnswer(msgspec.Struct, frozen=True):
+class FellowAnswer(msgspec.Struct, frozen=True):
     """The response: a one-time public key, the encrypted copy, and the authority's signature."""
 
     public: Signature

@@ -55,7 +55,7 @@ RULES: Final[Mapping[str, Rule]] = {
     "import": Rule("name", nameless=True, cuts=False),
     **dict.fromkeys(("publish", "notice", "check", "withdraw"), Rule("name", nameless=True)),
     **dict.fromkeys(
-        ("tokens", "token-new", "token-revoke", "evict", "set-state"), Rule(cuts=False)
+        ("access", "tokens", "token-new", "token-revoke", "evict", "set-state"), Rule(cuts=False)
     ),
 }
 """Rules by `op` of strew.security.access.routes."""

@@ -162,7 +162,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", f"{_V1}/join", "join", Pass.JOIN, uncounted=True),
     Route("POST", f"{_V1}/enrolments", "enrol", Pass.JOIN, uncounted=True),
     Route("POST", f"{_V1}/renewals", "renew", Pass.JOIN),
-    Route("POST", f"{_V1}/secrets", "secrets", Pass.JOIN, held=True),
+    Route("POST", f"{_V1}/fellows", "fellows", Pass.JOIN, held=True),
 )
 
 PLAIN_WHEN_LOCKED: Final = frozenset(("healthz", "readyz", "authority"))

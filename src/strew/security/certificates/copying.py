@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from strew.errors import DeniedError, ProtocolError
-from strew.security.access.joining import NONCE_BYTES, Cursor, SecretsAnswer, SecretsRequest
+from strew.security.access.joining import NONCE_BYTES, Cursor, FellowAnswer, FellowRequest
 from strew.security.access.tokens import Record
 from strew.security.certificates.authority import (
     Applicant,
@@ -65,17 +65,17 @@ _copy_decoder = msgspec.json.Decoder(Copy)
 
 def request_copy(
     node: str, key: bytes, cursor: Cursor, signing: SigningKey | None
-) -> SecretsRequest:
+) -> FellowRequest:
     """Make the request of the tracker with this private key in PEM. With the `signing` key of its
     versions, it also proves that it has that."""
     nonce = secrets.token_bytes(NONCE_BYTES)
-    asked = SecretsRequest(node, request_of(key).decode(), nonce, cursor, b"")
+    asked = FellowRequest(node, request_of(key).decode(), nonce, cursor, b"")
     signature = _private(key).sign(_statement(asked), ec.ECDSA(hashes.SHA256()))
     proof = signing.sign(_statement(asked)) if signing is not None else b""
     return msgspec.structs.replace(asked, signature=signature, proof=proof)
 
 
-def applicant_of(asked: SecretsRequest) -> Applicant:
+def applicant_of(asked: FellowRequest) -> Applicant:
     """Who has signed a request. Raises DeniedError or UsageError."""
     applicant = applicant_in(asked.request.encode())
     try:
@@ -87,14 +87,14 @@ def applicant_of(asked: SecretsRequest) -> Applicant:
     return applicant
 
 
-def proves_signing_key(asked: SecretsRequest, signer: PublicKey) -> bool:
+def proves_signing_key(asked: FellowRequest, signer: PublicKey) -> bool:
     """Whether the sender of a request has this signing key."""
     return signer.verifies(asked.proof, _statement(asked))
 
 
 def seal_copy(
-    asked: SecretsRequest, applicant: Applicant, authority: Authority, copy: Copy
-) -> SecretsAnswer:
+    asked: FellowRequest, applicant: Applicant, authority: Authority, copy: Copy
+) -> FellowAnswer:
     """Encrypt a copy for the sender of a request, and sign it."""
     assert isinstance(applicant.public, ec.EllipticCurvePublicKey)
     once = ec.generate_private_key(applicant.public.curve)
@@ -103,10 +103,10 @@ def seal_copy(
     )
     cipher = _cipher(once.exchange(ec.ECDH(), applicant.public), asked)
     sealed = cipher.encrypt(_GCM_NONCE, msgspec.json.encode(copy), public)
-    return SecretsAnswer(public, sealed, authority.sign(b"copy" + asked.nonce + public + sealed))
+    return FellowAnswer(public, sealed, authority.sign(b"copy" + asked.nonce + public + sealed))
 
 
-def open_copy(asked: SecretsRequest, key: bytes, answer: SecretsAnswer) -> Copy:
+def open_copy(asked: FellowRequest, key: bytes, answer: FellowAnswer) -> Copy:
     """Decrypt a copy. Its sender is not checked yet: see `is_from`. Raises ProtocolError."""
     private = _private(key)
     try:
@@ -117,18 +117,18 @@ def open_copy(asked: SecretsRequest, key: bytes, answer: SecretsAnswer) -> Copy:
         raise ProtocolError("the answer of the other tracker cannot be read") from None
 
 
-def is_from(asked: SecretsRequest, answer: SecretsAnswer, authority: Authority) -> bool:
+def is_from(asked: FellowRequest, answer: FellowAnswer, authority: Authority) -> bool:
     """Whether an authority has signed the answer to this request."""
     statement = b"copy" + asked.nonce + answer.public + answer.sealed
     return is_signed_by(authority.certificate, statement, answer.signature)
 
 
-def _statement(asked: SecretsRequest) -> bytes:
+def _statement(asked: FellowRequest) -> bytes:
     said = asked.node, asked.request, asked.nonce, asked.cursor
     return b"strew copy 1\0" + msgspec.json.encode(said)
 
 
-def _cipher(shared: bytes, asked: SecretsRequest) -> AESGCM:
+def _cipher(shared: bytes, asked: FellowRequest) -> AESGCM:
     return AESGCM(HKDF(hashes.SHA256(), 32, asked.nonce, b"strew copy 1").derive(shared))
 
 

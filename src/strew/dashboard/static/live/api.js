@@ -1,7 +1,7 @@
 // Requests to the API of the process that served this page.
 import { signOut, token } from "./session.js";
 
-const LOCKED = `The fleet is locked: open https://${location.host}/ and give it a read token.`;
+const LOCKED = `The fleet is locked: open ${location.host} with https, and give it a read token.`;
 
 export class Refused extends Error {
   constructor(status, problem) {
