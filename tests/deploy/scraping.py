@@ -55,7 +55,8 @@ class Prometheus:
         )
         config = (DEPLOY / "prometheus/prometheus.yml").read_text()
         config = config.replace("/etc/prometheus/strew.token", str(folder / "token"))
-        config = config.replace("10.0.0.1:7300", tracker)
+        config = config.replace("https://10.0.0.1:7300", f"http://{tracker}")
+        config = re.sub(r" +(scheme|tls_config): .*\n", "", config)  # these fleets are not locked
         every_ms = EVERY_MS * SPEED // speed
         config = re.sub(r"(_interval: )\w+", rf"\g<1>{every_ms}ms", config)
         (folder / "prometheus.yml").write_text(config)

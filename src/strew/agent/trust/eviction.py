@@ -252,7 +252,8 @@ class FleetKeyReplacement:
         if self._settings.state is not None:
             raise ConfigurationError(
                 "the fleet key belongs to all trackers on the database",
-                hint="replace it by hand: " + see_manual("docs/access.md", "Fleet key"),
+                hint="replace it by hand: "
+                + see_manual("docs/reference/fleet-key.md", "Replace the fleet key"),
             )
         if request.fleet_key != self._key.fingerprint():
             raise UsageError(
