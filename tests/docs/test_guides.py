@@ -61,16 +61,9 @@ def test_fewer_bytes(tmp_path: Path) -> None:
     assert (installed / "table.csv").read_bytes() == (sent / "table.csv").read_bytes()
 
 
-@as_root
 def test_operating(tmp_path: Path) -> None:
-    """The reader stops the tracker before the section on several trackers."""
-    program("sshd")
-    several = section_of("docs/run.md", "Run several trackers")
-    follow(PAGES["docs/run.md"].replace(several, ""), tmp_path)
-    assert (tmp_path / "machine-1/srv/app.txt").read_text() == "two\n"
-    node = next(step.command for step in steps_in(PAGES["docs/run.md"]) if " node " in step.command)
-    runs_on = f"run_on node.log on 1 {shlex.quote(node)}"
-    follow(several, tmp_path, OWN_SYSTEM + SSHD + runs_on, others=("web4",))
+    follow(PAGES["docs/run.md"], tmp_path)
+    assert (tmp_path / "machine-3/srv/app.txt").read_text() == "three\n"
 
 
 @as_root
@@ -80,6 +73,7 @@ def test_prometheus(tmp_path: Path) -> None:
     ln -s {ROOT}/deploy machine-1/deploy
     mount -t tmpfs none /etc/prometheus
     run_on serve.log on 1 'strew serve'
+    on 1 'strew lock'
     """
     follow(section_of("docs/monitoring.md", "Prometheus"), tmp_path, before)
 
