@@ -12,6 +12,7 @@ import pytest
 
 from tests.fleets.command_line import VARIABLES
 from tests.fleets.found import FOUND
+from tests.fleets.lasting.found import FOUND as FOUND_IN_YEARS
 from tests.fleets.releasing.found import FOUND as FOUND_IN_RELEASES
 from tests.fleets.ways import RULES
 
@@ -55,10 +56,17 @@ def test_a_failure_prints_its_seed_its_shortest_history_and_a_command_that_repea
     assert failed.stdout.partition("\nrepeat it")[0] in again.stdout
 
 
-@pytest.mark.parametrize("name", [*FOUND, *FOUND_IN_RELEASES])
+FAMILIES = {
+    **dict.fromkeys(FOUND, "tests.fleets"),
+    **dict.fromkeys(FOUND_IN_RELEASES, "tests.fleets.releasing"),
+    **dict.fromkeys(FOUND_IN_YEARS, "tests.fleets.lasting"),
+}
+"""The family of seeds that has found each fault."""
+
+
+@pytest.mark.parametrize("name", FAMILIES)
 def test_what_seeds_have_found_stays_mended(name: str) -> None:
-    family = "tests.fleets" if name in FOUND else "tests.fleets.releasing"
-    done = python("-m", f"{family}.found", name)
+    done = python("-m", f"{FAMILIES[name]}.found", name)
     assert done.returncode == 0, done.stdout + done.stderr
 
 

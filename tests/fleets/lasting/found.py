@@ -23,6 +23,9 @@ FIRST = "tracker1"
 
 FOUND: dict[str, list[Plan]] = {
     "rm works on a full disk": plans(step("full_disk", machine=FIRST, days=0, restarts=False)),
+    "a token that is made while the clock is ahead deletes no other": plans(
+        step("join", wrong=[FIRST], by_s=3 * YEAR_S, revokes=False)
+    ),
 }
 
 if __name__ == "__main__":

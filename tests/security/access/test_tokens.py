@@ -169,7 +169,17 @@ def test_ended_ones_are_forgotten_after_a_week_and_make_room(
         tokens.make("read", NOW, random_bytes())
     later = NOW + HOUR_S + ENDED_KEPT_S + 1
     record, _ = tokens.make("read", later, random_bytes())
-    assert tokens.records() == [record]
+    last, _ = tokens.make("read", later + ENDED_KEPT_S + 1, random_bytes())
+    assert tokens.records() == [record, last]
+
+
+def test_a_clock_that_is_ahead_for_days_deletes_no_token(random_bytes: Callable[[], bytes]) -> None:
+    tokens = Tokens()
+    _, text = tokens.make("publish", NOW, random_bytes())
+    for day in range(1000, 1007):
+        tokens.make("join", NOW + day * DAY_S, random_bytes())
+    tokens.make("join", NOW + 8 * DAY_S, random_bytes())
+    assert isinstance(tokens.check(text, NOW + 8 * DAY_S), Grant)
 
 
 def test_only_valid_tokens_count_for_the_limit(random_bytes: Callable[[], bytes]) -> None:
@@ -234,9 +244,11 @@ def test_the_maker_of_what_lives_is_remembered(random_bytes: Callable[[], bytes]
     alone, _ = tokens.make("admin", NOW, random_bytes())
     last, _ = tokens.make("publish", NOW, random_bytes(), made_by=second.id, life_s=100 * DAY_S)
     later = NOW + 50 * DAY_S
+    tokens.revoke(tokens.make("join", NOW + 2 * DAY_S, random_bytes())[0].id, NOW + 2 * DAY_S)
     tokens.forget(later)
     assert [record.id for record in tokens.records()] == [first.id, second.id, last.id]
     assert tokens.record(alone.id) is None
     assert [record.id for record in tokens.made_with(first.id, later)] == [last.id]
+    tokens.revoke(tokens.make("join", NOW + 150 * DAY_S, random_bytes())[0].id, NOW + 150 * DAY_S)
     tokens.forget(NOW + 200 * DAY_S)
     assert tokens.records() == []

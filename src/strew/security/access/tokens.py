@@ -393,10 +393,7 @@ class Tokens:
             )
         if tracker:
             _check_for_tracker(role, maker)
-        if is_owners:  # nobody has asked for it, and the clock may be wrong
-            self._trim(now)
-        else:
-            self.forget(now)
+        self.forget(now)
         live = sum(each.state(now) == "live" and not each.is_owners for each in self.records())
         if live >= TOKENS_MAX and not is_owners:
             raise DeniedError(
@@ -524,10 +521,16 @@ class Tokens:
     def forget(self, now: float) -> None:
         """Remove records that became invalid long ago, and those beyond ENDED_MAX. A token without
         a record is refused. Those with which others were made are kept: if one turns out to be
-        stolen, the others can still be revoked."""
+        stolen, the others can still be revoked.
+
+        The clock may be years ahead for a moment. So a token counts as expired here only if it had
+        expired when another one was made, and that was a week ago."""
+        times_s = (record.made_s for record in self.records())
+        confirmed_s = max((at_s for at_s in times_s if now - at_s > ENDED_KEPT_S), default=0.0)
         makers: set[str] = set()
         for record in reversed(self.records()):  # a token comes before its maker
-            if now - record.ended_s(now) > ENDED_KEPT_S and record.id not in makers:
+            is_old = now - record.ended_s(now) > ENDED_KEPT_S
+            if is_old and record.state(confirmed_s) != "live" and record.id not in makers:
                 del self._records[record.id]
             else:
                 makers.add(record.made_by)
