@@ -7,8 +7,8 @@
 #   make test-free-threaded  the tests of what threads share, in a Python without its lock
 #   make test-compiled  the tests of the compiled modules, and the simulations, in compiled form
 #   make test-guards  the long tests that guard users' files or SECURITY.md (Debian, root)
-#   make test-seeds   171 seeded fleets with faults and releases, and a week of one, on a virtual clock
-#   make soak         12,000 further seeds: some seconds of processor time each
+#   make test-seeds   183 seeded fleets with faults, releases and ten years, and a week of one
+#   make soak         12,500 further seeds: some seconds of processor time each
 #   make test-faults  what breaks real processes, sockets or disks, the long tests too
 #   make test-cluster the Helm chart in a real Kubernetes cluster (Debian, root, micromamba)
 #   make fuzz         every reader of bytes from outside under a fuzzer, FUZZ_SECONDS=60 each
@@ -63,12 +63,15 @@ SIMULATOR := $(patsubst %,strew_experiments/sim/%.py,world network peers)
 # Tests use the seeds up to 12, and one seed cannot run twice at a time.
 SEEDS ?= 13-162
 RELEASE_SEEDS ?= 1-21
+LASTING_SEEDS ?= 1-12
 SOAK_SEEDS ?= 163-10162
 SOAK_RELEASE_SEEDS ?= 22-2021
+SOAK_LASTING_SEEDS ?= 13-512
 # Leave it empty to run fewer seeds.
 MINIMUMS ?= --minimums
 FLEETS = $(BIN)/python -m tests.fleets --jobs $$(getconf _NPROCESSORS_ONLN)
 RELEASING = $(BIN)/python -m tests.fleets.releasing --jobs $$(getconf _NPROCESSORS_ONLN)
+LASTING = $(BIN)/python -m tests.fleets.lasting --jobs $$(getconf _NPROCESSORS_ONLN)
 FUZZ_SECONDS ?= 60
 FUZZ_ARGS ?=
 PACKAGES_ARGS ?=
@@ -126,7 +129,7 @@ SUDO := $(shell [ "$$(id -u)" -eq 0 ] || echo sudo)
 .PHONY: help demo lab lab-tools checks quick test test-minimum test-tools test-faults fuzz bench \
 	test-cluster test-free-threaded packages package-tools fleet-tools compiled fmt clean \
 	test-compiled test-bytecode compiler-tools test-guards test-seeds test-general-seeds \
-	test-release-seeds soak
+	test-release-seeds test-lasting-seeds soak
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -271,7 +274,7 @@ build/slurm/.stamp: $(VENV)/.tools-stamp | test-tools
 test-guards: $(VENV)/.dev-stamp test-tools build/slurm/.stamp
 	$(PYTEST) -n $(WORKERS) --dist worksteal -m 'long and guards' $(TEST_ARGS)
 
-test-seeds: test-general-seeds test-release-seeds
+test-seeds: test-general-seeds test-release-seeds test-lasting-seeds
 
 test-general-seeds: $(VENV)/.tools-stamp
 	$(FLEETS) --seeds $(SEEDS) $(MINIMUMS)
@@ -281,9 +284,13 @@ test-release-seeds: $(VENV)/.tools-stamp
 		$(RELEASING) --seeds $(RELEASE_SEEDS) $(MINIMUMS); status=$$?; \
 		wait $$week && exit $$status
 
+test-lasting-seeds: $(VENV)/.tools-stamp
+	$(LASTING) --seeds $(LASTING_SEEDS) $(MINIMUMS)
+
 soak: $(VENV)/.tools-stamp
 	$(FLEETS) --seeds $(SOAK_SEEDS); status=$$?; \
-		$(RELEASING) --seeds $(SOAK_RELEASE_SEEDS) && exit $$status
+		$(RELEASING) --seeds $(SOAK_RELEASE_SEEDS) || status=$$?; \
+		$(LASTING) --seeds $(SOAK_LASTING_SEEDS) && exit $$status
 
 # Of each promise it prints what was measured beside it, last of all.
 test-faults: $(VENV)/.dev-stamp test-tools fleet-tools lab-tools build/slurm/.stamp

@@ -9,7 +9,33 @@ from tests.fleets.command_line import main
 from tests.fleets.lasting.plans import draw_plan
 from tests.fleets.lasting.running import Lasting
 
-MINIMUMS: dict[str, int] = {}
+MINIMUMS = {
+    "a command works on a tracker's machine": 220,
+    "a member gets a new version": 240,
+    "a process that cannot work is not ready": 8,
+    "a process that is ready can work": 6,
+    "a process that refuses to start names its lost file": 2,
+    "a push outlasts a restart": 4,
+    "a push works without the first tracker": 12,
+    "a token that has ended stays out": 40,
+    "a version outlasts its first signature": 2,
+    "all work after a full disk": 4,
+    "all work after a full table of tokens": 2,
+    "all work after a join with wrong clocks": 2,
+    "all work after a lock": 8,
+    "all work after a lost file": 8,
+    "all work after a new authority": 2,
+    "all work after a restore": 2,
+    "all work after a wrong clock": 4,
+    "all work after an absence": 2,
+    "all work after ten years": 12,
+    "an alert names a signature a week before its end": 2,
+    "an alert names a token a week before its end": 2,
+    "an evicted machine stays out": 36,
+    "rm works on a full disk": 2,
+    "the fleet key alone stays out": 42,
+}
+"""About two thirds of what the seeds of `make test-seeds` judge. Each must reach its tenth year."""
 
 if __name__ == "__main__":
     own = argparse.ArgumentParser(add_help=False, allow_abbrev=False)

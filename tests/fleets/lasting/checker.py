@@ -171,8 +171,8 @@ class Checker:
 
     def ready_is_true(self, host: Host, during: str) -> None:
         """A process that is ready can be talked to, at least by its own clock."""
-        if host.role == "node" and self._fleet.shape.is_released:
-            return
+        if host.role == "node" and (self._fleet.shape.is_released or not self._people.is_locked):
+            return  # such a node needs no certificate, or does not report it
         problems = []
 
         def is_true() -> bool:
@@ -184,7 +184,7 @@ class Checker:
                 problems.append(listed.code and listed.last)
             else:
                 status, text = self._get_by_tls(host, "/healthz")
-                problems.append(self._people.is_locked and status != 200 and text)
+                problems.append(status != 200 and text)
             self._fleet.judged("a process that is ready can work")
             return not problems[-1]
 

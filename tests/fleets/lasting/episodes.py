@@ -47,8 +47,7 @@ class Episodes:
         self._checker.all_work("the founding")
 
     def lock(self) -> None:
-        self._people.insist(self._people.trackers[0], "lock")
-        self._people.is_locked = True
+        self._people.lock()
         time.sleep(AWAKE_S)
         self._checker.all_work("a lock")
 
@@ -163,6 +162,8 @@ class Episodes:
             self._checker.ready_is_true(host, during)
             if pushes:
                 self._people.push(token)
+            if host.role == "serve":
+                self._checker.outcasts_stay_out("a clock has gone wrong")
         self._check(during)
 
     # --- disks -----------------------------------------------------------------------------------

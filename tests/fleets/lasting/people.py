@@ -145,6 +145,8 @@ class People:
         first.save_settings()
         self.start(first)
         self.fleet_key = (first.data / "fleet.key").read_text().strip()
+        if self._shape.locks_first:
+            self.lock()
         for host in others:
             if host.name in self._shape.joins_by_key:
                 signer = host.machine.folder / "publisher.key"
@@ -163,6 +165,10 @@ class People:
             else:
                 host.env["STREW_JOIN_TOKEN"] = self.new_token(first, "join").text
             self.start(host)
+
+    def lock(self) -> None:
+        self.insist(self.trackers[0], "lock")
+        self.is_locked = True
 
     def new_node(self) -> Host:
         """A further machine, which is not started yet."""

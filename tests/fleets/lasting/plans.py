@@ -1,7 +1,7 @@
 """What a seed of this family chooses: how a fleet is set up, and what happens in ten years."""
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from tests.fleets.plans import Plan, Shape, Step
@@ -51,6 +51,8 @@ class Founding(Shape):
 
     joins_by_key: tuple[str, ...] = ()
     """The machines that are given the fleet key. The others get a join token."""
+    locks_first: bool = False
+    """The first tracker is locked before any machine joins."""
     ci_has_key: bool = False
     """The build server has the fleet key beside its token."""
     wrong_by_s: int = 0
@@ -150,6 +152,7 @@ def draw_plan(seed: int, *, is_released: bool = False) -> Plan:
         is_released=is_released,
     )
     author, locks_late = _Author(rng, shape), rng.random() < 0.3
+    shape = replace(shape, locks_first=not (by_key or locks_late or is_released))
     days = [rng.choice((20, 200, 500, 900)) for _ in range(2)]
     quiet_after = dict(zip(rng.sample(range(len(traits)), 2), days, strict=True))
     for number, trait in enumerate(traits):
