@@ -255,7 +255,8 @@ def test_metrics_and_variables_of_the_role_exist(page: str) -> None:
     role = (ROOT / "deploy/ansible/defaults/main.yml").read_text()
     for span in spans_of(page):
         for name in re.findall(r"^strew_\w+", span):
-            assert name.removesuffix("_total") in TABLE or f"\n{name}:" in role, span
+            is_of_role = f"\n{name}:" in role or f"_group: {name}\n" in role
+            assert name.removesuffix("_total") in TABLE or is_of_role, span
 
 
 def test_causes_of_slow_transfers_are_all_explained() -> None:
