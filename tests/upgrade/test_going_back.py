@@ -45,7 +45,7 @@ def test_each_field_has_a_version_whose_readers_keep_it(
 ) -> None:
     fields = set(Record.__struct_fields__)
     assert fields <= set(FIELD_VERSIONS)
-    source = Path(request.getfixturevalue(release)[1].removeprefix("PYTHONPATH="))
+    source = request.getfixturevalue(release).folder / "strew"
     (vault,) = (path.read_text() for path in source.rglob("vault.py"))
     (reads,) = map(int, re.findall(r"^FORMAT_VERSION = (\d+)", vault, re.MULTILINE))
     (kept,) = (
