@@ -6,6 +6,8 @@ import time
 
 import pytest
 
+from strew.security.access.joining import COPY_HELD_S
+from strew.security.certificates import copying
 from strew.security.certificates.holding import Holding
 from tests.test_enrolling import DAY_S, TRACKER, Computer, computers, hears, shared_key
 from tests.test_identity import lock, readiness, skip
@@ -65,6 +67,20 @@ def test_a_second_tracker_carries_a_locked_fleet_after_the_first_has_died(
     time.sleep(15)
     assert not hears(old, one) and readiness(late) == 503
     push(ci, 21, one)
+
+
+def test_trackers_at_rest_rarely_ask_each_other(
+    computers: list[Computer], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second, one, *_ = computers
+    lock(first, one)
+    join(second, first)
+    second.admin("token", "revoke", first.token(role="read")[:16])
+    time.sleep(2)
+    sealed, seal = [], copying.seal_copy
+    monkeypatch.setattr(copying, "seal_copy", lambda *given: sealed.append(1) or seal(*given))
+    time.sleep(3 * COPY_HELD_S)
+    assert 4 <= len(sealed) <= 8
 
 
 def test_only_a_token_for_trackers_gives_the_secrets(computers: list[Computer]) -> None:

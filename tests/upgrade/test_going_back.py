@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 RELEASES = ("old", "second", "third", "fourth", "last")
 """The fixtures that run them."""
 
-MAY_BE_DROPPED = {"pinned", "owner"}
+MAY_BE_DROPPED = {"pinned", "owner", "gets_key"}
 """docs/upgrade.md says what follows from that."""
 
 
