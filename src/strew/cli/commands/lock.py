@@ -1,4 +1,4 @@
-"""`strew lock`: moves a running fleet into profile strict."""
+"""`strew lock`: locks a running fleet, or replaces its authority."""
 
 from typing import Annotated
 
@@ -15,7 +15,7 @@ from strew.errors import ConfigurationError
 
 app = command_app(
     "lock",
-    "Lock a running fleet into profile strict, without a restart. This cannot be undone.\n\n"
+    "Lock a running fleet, without a restart. This cannot be undone.\n\n"
     "Afterwards each machine needs its own certificate, and can neither publish nor pass as "
     "another. Commands on other machines, Prometheus and browsers need a token and TLS. It first "
     "lists the machines, versions, tokens and clients of the last hour that would be shut out, and "
