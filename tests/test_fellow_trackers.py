@@ -155,7 +155,10 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     assert old != authority_of(first) == authority_of(second) == authority_of(one)
 
     stolen, key = authority_of(second), shared_key(one)
+    theirs = (second.data / "admin.token").read_text().strip()
+    assert f"admin.token of {second.certified.digits[:12]}" in first.admin("access")
     first.admin("evict", second.certified.digits, "--off")
+    assert "revoked" in ci.run("token", "ls", f"--at={TRACKER}", STREW_TOKEN=theirs, code=6)
     first.admin("lock", "--new-authority")
     time.sleep(70)
     assert stolen == authority_of(second) != authority_of(first) == authority_of(one)

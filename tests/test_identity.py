@@ -128,6 +128,24 @@ def test_a_restored_tracker_evicts_whom_it_has_let_in_with_a_revoked_token(
     assert not (intruder.into / "app").exists()
 
 
+def test_an_instance_stays_if_its_tracker_had_an_old_date_for_a_moment(
+    computers: list[Computer],
+) -> None:
+    tracker, one, *_ = computers
+    lock(tracker)
+    token = tracker.token("--ephemeral")
+    one.node(STREW_JOIN_TOKEN=token)
+    tracker.admin("token", "revoke", token[:16])
+    tracker.machine.epoch_s -= 40 * DAY_S
+    tracker.stop()
+    tracker.serve()
+    time.sleep(15)
+    tracker.machine.epoch_s += 40 * DAY_S
+    time.sleep(60)
+    assert not one.said("away for too long")
+    push(tracker, 1, one)
+
+
 def test_a_node_gets_back_what_it_can_prove_and_names_what_it_cannot(
     computers: list[Computer],
 ) -> None:

@@ -90,6 +90,10 @@ class Vault:
         """All records, oldest first."""
         return self._tokens.records()
 
+    def listed(self) -> list[Record]:
+        """The records that lists show; see Tokens.listed."""
+        return self._tokens.listed(self._clock())
+
     def record(self, token_id: str) -> Record | None:
         """The record of a token."""
         return self._tokens.record(token_id)

@@ -4,7 +4,7 @@ tests/fleets/found.py."""
 import sys
 from typing import Any
 
-from tests.fleets.lasting.plans import YEAR_S, Founding
+from tests.fleets.lasting.plans import Founding
 from tests.fleets.lasting.running import Lasting
 from tests.fleets.plans import Plan, Step
 from tests.fleets.running import run_plan

@@ -169,7 +169,19 @@ def test_ended_ones_are_forgotten_after_a_week_and_make_room(
         tokens.make("read", NOW, random_bytes())
     later = NOW + HOUR_S + ENDED_KEPT_S + 1
     record, _ = tokens.make("read", later, random_bytes())
-    assert tokens.records() == [record]
+    assert tokens.listed(later) == [record]
+
+
+def test_a_clock_that_is_ahead_costs_no_token(random_bytes: Callable[[], bytes]) -> None:
+    tokens = Tokens()
+    _, text = tokens.make("publish", NOW, random_bytes())
+    revoked, _ = tokens.make("read", NOW, random_bytes())
+    tokens.revoke(revoked.id, NOW)
+    tokens.make("join", NOW + 400 * DAY_S, random_bytes())
+    assert isinstance(tokens.check(text, NOW + 60), Grant) and tokens.record(revoked.id) is None
+    other = Tokens()
+    other.merge(tokens.records(), {}, NOW + 400 * DAY_S)
+    assert isinstance(other.check(text, NOW + 60), Grant)
 
 
 def test_only_valid_tokens_count_for_the_limit(random_bytes: Callable[[], bytes]) -> None:
@@ -235,8 +247,8 @@ def test_the_maker_of_what_lives_is_remembered(random_bytes: Callable[[], bytes]
     last, _ = tokens.make("publish", NOW, random_bytes(), made_by=second.id, life_s=100 * DAY_S)
     later = NOW + 50 * DAY_S
     tokens.forget(later)
-    assert [record.id for record in tokens.records()] == [first.id, second.id, last.id]
-    assert tokens.record(alone.id) is None
+    assert [record.id for record in tokens.listed(later)] == [first.id, second.id, last.id]
+    assert tokens.record(alone.id).state(later) == "expired"
     assert [record.id for record in tokens.made_with(first.id, later)] == [last.id]
     tokens.forget(NOW + 200 * DAY_S)
-    assert tokens.records() == []
+    assert tokens.listed(NOW + 200 * DAY_S) == []

@@ -132,13 +132,15 @@ class CertificateEviction:
         self, request: EvictionRequest, holder: Holder | None
     ) -> tuple[list[Record], list[Record]]:
         """The tokens that end with a peer, and the valid ones that it has or has made but that
-        stay. The join token of an ephemeral machine stays, as the other instances need it."""
+        stay. The join token of an ephemeral machine stays, as the other instances need it. A
+        tracker's own admin token always ends, and leaves the tokens that were made with it."""
         vault = self._vault
         if holder is not None:
             held = filter(None, map(vault.record, dict.fromkeys((holder.token, holder.has))))
             live = [r for r in held if r.role == "join" and r.state(vault.now()) == "live"]
             kept = [record for record in live if request.alone or record.ephemeral]
-            return [record for record in live if record not in kept], kept
+            own = [r for r in vault.records() if r.owner == holder.node and not r.revoked_s]
+            return [*(record for record in live if record not in kept), *own], kept
         if (token := vault.record(request.peer)) is None:
             return [], []
         made = vault.made_with(token.id)

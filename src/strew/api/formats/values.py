@@ -652,6 +652,8 @@ class TokenReport(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the machines that join with it are not expected back once they have gone."""
     maker: str = ""
     """What people call the token in `made_by`: its name, `admin.token`, or else its id."""
+    owner: str = ""
+    """The id of the process that has it in `admin.token`."""
     token: str = ""
     sealed: bytes = b""
     also: tuple[str, ...] = ()

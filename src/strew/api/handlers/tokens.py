@@ -154,8 +154,8 @@ class TokenHandlers:
 
 
 def token_reports(vault: Vault) -> list[TokenReport]:
-    """All tokens, oldest first."""
-    return [token_report(record, vault) for record in vault.records()]
+    """The tokens that are valid or have ended recently, oldest first."""
+    return [token_report(record, vault) for record in vault.listed()]
 
 
 def token_report(record: Record, vault: Vault) -> TokenReport:
@@ -178,4 +178,5 @@ def token_report(record: Record, vault: Vault) -> TokenReport:
         tracker=record.tracker,
         ephemeral=record.ephemeral,
         maker=vault.maker_of(record),
+        owner=record.owner,
     )

@@ -39,7 +39,7 @@ def token_facts(token: TokenReport) -> dict[str, str | float | None]:
 
 def token_label(token: TokenReport) -> str:
     """`join token image (3fa1…)`, with the whole id."""
-    return f"{token.role} token {_named(token.name, token.id)}"
+    return f"{token.role} token {_named(_name_of(token), token.id)}"
 
 
 def machine_label(machine: EnrolledMachine) -> str:
@@ -81,8 +81,15 @@ def _token_row(token: TokenReport, now_s: float) -> tuple[str, ...]:
         token.maker or token.made_by or "-",
         _ends(token.expires_s, now_s) if token.state == "live" else "-",
         token.used_from or "-",
-        token.name or ("admin.token" if token.role == "admin" and token.expires_s is None else "-"),
+        _name_of(token) or "-",
     )
+
+
+def _name_of(token: TokenReport) -> str:
+    """The token of a data folder is named after its file, and the id of its process."""
+    if token.name or token.role != "admin" or token.expires_s is not None:
+        return token.name
+    return f"admin.token of {token.owner[:12]}" if token.owner else "admin.token"
 
 
 def _kind(machine: EnrolledMachine) -> str:

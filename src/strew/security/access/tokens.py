@@ -393,10 +393,7 @@ class Tokens:
             )
         if tracker:
             _check_for_tracker(role, maker)
-        if is_owners:  # nobody has asked for it, and the clock may be wrong
-            self._trim(now)
-        else:
-            self.forget(now)
+        self.forget(now)
         live = sum(each.state(now) == "live" and not each.is_owners for each in self.records())
         if live >= TOKENS_MAX and not is_owners:
             raise DeniedError(
@@ -511,7 +508,7 @@ class Tokens:
         for other in others:
             known = self._records.get(other.id)
             is_old = now - other.ended_s(now) > ENDED_KEPT_S and other.id not in makers
-            if known is None and is_old:
+            if known is None and is_old and other.state(now) != "expired":
                 continue
             self._records[other.id] = known.merged(other) if known is not None else other
             if known is None and other.state(now) == "live" and other.id in spent:
@@ -521,16 +518,27 @@ class Tokens:
         self._trim(now)
         return revoked
 
-    def forget(self, now: float) -> None:
-        """Remove records that became invalid long ago, and those beyond ENDED_MAX. A token without
-        a record is refused. Those with which others were made are kept: if one turns out to be
-        stolen, the others can still be revoked."""
-        makers: set[str] = set()
+    def listed(self, now: float) -> list[Record]:
+        """The records that lists show, oldest first: all but those that became invalid long ago.
+        Those with which listed ones were made stay: if one turns out to be stolen, the others can
+        still be revoked."""
+        makers, found = set[str](), []
         for record in reversed(self.records()):  # a token comes before its maker
-            if now - record.ended_s(now) > ENDED_KEPT_S and record.id not in makers:
-                del self._records[record.id]
-            else:
+            if now - record.ended_s(now) <= ENDED_KEPT_S or record.id in makers:
                 makers.add(record.made_by)
+                found.append(record)
+        return found[::-1]
+
+    def forget(self, now: float) -> None:
+        """Remove the records that are not listed and were revoked or used, and those beyond
+        ENDED_MAX. A token without a record is refused. So one that has only expired stays until
+        that limit, as the clock may be wrong."""
+        kept = {record.id for record in self.listed(now)}
+        for record in reversed(self.records()):
+            if record.id in kept or record.state(now) == "expired":
+                kept.add(record.made_by)
+            else:
+                del self._records[record.id]
         self._trim(now)
 
     def _trim(self, now: float) -> None:

@@ -210,7 +210,8 @@ class Issuer:
         return self._issue(holder, applicant, source)
 
     def _issue(self, holder: Holder, applicant: Applicant, source: str) -> bytes:
-        self._claim(replace(holder, renewed_s=_now_ms() // 1000), applicant, source)
+        renewed_s = max(holder.renewed_s, _now_ms() // 1000)  # the clock may be behind
+        self._claim(replace(holder, renewed_s=renewed_s), applicant, source)
         enrolment = Enrolment(holder.at_ms, holder.node, holder.token)
         certified = Certified(holder.node, (), holder.zone, enrolment, holder.is_ephemeral)
         hosts = (NODE_HOST, *LOOPBACK_HOSTS, source)

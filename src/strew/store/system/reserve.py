@@ -1,5 +1,5 @@
-"""Space in a data folder that lets a process start, and a tracker remove versions, while its disk is
-full.
+"""Space in a data folder that lets a process start, and a tracker remove versions, while its disk
+is full.
 
 SQLite cannot even read without some space for its own files. So a running process keeps a file of
 RESERVE_BYTES, which the next start deletes if other programs have filled the disk. The process then
