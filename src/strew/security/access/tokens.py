@@ -508,7 +508,7 @@ class Tokens:
         for other in others:
             known = self._records.get(other.id)
             is_old = now - other.ended_s(now) > ENDED_KEPT_S and other.id not in makers
-            if known is None and is_old:
+            if known is None and is_old and other.state(now) != "expired":
                 continue
             self._records[other.id] = known.merged(other) if known is not None else other
             if known is None and other.state(now) == "live" and other.id in spent:
@@ -518,22 +518,27 @@ class Tokens:
         self._trim(now)
         return revoked
 
-    def forget(self, now: float) -> None:
-        """Remove records that became invalid long ago, and those beyond ENDED_MAX. A token without
-        a record is refused. Those with which others were made are kept: if one turns out to be
-        stolen, the others can still be revoked.
-
-        The clock may be years ahead for a moment. So a token counts as expired here only if it had
-        expired when another one was made, and that was a week ago."""
-        times_s = (record.made_s for record in self.records())
-        confirmed_s = max((at_s for at_s in times_s if now - at_s > ENDED_KEPT_S), default=0.0)
-        makers: set[str] = set()
+    def listed(self, now: float) -> list[Record]:
+        """The records that lists show, oldest first: all but those that became invalid long ago.
+        Those with which listed ones were made stay: if one turns out to be stolen, the others can
+        still be revoked."""
+        makers, found = set[str](), []
         for record in reversed(self.records()):  # a token comes before its maker
-            is_old = now - record.ended_s(now) > ENDED_KEPT_S
-            if is_old and record.state(confirmed_s) != "live" and record.id not in makers:
-                del self._records[record.id]
-            else:
+            if now - record.ended_s(now) <= ENDED_KEPT_S or record.id in makers:
                 makers.add(record.made_by)
+                found.append(record)
+        return found[::-1]
+
+    def forget(self, now: float) -> None:
+        """Remove the records that are not listed and were revoked or used, and those beyond
+        ENDED_MAX. A token without a record is refused. So one that has only expired stays until
+        that limit, as the clock may be wrong."""
+        kept = {record.id for record in self.listed(now)}
+        for record in reversed(self.records()):
+            if record.id in kept or record.state(now) == "expired":
+                kept.add(record.made_by)
+            else:
+                del self._records[record.id]
         self._trim(now)
 
     def _trim(self, now: float) -> None:
