@@ -210,6 +210,10 @@ class UnavailableError(PeerError):
     exit_code = 5
 
 
+STOPPING = "this process is stopping"
+"""The message of an UnavailableError by which clients know that, also from released versions."""
+
+
 class DatabaseAwayError(UnavailableError):
     """The trackers' shared database does not answer."""
 

@@ -27,7 +27,7 @@ from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import PEERS_MAX, Peer
-from strew.errors import DiskError, NotFoundError, StrewError, UnavailableError
+from strew.errors import STOPPING, DiskError, NotFoundError, StrewError, UnavailableError
 from strew.lifecycle.holds import Hold, HoldKind, HostPort, Inside, Plan
 from strew.lifecycle.life import Life
 from strew.lifecycle.messages import (
@@ -215,7 +215,7 @@ class Artifacts:
         Raises UnavailableError if the process is stopping.
         """
         if self._is_closed:
-            raise UnavailableError("this process is stopping", hint="try again")
+            raise UnavailableError(STOPPING, hint="try again")
         owned = self._own(artifact)
         for known in owned.wishes if kind in _UNOWNED else ():
             if (known.kind, known.sources, known.only_sources) == (kind, sources, only_sources):

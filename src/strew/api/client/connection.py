@@ -24,7 +24,7 @@ from strew.api.formats.problem import error_of_answer
 from strew.api.formats.values import DATABASE, FLEET_STATE, NEEDS_CERTIFICATE
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
-from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError
+from strew.errors import STOPPING, DeniedError, ProtocolError, StrewError, UnavailableError
 from strew.fleet_key import FleetKey, bearer_of
 from strew.protocol.addresses import is_dialable
 from strew.security.certificates.refusals import refusal, without_pin
@@ -54,6 +54,10 @@ _LOCATION = re.compile(r"//(?:\[([0-9a-fA-F:.]{2,45})\]|([0-9.]{7,15})):([0-9]{1
 
 class NoAnswerError(UnavailableError):
     """The other end is dead, or cannot be reached from here."""
+
+
+class StoppingError(NoAnswerError):
+    """The other end takes no more work, although it may answer questions for a moment."""
 
 
 class Referral(ProtocolError):
@@ -295,7 +299,10 @@ class Connection:
         whence = f"tracker {self.address}"
         if answer.status >= 400:
             body = await self._body(answer, CONTROL_BODY_BYTES_MAX)
-            raise error_of_answer(answer.status, body, whence=whence)
+            error = error_of_answer(answer.status, body, whence=whence)
+            if isinstance(error, UnavailableError) and error.message.endswith(STOPPING):
+                raise StoppingError(error.message, hint=error.hint)
+            raise error
         if answer.status == REFERRED:
             raise referral_in(answer.headers.get(hdrs.LOCATION, ""), whence)
         if not 200 <= answer.status < 300 or answer.content_type != content_type:

@@ -1,5 +1,6 @@
 """The steps of `strew push` at a tracker, which begin again at another one if it dies."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -10,7 +11,7 @@ from typing import NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
-from strew.api.client.connection import NoAnswerError
+from strew.api.client.connection import NoAnswerError, StoppingError
 from strew.api.client.failover import MovedError, bound
 from strew.api.formats.values import PriorityRequest, SwarmNode
 from strew.client.fleet import waiting
@@ -31,6 +32,9 @@ from strew.settings.settings import Settings
 RESTARTS_MAX = 2
 """Outages that one step of a push outlasts. Higher: a path that loses large requests is reported
 later."""
+
+STOPPING_PAUSE_S = 0.5
+"""The pause before a tracker is asked again that has said that it is stopping."""
 
 _T = TypeVar("_T")
 
@@ -207,14 +211,19 @@ async def outlasting(
     restarted. Raises NoAnswerError if that stays away for TRACKER_S, or goes too often, or if
     the step `has_waited` for it already."""
     is_back = partial(check, tracker, name, Path(name.name), 0, None)
-    for _ in range(RESTARTS_MAX):
+    restarts, paused_s = 0, 0.0
+    while True:
         try:
             return await work()
-        except NoAnswerError:
-            if has_waited():
+        except NoAnswerError as error:
+            if has_waited() or restarts == RESTARTS_MAX or paused_s >= waiting.TRACKER_S:
                 raise
+            if isinstance(error, StoppingError):
+                await asyncio.sleep(STOPPING_PAUSE_S)
+                paused_s += STOPPING_PAUSE_S
+            else:
+                restarts += 1
             await waiting.until_answered(is_back, out, waiting.TRACKER_S)
-    return await work()
 
 
 async def _sent_bytes(origin: NodeClient, artifact: ArtifactId) -> int:

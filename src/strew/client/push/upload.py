@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from strew.api.client.client import NodeClient
+from strew.api.client.connection import StoppingError
 from strew.api.formats.values import CheckReport, CheckRequest, ProbeRequest, TransferReport
 from strew.client.access import member_key
 from strew.client.connection import listen_towards, warn_of_node_certificate
@@ -80,6 +81,7 @@ VERIFYING = "the origin verifies its copy"
 _ERRORS: dict[str, type[StrewError]] = {
     DiskError.code: DiskError,
     IntegrityError.code: IntegrityError,
+    NotFoundError.code: StoppingError,  # an origin that stops ends its transfers with this
     UnavailableError.code: UnavailableError,
 }
 
