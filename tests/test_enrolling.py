@@ -215,12 +215,12 @@ def shared_key(node: Computer) -> FleetKey:
     return FleetKey(saved.shared.secret)
 
 
-def hears(key: FleetKey, node: Computer) -> bool:
+def hears(key: FleetKey, node: Computer, port: int = 7301) -> bool:
     """Whether a node answers a datagram with this key."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.settimeout(0.5)
         ping = krpc.encode(krpc.Ping(b"aa", sender=krpc.NodeId(1), read_only=True))
-        udp.sendto(Seal(key).seal(Label.DHT, ping), (node.machine.host, 7301))
+        udp.sendto(Seal(key).seal(Label.DHT, ping), (node.machine.host, port))
         try:
             return bool(udp.recv(2000))
         except TimeoutError:

@@ -9,8 +9,10 @@ import pytest
 from strew.security.access.joining import COPY_HELD_S
 from strew.security.certificates import copying
 from strew.security.certificates.holding import Holding
+from strew.security.key_files import new_signing_key, publisher_key
 from tests.test_enrolling import DAY_S, TRACKER, Computer, computers, hears, shared_key
 from tests.test_identity import lock, readiness, skip
+from tests.virtual.disks import used_bytes
 
 pytestmark = pytest.mark.virtual
 
@@ -181,3 +183,28 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     assert Holding(second.data).is_valid()
     from_node = f"--from={one.machine.host}:7301"
     ci.run("get", "app:3", f"--at={TRACKER}", from_node, STREW_TOKEN=reader)
+
+
+def test_evictions_outlast_the_signing_key_and_a_full_disk(computers: list[Computer]) -> None:
+    tracker, one, gone, *_ = computers
+    lock(tracker, one, gone)
+    peer, old = gone.certified.digits, publisher_key(tracker.data).public.text
+    tracker.machine.disk.size_bytes = used_bytes(tracker.machine)
+    tracker.admin("evict", peer)
+    tracker.machine.disk.size_bytes = None
+    path = tracker.machine.folder / "new.key"
+    new = new_signing_key(path).public
+    for computer in (tracker, one):
+        computer.admin("key", "trust", new.text)
+        computer.admin("key", "revoke", old)
+    time.sleep(5)
+    assert tracker.said("the signing key of this tracker is revoked")
+    for computer in (tracker, one):
+        computer.stop()
+        computer.lines.clear()
+    tracker.serve(f"--sign-with={path}")
+    one.node()
+    time.sleep(30)
+    assert one.said(f"evicted peer={peer}") and hears(shared_key(one), tracker, 7300)
+    assert len(tracker.lines) + len(one.lines) < 60, "\n".join(tracker.lines + one.lines)
+    push(tracker, 1, one)

@@ -56,7 +56,9 @@ def test_a_user_has_half_a_peer_id_and_no_addresses(home: Path) -> None:
         TlsFiles(home / "ca/ca.pem", home / "Ann_Other.pem", home / "Ann_Other.key"), utc()
     )
     assert not found.certified.is_node and found.certified.reads == ("app:*", "lib:1")
-    assert found.ends_s - utc().timestamp() == pytest.approx(12 * 3600, abs=60)
+    assert found.certificate.not_valid_after_utc.timestamp() - utc().timestamp() == pytest.approx(
+        12 * 3600, abs=60
+    )
 
 
 @pytest.mark.parametrize(

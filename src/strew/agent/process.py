@@ -790,7 +790,7 @@ class Process:
             is_locked=self._is_locked,
             publish=self._locking.publish,
         )
-        self.keeper.also = lambda: custody.problem() or fellows.problem()
+        self.keeper.also = lambda: custody.problem() or fellows.problem() or self.trusting.problem()
         return fellows.handlers(others)
 
     def _state_handlers(self, gate: Gate, fleet: FleetView) -> dict[str, Handler]:
@@ -856,7 +856,7 @@ class Process:
         by_certificate = self._by_certificate(vault)
         return lambda request: (by_certificate if self._is_locked() else by_key)(request)
 
-    def _by_certificate(self, vault: Vault) -> Evict:
+    def _by_certificate(self, vault: Vault) -> CertificateEviction:
         return CertificateEviction(
             self.identity.node,
             lambda: self.issuer,

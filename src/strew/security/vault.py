@@ -13,7 +13,7 @@ from __future__ import annotations
 import secrets
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import msgspec
@@ -41,6 +41,7 @@ from strew.security.fleet_state import (
     lock_tokens,
     read_if_there,
 )
+from strew.store.system import reserve
 from strew.store.system.posix import disk_error, write_whole
 from strew.store.system.private import make_private_folder
 
@@ -141,8 +142,14 @@ class Vault:
 
     def revoke(self, token_id: str) -> Record:
         """Revoke a token; see Tokens.revoke."""
+        self._make_room()
         with self._changing():
             return self._tokens.revoke(token_id, self._clock())
+
+    def _make_room(self) -> None:
+        """A full disk must not keep a token valid."""
+        with suppress(OSError):  # saving the change reports what is wrong with the disk
+            reserve.use(self._folder)
 
     def maker_of(self, record: Record) -> str:
         """What people call the token with which one was made; empty if that is not recorded."""
@@ -158,6 +165,7 @@ class Vault:
     def revoke_all(self, token_id: str) -> list[Record]:
         """Revoke a token and all valid tokens that were made with it, directly or indirectly.
         Returns their records, with the given token's first."""
+        self._make_room()
         with self._changing():
             now = self._clock()
             made = self._tokens.made_with(token_id, now)

@@ -35,7 +35,7 @@ from strew.api.formats.values import EvictionReport, EvictionRequest
 from strew.api.handlers.tokens import token_report
 from strew.api.server.turns import LoopTurns
 from strew.discovery.announce.naming import next_version
-from strew.errors import ConfigurationError, DeniedError, UsageError, see_manual
+from strew.errors import ConfigurationError, DeniedError, DiskError, UsageError, see_manual
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.logs import Logger
 from strew.node import PublishedHere
@@ -88,6 +88,8 @@ class CertificateEviction:
         self._names = names
         self._trusting = trusting
         self._saved_names = saved_names
+        self._alike: object = None
+        """The count of records and the trusted keys, when `keep` last had nothing left to do."""
 
     async def __call__(self, request: EvictionRequest) -> EvictionReport:
         if not request.peer:
@@ -174,13 +176,45 @@ class CertificateEviction:
         now_s = max(clocks.unix_s() - EVICTED_BACK_S, newest_s)
         if (issuer := self._issuer()) is not None:
             evicted_at = datetime.datetime.fromtimestamp(now_s, datetime.UTC)
-            await in_thread(issuer.authority.evict_all, names, evicted_at)
+            try:
+                await in_thread(issuer.authority.evict_all, names, evicted_at)
+            except DiskError as error:
+                if not self._protection.negotiates:  # nothing else stops the renewal
+                    raise
+                _log.warning("only the fleet has this eviction for now", reason=error.message)
+        await self._publish([(Eviction(peer, for_good), now_s) for peer in names])
+
+    async def _publish(self, evictions: Sequence[tuple[Eviction, float]]) -> None:
         pace = LoopTurns()
-        for peer in names:
-            self._driver.tell(PublishedHere(self._signed(Eviction(peer, for_good), now_s)))
+        for record, at_s in evictions:
+            self._driver.tell(PublishedHere(self._signed(record, at_s)))
             await pace.step()
         if self._saved_names is not None:
             await in_thread(self._saved_names.save)
+
+    async def keep(self) -> None:
+        """Make the authority's list of evictions and the fleet's records alike. The list lacks the
+        evictions of other trackers, and records are void once their signing key is revoked. This
+        leaves out hand-made certificates, whose holders may come back. Raises StrewError."""
+        issuer, index, trust = self._issuer(), self._names.by_gossip(), self._trusting.trust
+        state = index.access_count(), trust.key_ids
+        if issuer is None or state == self._alike or not self._protection.is_locked:
+            return
+        listed = await in_thread(issuer.authority.evicted)
+        recorded, pace = set[str](), LoopTurns()
+        for record, envelope in index.of_kind(Eviction):
+            if trust.admits(envelope):
+                recorded.add(record.peer)
+            await pace.step()
+        if listed.keys() != recorded:
+            machines = {holder.node for holder in await in_thread(issuer.holders.all)}
+            known = machines | {token.id for token in self._vault.records()}
+            lacking = sorted((listed.keys() - recorded) & known)
+            # the list has whole seconds, and the shared key must not go back
+            await self._publish([(Eviction(p, p in machines), listed[p] + 1) for p in lacking])
+            if unlisted := dict.fromkeys(sorted((recorded - listed.keys()) & known), ""):
+                await in_thread(issuer.authority.evict_all, unlisted, clocks.utc_now())
+        self._alike = state
 
     def _signed(self, record: Eviction, at_s: float) -> Publication:
         """Sign a record. Raises DeniedError if this process would not accept it."""
@@ -189,7 +223,8 @@ class CertificateEviction:
         if not self._trusting.admits(signed):
             raise DeniedError(
                 "this process does not trust its own signature",
-                hint="run this at 'strew serve', whose key the fleet trusts",
+                hint="run this at 'strew serve', whose key the fleet trusts; if its key was "
+                "revoked, start it with --sign-with and a new key",
             )
         return signed
 

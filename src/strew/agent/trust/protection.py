@@ -184,8 +184,8 @@ class Protection:
                 if not self.is_locked:
                     if is_trusted or signer.id in trust.key_ids:
                         asyncio.get_running_loop().call_soon(self._follow, "locked", signer)
-                elif self.holding is not None and not is_trusted:
-                    is_missed = not trust.anchors or signer.id in trust.key_ids
+                elif self.holding is not None and not (is_trusted or signer.id in trust.revoked):
+                    is_missed = not (trust.anchors or trust.own) or signer.id in trust.key_ids
                     if is_missed and not self._is_false(record, lock):
                         asyncio.get_running_loop().call_soon(self._trust_tracker, signer)
 

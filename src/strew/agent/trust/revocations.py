@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Never
 
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
+from strew.agent.trust.eviction import CertificateEviction
 from strew.api.client.client import Clients
 from strew.api.formats.values import EvictionRequest
-from strew.api.handlers.tokens import Evict
 from strew.content.reference import Address
 from strew.errors import StrewError
 from strew.logs import Logger
@@ -74,7 +74,7 @@ class Revocations:
         trust: Trust,
         member: KeyId,
         issuer: Callable[[], Issuer | None],
-        evict: Evict,
+        evict: CertificateEviction,
     ) -> None:
         self._issuer = issuer
         self._evict = evict
@@ -86,8 +86,8 @@ class Revocations:
         self._admits = admits
         self._trust = trust
         self._member = member
-        self._alike: tuple[int, list[Record]] | None = None
-        """The revision of the names, and the tokens, when nothing was left to do."""
+        self._alike: object = None
+        """The names' revision, the tokens and the trusted keys, when nothing was left to do."""
         self._comparing = asyncio.Lock()
         tracker.gate.knows_revocations.clear()
         tracker.gate.spread = self._spread
@@ -161,7 +161,7 @@ class Revocations:
     async def _compare(self) -> None:
         """Raises StrewError if a token or a record cannot be saved."""
         async with self._comparing:
-            state = self._names.index().revision, self._vault.records()
+            state = self._names.index().revision, self._vault.records(), self._trust.key_ids
             if state != self._alike:
                 await self._apply_records()
                 if await self._write_records():
@@ -179,6 +179,7 @@ class Revocations:
     async def _look(self) -> None:
         await self._compare()
         await self._evict_unawares()
+        await self._evict.keep()
 
     def _record_of(self, token: Record) -> Signed[Revocation] | None:
         found = self._names.index().find(Revocation, token.id)

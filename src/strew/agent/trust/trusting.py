@@ -150,6 +150,15 @@ class Trusting:
         log = _log.debug if refusal.kind == "older" else _log.warning
         log("name refused", reason=refusal.message, artifact=publication.artifact)
 
+    def problem(self) -> StrewError | None:
+        """Why a tracker can neither publish nor evict: its own signing key is revoked."""
+        if self.publisher is None or self.publisher.public.id not in self.trust.revoked:
+            return None
+        return ConfigurationError(
+            "the signing key of this tracker is revoked, so it can neither publish nor evict",
+            hint="start it with --sign-with and a new key that the fleet trusts",
+        )
+
     def shared_anchors(self) -> list[Anchor]:
         """The keys that a joining machine should trust: that of this process, if it has one, and
         the configured ones."""

@@ -391,6 +391,12 @@ async def _print_what_remains(
     for token in kept:
         back = f", so {shown} could come back with it under a new id" if machines else ""
         out.line(one_line(f"{token_label(token)} stays valid{back}"))
+    for token in (token for report in reports for token in report.ending):
+        if token.joined and not machines:
+            out.warn(
+                f"the machines that {one_line(token_label(token))} has let in stay: "
+                f"'strew evict {token.id} --force' evicts them"
+            )
     neighbours = [peer for report in reports for peer in report.neighbours]
     present = {node.id for node in await client.nodes()} if neighbours else set()
     if earlier := [peer for peer in neighbours if peer not in present]:
@@ -404,7 +410,7 @@ async def _print_what_remains(
             "tokens, with which it can let itself in again: run 'strew lock --new-authority'"
         )
     if last.turns and not last.renews:
-        out.warn("this process has no authority: evict it at the first tracker too, for its tokens")
+        out.warn("this process has no authority: evict it at another tracker too, for its tokens")
     elif not last.renews:
         out.note(
             "this process does not renew certificates; the one that does will refuse to "
