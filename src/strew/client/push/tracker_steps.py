@@ -24,7 +24,7 @@ from strew.client.release.history import save_history
 from strew.client.release.rollout import PushActivation, activate_pushed
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
-from strew.errors import UnavailableError
+from strew.errors import DeniedError, UnavailableError
 from strew.protocol.history import History
 from strew.security.trust.signing import Signatory
 from strew.settings.settings import Settings
@@ -210,7 +210,11 @@ async def outlasting(
     """The result of a step of the push of `name`, which begins again after its tracker has
     restarted. Raises NoAnswerError if that stays away for TRACKER_S, or goes too often, or if
     the step `has_waited` for it already."""
-    is_back = partial(check, tracker, name, Path(name.name), 0, None)
+
+    async def is_back() -> None:
+        with suppress(DeniedError):  # that is an answer, and `work` may sign with another key
+            await check(tracker, name, Path(name.name), 0, None)
+
     restarts, paused_s = 0, 0.0
     while True:
         try:
