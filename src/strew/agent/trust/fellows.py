@@ -33,12 +33,20 @@ from strew.agent.fleet.known_names import KnownNames
 from strew.agent.trust.custody import Custody
 from strew.agent.trust.issuers import issuers_in
 from strew.api.client.enrolling import copy_from, has_authority, without_certificate
+from strew.api.formats.problem import HttpRefusal
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Handler, source_of
-from strew.api.server.responses import json_response
+from strew.api.server.responses import json_response, problem_response
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import decoded
-from strew.errors import DatabaseAwayError, DeniedError, NotFoundError, StrewError, UnavailableError
+from strew.errors import (
+    STOPPING,
+    DatabaseAwayError,
+    DeniedError,
+    NotFoundError,
+    StrewError,
+    UnavailableError,
+)
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.protocol.records import Issuing, Revocation, Spent
@@ -192,7 +200,7 @@ class Fellows:
                 while cursor.revision == self._revision and not self._is_stopped:
                     await self._changed.wait()
         if self._is_stopped:
-            raise UnavailableError("this tracker is stopping")
+            return problem_response(HttpRefusal(503, UnavailableError.code, STOPPING))  # no error
         issuer = await self._admit(asked, applicant, source)  # it may be evicted by now
         self._note_changes()
         copy = self._copy_after(cursor, issuer)
