@@ -35,8 +35,8 @@ from strew.agent.trust.issuers import issuers_in
 from strew.api.client.enrolling import copy_from, has_authority, without_certificate
 from strew.api.formats.problem import HttpRefusal
 from strew.api.server.bodies import body_of
-from strew.api.server.gate import Handler, source_of
-from strew.api.server.responses import json_response, problem_response
+from strew.api.server.gate import Handler, problem_response, source_of
+from strew.api.server.responses import json_response
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import decoded
 from strew.errors import (
