@@ -71,11 +71,16 @@ def _may_know_more(
     newest = max((record.version for record in records), default=0)
     # a staged version may arrive before the pointer
     newest_pointer = max((r.version for r in records if is_active_name(r.reference)), default=0)
+    tags = {record.reference for record in records}
     for node in nodes:
         deployment = node.deployment or Deployment()
-        own = [release.version for release in deployment.releases if release.name == name]
+        own = [release for release in deployment.releases if release.name == name]
         known = newest_pointer if deployment.layout == "releases" else newest
-        if max(own) > known if own else is_inherited and node.up_s < REPORTS_WITHIN_S:
+        if not own and is_inherited and node.up_s < REPORTS_WITHIN_S:
+            return True
+        # a pointer may also arrive before its version
+        lacks_tag = is_inherited and any(r.tag and f"{name}:{r.tag}" not in tags for r in own)
+        if lacks_tag or any(release.version > known for release in own):
             return True
     return False
 
