@@ -185,6 +185,28 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     ci.run("get", "app:3", f"--at={TRACKER}", from_node, STREW_TOKEN=reader)
 
 
+def test_a_tracker_that_misses_a_new_authority_is_named_before_and_says_so_afterwards(
+    computers: list[Computer],
+) -> None:
+    first, second, one, *_ = computers
+    lock(first, one)
+    join(second, first)
+    second.stop()
+    assert "m2 at 10.1.0.2 is a tracker that is away" in first.admin(
+        "lock", "--new-authority", code=9
+    )
+    first.admin("lock", "--new-authority", "--force")
+    time.sleep(70)
+    first.stop()
+    second.serve(f"--join={TRACKER}")
+    time.sleep(30)
+    assert second.said("have a newer authority than its data folder")
+    first.serve()
+    time.sleep(30)
+    assert authority_of(second) == authority_of(first)
+    assert "newer authority" not in second.run("status")
+
+
 def test_evictions_outlast_the_signing_key_and_a_full_disk(computers: list[Computer]) -> None:
     tracker, one, gone, *_ = computers
     lock(tracker, one, gone)

@@ -110,6 +110,7 @@ class Custody:
             authority.certificate
         ):
             issuer.authority = authority
+            issuer.strayed.clear()
         else:
             return
         self._unsaved = authority
@@ -127,9 +128,15 @@ class Custody:
             make_authority(self._settings.data_folder)
 
     def problem(self) -> StrewError | None:
-        """What would keep this tracker from starting again."""
+        """What keeps this tracker's machines out, or would keep it from starting again."""
         if self.issuer is None:
             return None
+        if any(not self.issuer.evictions.has(node) for node in tuple(self.issuer.strayed)):
+            return ConfigurationError(
+                "machines of this tracker have a newer authority than its data folder",
+                hint="start another tracker or restore a newer backup; else give each machine a "
+                "new join token",
+            )
         try:
             require_secrets(self._settings)
         except StrewError as error:

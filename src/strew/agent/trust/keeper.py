@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, NamedTuple, Never, Protocol
 from msgspec.structs import replace
 
 from strew import clocks
-from strew.errors import DeniedError, StrewError, UnavailableError
+from strew.errors import DeniedError, NotFoundError, StrewError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.security.certificates.identity import is_due, is_valid
@@ -165,12 +165,15 @@ class IdentityKeeper:
         return UnavailableError(f"{ended}: {refusal.message}", hint=refusal.hint)
 
     def _problem(self) -> StrewError | None:
-        """A failed request matters only if it was refused, or the certificate is due."""
+        """A failed request matters only if it was refused, the certificate is due, or no tracker
+        knows this machine."""
         if self.source is None:
             return None
         own, failure = self.source.certificate, self._of_request
         is_needed = own is None or is_due(own, clocks.utc_now())
-        if failure is not None and (is_needed or isinstance(failure, DeniedError)):
+        is_out = self._protection.is_locked and not self._is_admitted()
+        is_unknown = is_out and isinstance(failure, NotFoundError)
+        if failure is not None and (is_needed or is_unknown or isinstance(failure, DeniedError)):
             return failure
         if own is not None and is_needed and self._failures:
             return _wrong_clock(own)  # by this clock, even a new certificate is due

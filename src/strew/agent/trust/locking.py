@@ -10,6 +10,7 @@ from strew import clocks
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
+from strew.agent.trust.admitted import admitted_by
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
 from strew.api.client.client import Clients
@@ -30,6 +31,7 @@ from strew.tracker.view.fleet import FleetView
 
 if TYPE_CHECKING:
     from strew.agent.trust.custody import Custody
+    from strew.security.certificates.holders import Holder
     from strew.security.certificates.issuing import Issuer
 
 ENROL_WITHIN_S, ENROL_LOOK_S = 7.0, 1.0
@@ -135,14 +137,9 @@ class Locking:
                 hint="run 'strew lock' first, at a tracker",
             )
         self._custody.require_replaceable()
-        # released versions cannot follow, and their requests for certificates have no host name
-        able = {each.node for each in await in_thread(self._custody.holders.all) if each.name}
-        reason = "has not shown a version that can take a new authority: upgrade and start it"
-        shut_out = tuple(
-            ShutOut("machine", _name_of(node), node.host, reason)
-            for node in await self._machines()
-            if node.id not in able and (node.machine is not None or node.away_s)
-        )
+        assert self._issuer is not None
+        holders = await in_thread(admitted_by, self._issuer)
+        shut_out = tuple(_cannot_follow(await self._machines(), holders, self._peer))
         is_replaced = not request.dry_run and (request.force or not shut_out)
         if is_replaced:
             await self._custody.replace()
@@ -205,6 +202,21 @@ class Locking:
             if signer.id not in trust.signers(record):
                 reason = "is signed only with the fleet key: push it again, to the tracker"
                 yield ShutOut("version", record.reference, "", reason)
+
+
+def _cannot_follow(nodes: list[NodeReport], holders: list[Holder], own: str) -> Iterator[ShutOut]:
+    """The machines that would not get a new authority now. Released versions never do, and are
+    told by their requests for certificates, which have no host name."""
+    able = {holder.node for holder in holders if holder.name}
+    for node in nodes:
+        if node.id not in able and (node.machine is not None or node.away_s):
+            reason = "has not enrolled with this version of strew: upgrade it, or see its log"
+            yield ShutOut("machine", _name_of(node), node.host, reason)
+    present = {own, *(node.id for node in nodes if node.machine is not None and not node.away_s)}
+    for holder in holders:
+        if holder.is_tracker and holder.node not in present:
+            reason = "is a tracker that is away, and would keep the old one: start or evict it"
+            yield ShutOut("machine", holder.name or holder.node[:12], holder.source, reason)
 
 
 def _name_of(node: NodeReport) -> str:

@@ -57,6 +57,8 @@ class Issuer:
         self.holders = holders
         self.evictions = Evictions()
         """To be replaced by those of the process."""
+        self.strayed: set[str] = set()
+        """The enrolled machines that have shown a certificate of an unknown authority."""
         self._let_in: dict[str, set[str]] | None = {}
         """The machines of this run, by the credential that has let them in."""
 
@@ -153,6 +155,8 @@ class Issuer:
                 # only the list counts, as a thief of that authority can issue any certificate
                 listed = self.holders.get(certified_by(certificate).digits)
                 return self._by_key(listed, applicant, source)
+            if is_same and (stranger := self.holders.with_key(key)) is not None:
+                self.strayed.add(stranger.node)
             raise _not_enrolled()
         certified = certified_by(certificate)
         node, enrolment, zone = certified.digits, certified.enrolment, certified.zone or ""
@@ -218,6 +222,7 @@ class Issuer:
         return self.authority.certify(certified, applicant.public, hosts, clocks.utc_now())
 
     def _claim(self, holder: Holder, applicant: Applicant, source: str) -> None:
+        self.strayed.discard(holder.node)
         if not self.holders.claim(
             replace(holder, source=source, name=applicant.name or holder.name)
         ):
