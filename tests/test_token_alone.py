@@ -54,6 +54,7 @@ TABLE = (
     Row("verify", FILES, "file --as secret-app:1 --repair"),
     Row("token new", ADMIN, "--role read"),
     Row("token ls", ADMIN),
+    Row("access", ADMIN),
     Row("token revoke", ADMIN, "{spare}"),
     Row("encrypt", ADMIN),
     Row("lock", ADMIN, "--dry-run"),

@@ -115,7 +115,7 @@ def test_machines_tokens_evictions_history_and_volumes_are_as_before(
         until(lambda: machines() == sorted(expected["machines"].values()), "the machines")
         assert [fleet.json(name, "state")["state"] for name in fleet.machines] == expected["locked"]
         records = (record["reference"] for record in fleet.json("keeper", "gossip/names?access=1"))
-        issuer = "strew.fleet:issuer-" + fleet.json("serve", "node")["id"]  # this version adds it
+        issuer = "strew.fleet:issuer-" + fleet.json("keeper", "node")["id"]  # this version adds it
         assert sorted({*records} - {issuer}) == expected["records that take access away"]
         assert expected["named tokens"] == {
             token["name"]: [token[key] for key in ("id", "role", "scope", "uses", "joined")]

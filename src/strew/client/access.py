@@ -32,6 +32,7 @@ from strew.errors import (
 )
 from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
+from strew.security.access.tokens import may_get_key
 from strew.settings.settings import Settings
 
 OUTAGE: Final = (NoAnswerError, DatabaseAwayError)
@@ -117,7 +118,7 @@ class Access:
         async def none(outage: StrewError) -> str:
             return outage.message
 
-        if self.key is None and self.void_key is None:
+        if self.key is None and self.void_key is None and may_get_key(self.settings.token or ""):
             answer = _last_lent(self.settings)
             if answer is None:
                 answer = await self.ask(lambda tracker: _lent_by(tracker, self.settings), none)

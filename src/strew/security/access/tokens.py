@@ -42,6 +42,10 @@ ROLES: Final[dict[TokenRole, Role]] = {
 ID_BYTES = 8
 """Ids must be unique, not secret."""
 
+_PUBLISHES = 0x80
+"""This bit of an id's first byte is set for the role publish. It grants nothing, and only spares
+other tokens a request. Earlier releases chose it at random."""
+
 SECRET_BYTES = 32
 
 PIN_BYTES = 16
@@ -298,6 +302,11 @@ def id_of(token: str) -> str:
     return token.partition(".")[0]
 
 
+def may_get_key(token: str) -> bool:
+    """Whether it is worth asking for the fleet key with a token."""
+    return is_token(token) and bool(int(token[:2], 16) & _PUBLISHES)
+
+
 def pin_of(token: str) -> bytes:
     """The pin in a token; empty if its issuer has no authority, or if it is no token."""
     if not is_token(token):
@@ -400,7 +409,8 @@ class Tokens:
                 f"the limit of {TOKENS_MAX} valid tokens is reached",
                 hint="revoke some: 'strew token ls' lists them",
             )
-        token_id = random_bytes[:ID_BYTES].hex()
+        first = random_bytes[0] & ~_PUBLISHES | _PUBLISHES * (role == "publish")
+        token_id = f"{first:02x}{random_bytes[1:ID_BYTES].hex()}"
         assert len(pin) in (0, PIN_BYTES)
         secret = random_bytes[ID_BYTES:]
         if pin:
