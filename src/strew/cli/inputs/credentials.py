@@ -94,12 +94,15 @@ async def join_as_tracker(found: Configuration) -> None:
     is_by_hand = (settings.tls_cert, settings.tls_issuer, settings.state) != (None,) * 3
     if is_by_hand or not settings.join or (can_sign and is_there(folder / AUTHORITY_FILE)):
         return
+    has_lost = is_there(folder / HOLDERS_FILE)
+    if can_sign and not has_lost and token is None:
+        return  # it asks while it runs, so that a tracker that hangs does not delay its start
     if has_enrolled(folder):
         try:
             await copy_secrets(settings)
             return
         except StrewError as error:
-            if not (can_sign or isinstance(error, DeniedError) or is_there(folder / HOLDERS_FILE)):
+            if not (can_sign or has_lost or isinstance(error, DeniedError)):
                 raise
     if token is None or not pin_of(token):
         return
