@@ -221,6 +221,9 @@ def test_evictions_outlast_the_signing_key_and_a_full_disk(computers: list[Compu
         computer.admin("key", "revoke", old)
     time.sleep(5)
     assert tracker.said("the signing key of this tracker is revoked")
+    tracker.lines.clear()
+    time.sleep(20)
+    assert not tracker.said("name refused")
     for computer in (tracker, one):
         computer.stop()
         computer.lines.clear()

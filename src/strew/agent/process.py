@@ -732,6 +732,7 @@ class Process:
             member=member_key(self.key).public.id,
             issuer=lambda: self.issuer,
             evict=self._by_certificate(vault),
+            can_sign=lambda: self.trusting.problem() is None,
         )
 
     def _content_handlers(self, fleet: FleetView) -> Mapping[str, Handler]:
@@ -788,7 +789,7 @@ class Process:
             signing,
             address=lambda: Address(host, self.port.port),
             is_locked=self._is_locked,
-            publish=self._locking.publish,
+            publish=self._locking.tell_of_issuer,
         )
         self.keeper.also = lambda: custody.problem() or fellows.problem() or self.trusting.problem()
         return fellows.handlers(others)

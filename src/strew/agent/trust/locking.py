@@ -174,6 +174,11 @@ class Locking:
             )
         return own[0]
 
+    async def tell_of_issuer(self, record: Issuing) -> None:
+        """Publish that a tracker issues, unless the signing key of this one is revoked."""
+        if self._trusting.problem() is None:
+            await self.publish(record)
+
     async def publish(self, record: Encryption | Lock | Issuing, not_before_s: float = 0.0) -> None:
         """Sign and spread a record about the fleet, unless the fleet has it."""
         draft = withdrawal_of(record, self._names.last_version(), clocks.unix_s(), not_before_s)

@@ -60,7 +60,8 @@ _log = Logger(__name__)
 
 class Revocations:
     """For a `tracker` and its `vault`. `member` is the key that every holder of the fleet key has,
-    which cannot end a token. Until `run` has asked the fleet, the tracker's gate holds tokens."""
+    which cannot end a token. Until `run` has asked the fleet, the tracker's gate holds tokens.
+    Nothing is written unless the tracker `can_sign`, as nobody would accept it."""
 
     def __init__(
         self,
@@ -75,7 +76,9 @@ class Revocations:
         member: KeyId,
         issuer: Callable[[], Issuer | None],
         evict: CertificateEviction,
+        can_sign: Callable[[], bool],
     ) -> None:
+        self._can_sign = can_sign
         self._issuer = issuer
         self._evict = evict
         self._tracker = tracker
@@ -164,7 +167,7 @@ class Revocations:
             state = self._names.index().revision, self._vault.records(), self._trust.key_ids
             if state != self._alike:
                 await self._apply_records()
-                if await self._write_records():
+                if not self._can_sign() or await self._write_records():
                     self._alike = state
 
     async def _evict_unawares(self) -> None:
@@ -178,8 +181,9 @@ class Revocations:
 
     async def _look(self) -> None:
         await self._compare()
-        await self._evict_unawares()
-        await self._evict.keep()
+        if self._can_sign():
+            await self._evict_unawares()
+            await self._evict.keep()
 
     def _record_of(self, token: Record) -> Signed[Revocation] | None:
         found = self._names.index().find(Revocation, token.id)
