@@ -170,8 +170,10 @@ def test_a_large_fleet_is_drawn_in_part_with_its_failure_first(fleet: Fleet, loo
         ]
         route.fulfill(json={"rows": rows, "total": len(rows)})
 
+    address = look.page.url
+    look.page.goto("about:blank")  # the open page would go on asking for the real names
     look.page.route(re.compile(r"/api/v1/releases"), answer)
-    look.page.reload()
+    look.page.goto(address)
     look.has("100 of 2 000 machines shown, 8 of 1 000 names shown")
     names, machines = look.rows("releases"), look.rows(MATRIX)
     assert (len(names), len(machines), len(asked)) == (20, 100, 8)
