@@ -134,9 +134,12 @@ async def _converse(line: Line, terminal: int, preface: Callable[[], str]) -> No
             is_open = not shown.endswith(b"\n") or line.hides_input
             ready = await _readable([line.master, terminal], FOLLOWS_WITHIN_S)
             if ready == line.master:
-                before = preface().encode() if shown.endswith(b"\n") else b""
+                is_new_line = shown.endswith(b"\n")
                 shown = os.read(line.master, READ_BYTES)
-                os.write(terminal, before + shown)
+                # One read may bring the end of the last question together with the next question.
+                start = 0 if is_new_line else (shown.find(b"\n") + 1 or len(shown))
+                before = preface().encode() if start < len(shown) else b""
+                os.write(terminal, shown[:start] + before + shown[start:])
             elif ready == terminal:
                 if not (typed := os.read(terminal, READ_BYTES)):
                     raise OSError("the terminal has hung up")
