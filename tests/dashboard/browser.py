@@ -98,7 +98,7 @@ class Look:
         self.page = page
         self.complaints: list[str] = []
         self._root = root
-        page.set_default_timeout(WITHIN_MS)
+        page.context.set_default_timeout(WITHIN_MS)  # also for further tabs
         page.add_init_script(_WATCH_POLICY)
         page.on("console", lambda message: self._hear(message.type, message.text))
         page.on("pageerror", lambda error: self._hear("error", str(error)))
