@@ -107,7 +107,7 @@ def test_tokens_and_their_uses_are_announced_and_a_scope_hides_their_names(world
     assert findings(first, "lifetime") == [("warning", f"{FIRST}: token secret-ci ends in 6 days")]
     metrics = scraped(first, everything)
     assert 6 * DAY_S < metrics.value("strew_expiry_seconds", name=ci[:16]) < 7 * DAY_S
-    assert metrics.value("strew_quota_used_ratio", what="tokens") == 0.005
+    assert metrics.value("strew_quota_used_ratio", what="tokens") == 0.004  # without admin.token
     assert metrics.value("strew_certificate_trouble") == 0
     own = scraped(first, narrow).samples("strew_expiry_seconds", what="token")
     assert [labels["name"] for labels, _ in own] == [narrow[:16]]

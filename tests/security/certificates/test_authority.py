@@ -192,8 +192,8 @@ def test_what_an_evicted_machine_had_is_not_renewed_and_a_new_one_is(issuer: Iss
         return Authority.open(issuer.folder).renew(request_of(issued.key), current, utc())
 
     old, other = (issuer.authority.issue(name, (), utc()) for name in ("box", "other"))
-    issuer.authority.evict(old.peer, utc(), "the\nbox")
-    issuer.authority.evict(issuer.authority.peer_of("third"), utc())
+    issuer.authority.evict_all({old.peer: "the\nbox"}, utc())
+    issuer.authority.evict_all({issuer.authority.peer_of("third"): ""}, utc())
     with pytest.raises(DeniedError, match=f"{old.peer} was evicted"):
         renewed(old)
     assert renewed(other)
@@ -204,7 +204,7 @@ def test_what_an_evicted_machine_had_is_not_renewed_and_a_new_one_is(issuer: Iss
 def test_who_is_evicted_can_be_read_by_the_process_or_nothing_is_renewed(issuer: Issuer) -> None:
     issued = issuer.authority.issue("box", (), utc())
     before = os.umask(0o077)
-    issuer.authority.evict("0" * 32, utc())
+    issuer.authority.evict_all({"0" * 32: ""}, utc())
     os.umask(before)
     file = issuer.folder / EVICTED_FILE
     assert stat.S_IMODE(file.stat().st_mode) == 0o644
@@ -217,7 +217,7 @@ def test_who_is_evicted_can_be_read_by_the_process_or_nothing_is_renewed(issuer:
 
 def test_an_eviction_can_follow_a_line_without_a_line_break(issuer: Issuer) -> None:
     (issuer.folder / EVICTED_FILE).write_text("1" * 32 + " 1700000000")
-    issuer.authority.evict("2" * 32, utc())
+    issuer.authority.evict_all({"2" * 32: ""}, utc())
     evicted = issuer.authority.evicted()
     assert evicted["1" * 32] == 1700000000.0 and "2" * 32 in evicted
 
@@ -225,7 +225,7 @@ def test_an_eviction_can_follow_a_line_without_a_line_break(issuer: Issuer) -> N
 def test_evictions_at_the_same_time_are_all_kept(issuer: Issuer) -> None:
     peers = [f"{number:032x}" for number in range(16)]
     with ThreadPoolExecutor(4) as threads:
-        list(threads.map(lambda peer: issuer.authority.evict(peer, utc()), peers))
+        list(threads.map(lambda peer: issuer.authority.evict_all({peer: ""}, utc()), peers))
     assert sorted(issuer.authority.evicted()) == peers
 
 

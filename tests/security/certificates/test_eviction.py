@@ -93,7 +93,7 @@ async def test_http_connections_end_and_a_new_certificate_lets_in_again(
         box, other = issuer.credentials("box"), issuer.credentials("other")
         assert await answer(session, box) == "inside"
         evictions.add(*evicting(box.certified.digits, -EVICTED_BACK_S))
-        issuer.authority.evict(box.certified.digits, utc(-EVICTED_BACK_S))
+        issuer.authority.evict_all({box.certified.digits: ""}, utc(-EVICTED_BACK_S))
         with pytest.raises((ClientError, OSError)):
             await answer(session, box)  # over the connection that stood
         with pytest.raises((ClientError, OSError)):

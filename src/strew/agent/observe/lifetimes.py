@@ -36,7 +36,7 @@ from strew.discovery.announce.registry import NODES_MAX
 from strew.discovery.gossip import names as gossip_names
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_active_name, is_pointer
-from strew.security.access.tokens import ENDED_KEPT_S, TOKENS_MAX, Record
+from strew.security.access.tokens import ENDED_KEPT_S, TOKENS_MAX, Record, quota_used
 from strew.security.certificates.identity import RENEW_AT_RATIO
 from strew.security.trust.signing import RENEWED_BELOW, Signatory
 from strew.security.vault import Vault
@@ -301,8 +301,7 @@ class Lifetimes(Collector):
     def _quotas(self, records: list[Record], now_s: float) -> Iterator[Quota]:
         """Nothing is counted that has ended, as that gives way."""
         if records:
-            live = sum(record.state(now_s) == "live" for record in records)
-            yield Quota("tokens", live, TOKENS_MAX)
+            yield Quota("tokens", quota_used(records, now_s), TOKENS_MAX)
         if self._tracker is not None:
             state = self._tracker.state
             yield Quota("nodes", state.node_count(), NODES_MAX)

@@ -239,6 +239,11 @@ def _version_of(record: Record) -> int:
     return max([2 if record.role == "read" and record.scope else 1, *used])
 
 
+def quota_used(records: Iterable[Record], now: float) -> int:
+    """The number of tokens that count towards TOKENS_MAX."""
+    return sum(each.state(now) == "live" and not each.is_owners for each in records)
+
+
 def is_token(text: str) -> bool:
     """Whether a text has the form of a token."""
     return TOKEN_TEXT.match(text) is not None
@@ -403,8 +408,7 @@ class Tokens:
         if tracker:
             _check_for_tracker(role, maker)
         self.forget(now)
-        live = sum(each.state(now) == "live" and not each.is_owners for each in self.records())
-        if live >= TOKENS_MAX and not is_owners:
+        if quota_used(self.records(), now) >= TOKENS_MAX and not is_owners:
             raise DeniedError(
                 f"the limit of {TOKENS_MAX} valid tokens is reached",
                 hint="revoke some: 'strew token ls' lists them",

@@ -340,12 +340,9 @@ class Authority:
         renewed = self._sign(current.subject, public, names, now, for_s)
         return renewed.public_bytes(serialization.Encoding.PEM)
 
-    def evict(self, peer: str, now: datetime.datetime, name: str = "") -> None:
-        """Stop renewing certificates issued to a peer until now. Thread-safe. Raises DiskError."""
-        self.evict_all({peer: name}, now)
-
     def evict_all(self, names: Mapping[str, str], now: datetime.datetime) -> None:
-        """Evict several peers, which are given with their names, in one write."""
+        """Stop renewing the certificates issued until now to some peers, which are given with their
+        names. Thread-safe. Raises DiskError."""
         path, at = self._folder / EVICTED_FILE, str(int(now.timestamp()))
         added = [" ".join([peer, at, *name.split()]).encode() for peer, name in names.items()]
         with self._evicting:

@@ -78,11 +78,8 @@ class Holding:
 
     def is_due(self) -> bool:
         """Whether to ask for a certificate now."""
-        return (
-            self.pem is None
-            or self.certificate is None
-            or (is_due(self.certificate, clocks.utc_now()))
-        )
+        own = self.certificate
+        return self.pem is None or own is None or is_due(own, clocks.utc_now())
 
     def key(self) -> bytes:
         """The private key in PEM. One that is missing or damaged is made and saved. Raises
