@@ -27,10 +27,11 @@ from strew.mirrors.host import Host
 from strew.mirrors.imports.stored_files import find_file
 from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.prefetch import Pieces
+from strew.mirrors.sources.prefetch import Kept, Pieces
 from strew.mirrors.sources.retries import Patience
 from strew.mirrors.sources.verifier import Verifier
 from strew.store.cache.spool import Spool
+from strew.store.values import SourceKeys
 from tests.agent.gossiping_fleet import member, until
 
 SIZE_BYTES = 400_000
@@ -61,12 +62,23 @@ class File:
     def verifier(self) -> Verifier:
         return Verifier([("file", Expected(SIZE_BYTES, self.digest))])
 
-    async def describe(self, earlier: SourceRecord | None, patience: Patience) -> SourceRecord:
+    def keys(self, record: SourceRecord | None) -> SourceKeys:
+        return SourceKeys(self.key)
+
+    async def describe(
+        self, earlier: SourceRecord | None, patience: Patience, *, is_begun: bool = False
+    ) -> SourceRecord:
         self.is_asked.set()
         await self.answers.wait()
         return earlier if earlier and earlier.version == self.record.version else self.record
 
-    async def read(self, record: SourceRecord, offset: int, before: Callable[[], Pieces]) -> Pieces:
+    async def read(
+        self,
+        record: SourceRecord,
+        offset: int,
+        before: Callable[[], Pieces],
+        kept: Kept | None = None,
+    ) -> Pieces:
         self.reads += 1
         yield self.data[offset:]
 

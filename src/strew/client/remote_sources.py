@@ -11,6 +11,7 @@ from urllib.parse import unquote
 from strew.api.client.client import NodeClient
 from strew.api.formats.mirror_values import ImportReport, ImportRequest
 from strew.api.formats.problem import error_kind
+from strew.client.connection import Reached
 from strew.client.output.listener import Listener, TransferListener, TransferState
 from strew.client.output.text import one_line
 from strew.content.digest import ArtifactId
@@ -79,8 +80,9 @@ def digest_in(text: str) -> str:
 class Import:
     """One reading by the process behind `client`, which gives it up if nobody asks for it any more.
 
-    With `name` it is to be published, and read with the credentials of that machine. Methods raise
-    StrewError."""
+    With `name` it is to be published, and read with the credentials of that machine. For a caller
+    that `is_patient`, a source that is away is waited for without a limit. `out` is told of each
+    outage. Methods raise StrewError."""
 
     def __init__(
         self,
@@ -92,12 +94,16 @@ class Import:
         hf_cache: bool = False,
         file_name: str = "",
         selection: Selection = EVERYTHING,
+        is_patient: bool = False,
+        out: Listener | None = None,
     ) -> None:
         scheme, _, rest = address.strip().partition("://")
         self.client = client
         self.report = ImportReport()
         """The latest."""
         self._name = name
+        self._is_patient = is_patient
+        self._out = out
         self._shown = file_name or name_in(address)
         self._request = ImportRequest(
             *(secrets.token_hex(16), f"{scheme.lower()}://{rest}", sha256, hf_cache, file_name),
@@ -112,18 +118,29 @@ class Import:
 
     async def poll(self, progress: TransferListener | None = None) -> None:
         """Get the next report. The process waits a moment for news."""
-        report = await self.client.import_from(self._request, self._name)
+        report = await self._ask()
         if report.stage == "failed":
             message = f"{self.client.address}: {report.reason}"
             hint = "; ".join(filter(None, (self._other_hub(report), report.hint)))
             raise error_kind(report.code)(message, hint=hint)
         if (report.stage == "done") != (report.artifact is not None):
             raise ProtocolError(f"{self.client.address} did not say what it read")
+        if report.outage and not self.report.outage and self._out is not None:
+            self._out.warn(f"{self.client.address} waits for the source: {one_line(report.outage)}")
         self.report = report
         if progress is not None:
-            note = report.stage
+            note = "waiting for the source" if report.outage else report.stage
             row = TransferState(report.have_bytes, report.size_bytes, note=note, stage="reading")
             progress.update(self._shown, row)
+
+    async def _ask(self) -> ImportReport:
+        return await self.client.import_from(self._request, self._name, is_patient=self._is_patient)
+
+    def reached(self) -> Reached:
+        """How far the reading has come, for the error at a deadline."""
+        if not self.report.outage:
+            return Reached()
+        return Reached(f"{one_line(self.report.outage)}: the source is still away")
 
     def warn(self, out: Listener) -> None:
         """Show the warnings of the latest report."""
@@ -161,4 +178,4 @@ class Import:
         while True:
             await asyncio.sleep(HOLD_EVERY_S)
             with contextlib.suppress(StrewError):  # the download says what it lacks
-                await self.client.import_from(self._request, self._name)
+                await self._ask()

@@ -85,6 +85,8 @@ class Hold:
     has_manifest: bool = False
     converts: bool = False
     """It brings the files of a provisional artifact, which the download is to take over."""
+    leaves_remnant: bool = False
+    """The data of its provisional download stays for the next reading, until it is abandoned."""
 
     @property
     def rank(self) -> int:

@@ -123,6 +123,7 @@ class Life:
         """The notice that this process gives as the origin."""
         self._is_abandoned = False
         """The incomplete data is to be deleted as soon as nothing holds it."""
+        self._leaves_remnant = False
         self._changed_s = -math.inf
         """When the copy in the store last changed. What was read from the store before is stale."""
         self._due_s = 0.0
@@ -199,6 +200,7 @@ class Life:
         if hold.kind in WISHES:
             self.wishes[hold] = self._now
             self._is_abandoned = False
+            self._leaves_remnant |= hold.leaves_remnant
             if hold.has_manifest:
                 self._end_search()
 
@@ -361,7 +363,7 @@ class Life:
             is_lost = is_read and self._download.is_provisional  # its key is never used again
             self._is_void |= is_lost and not is_converted
             resumes = not is_lost and any(WISHES[wish.kind].resumes for wish in wishes)
-            self._is_abandoned = error is None or not resumes
+            self._is_abandoned = (error is None or not resumes) and not self._leaves_remnant
             self._interrupt()
             self._end_transfer(outcome, error)
         self._end_wishes(wishes, outcome, error)

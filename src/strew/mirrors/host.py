@@ -1,8 +1,8 @@
 """What the mirrors need from the process that they run in. No other module here knows `Process`.
 
 An artifact is kept by *holds*. Whoever finds an artifact takes a hold first, and then checks that
-the store has it. A `Download` is a hold too: it goes on while anybody holds it, and its data is
-deleted if the last hold is released before its end.
+the store has it. A `Download` is a hold too: it goes on while anybody holds it, and what a
+provisional one has got by then may stay as a remnant (strew.agent.artifacts.resuming).
 """
 
 from __future__ import annotations
@@ -31,9 +31,11 @@ from strew.discovery.gossip.protocol import Member
 from strew.errors import StrewError
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.lifecycle.states import LifeState
+from strew.mirrors.sources.silence import SilentHosts
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.store.cache.spool import Spool
+from strew.store.values import SourceKeys
 from strew.tasks import in_thread
 from strew.telemetry.view import TransferSummary
 
@@ -153,6 +155,12 @@ class Download(Hold):
         download.name_peers(peers)
         return download
 
+    async def record(self, keys: SourceKeys) -> None:
+        """Record what it gets from peers, so that this node could go on reading it later. Raises
+        the error of the download, NotFoundError if it has ended, or DiskError."""
+        await self.joined()
+        await in_thread(self._process.store.remnants.record, self.artifact, keys)
+
     async def confirm(self) -> None:
         """After the conversion, raise InputChangedError if programs have read bytes of this copy
         that the final artifact does not have."""
@@ -168,12 +176,12 @@ class Download(Hold):
 
 class Feeding:
     """Fills a provisional artifact with the bytes of a source: `fill`, then `finish`. `key` is the
-    public key with which this node seals the chunks."""
+    public key with which this node seals the chunks. `kept` reads what remnants have given it."""
 
     def __init__(self, feed: Feed, download: Download) -> None:
         self._feed = feed
         self.download = download
-        self.key, self.manifest = feed.key, feed.manifest
+        self.key, self.manifest, self.kept = feed.key, feed.manifest, feed.read_kept
         feed.transfer.reader_keys.add(feed.key)
 
     async def fill(self, read: Read, on_data: OnData) -> None:
@@ -199,6 +207,8 @@ class Host:
         self.settings = process.settings
         self.store = process.store
         self.now = process.now
+        self.resuming = process.feeds.resuming
+        self.silent_hosts = SilentHosts()
         self.image_pulls = process.metrics.image_pulls
 
     def is_strict(self) -> bool:
@@ -215,10 +225,19 @@ class Host:
         """Keep whatever the store has of an artifact from now on. It need not have any of it."""
         return Hold(self._process, await self._process.artifacts.secure(artifact))
 
-    def download(self, manifest: Manifest, peers: Iterable[Peer]) -> Download:
-        """Download an artifact from these peers into the cache, or join its running download."""
+    def download(
+        self, manifest: Manifest, peers: Iterable[Peer], *, leaves_remnant: bool = False
+    ) -> Download:
+        """Download an artifact from these peers into the cache, or join its running download. If it
+        `leaves_remnant`, the caller has that deleted unless it is of use."""
         artifacts = self._process.artifacts
-        wish = artifacts.want(manifest.id, HoldKind.CACHE, Inside.CACHE, manifest=manifest)
+        wish = artifacts.want(
+            manifest.id,
+            HoldKind.CACHE,
+            Inside.CACHE,
+            manifest=manifest,
+            leaves_remnant=leaves_remnant,
+        )
         artifacts.name_peers(wish.transfer, peers)
         return Download(self._process, wish)
 
@@ -249,13 +268,21 @@ class Host:
 
     @asynccontextmanager
     async def feed(
-        self, root: Entry, entries: Iterable[Entry], *, cached: bool, earlier: Manifest | None
+        self,
+        root: Entry,
+        entries: Iterable[Entry],
+        *,
+        cached: bool,
+        earlier: Manifest | None,
+        keys: SourceKeys | None = None,
     ) -> AsyncIterator[Feeding]:
         """Begin a provisional artifact with these files. One that is not `cached` is to be
-        published, and chunks that its `earlier` version has are not sent. Raises UsageError if it
-        is too large, or DiskError."""
-        process = self._process
-        async with process.feeds.begin(root, entries, cached=cached, earlier=earlier) as feed:
+        published, and chunks that its `earlier` version has are not sent. It takes over what
+        remnants have under its `keys`. Raises UsageError if it is too large, or DiskError."""
+        process, admit = self._process, self.admit if cached else None
+        async with process.feeds.begin(
+            root, entries, cached=cached, earlier=earlier, keys=keys, admit=admit
+        ) as feed:
             yield Feeding(feed, Download(process, feed.wish))
 
     async def admit(self, size_bytes: int) -> None:

@@ -159,6 +159,7 @@ class _Exchange:
     ) -> None:
         self._request, self._location, self._learnt = request, location, learnt
         self._contents, self._sender = contents, sender
+        self._silent_hosts = contents.silent_hosts
         self._fresh_s = min(FRESH_S, caching.fresh_for_s(request.headers))
         self._began_unix_s = clocks.unix_s()
 
@@ -222,7 +223,7 @@ class _Exchange:
         if known is None and (record is None or not self._is_fresh(record)):
             try:
                 within_s = CHECKED_WITHIN_S if record else DESCRIBED_WITHIN_S
-                async with answered_within(within_s, location.url.host):
+                async with answered_within(within_s, location.url, self._silent_hosts, record):
                     record = _record_of(await location.head())
                 self._learnt.head = _Head(location.key, record)
             except UnavailableError as error:
@@ -303,7 +304,9 @@ class _Exchange:
         """Ask the source, as the fleet has not: it is away, or the download began earlier."""
         try:
             async with aclosing(AtLocation(self._location)) as original:
-                current = await describe_within(original, record, CHECKED_WITHIN_S)
+                current = await describe_within(
+                    original, record, CHECKED_WITHIN_S, self._silent_hosts
+                )
         except UnavailableError as error:
             if not is_outage(error) or self._needs_check(record):
                 raise
@@ -321,7 +324,7 @@ class _Exchange:
         async with aclosing(source):
             if record is None:
                 first_bytes = 1 if hdrs.RANGE in request.headers else None
-                async with answered_within(DESCRIBED_WITHIN_S, location.url.host):
+                async with answered_within(DESCRIBED_WITHIN_S, location.url, self._silent_hosts):
                     found = await source.describe(first_bytes=first_bytes, patience=BRIEF)
                 record = _record_of(found)
             self._learn(record.headers)

@@ -46,6 +46,7 @@ from strew.store.ranges import Ranges
 from strew.store.reuse.borrowing import Repayment
 from strew.store.reuse.conversion import Conversion, converting
 from strew.store.reuse.copying import OnContent, reuse
+from strew.store.reuse.remnants import KeptBytes, Remnants
 from strew.store.system import reserve, temporary
 from strew.store.system.folders import folder_of, kind_at, remove
 from strew.store.system.posix import as_disk_errors, disk_error, free_bytes_at
@@ -99,6 +100,8 @@ class DiskStore:
                 reserve.use(self.folder)
                 self._catalogue = Catalogue(self.folder, Room(keep_free))
                 recovery.recover(self._catalogue)
+                self.remnants = Remnants(self._catalogue)
+                """What readings of sources have left for the next one."""
                 self.cache = Cache(self._catalogue)
                 """The cached artifacts and their keys. Methods that take an id work for these
                 too, but `artifacts`, `artifacts_below`, `ids` and `lost_places` leave them out."""
@@ -269,11 +272,16 @@ class DiskStore:
         self._provisional(artifact).readers.add(key)
 
     def open_intake(
-        self, artifact: ArtifactId, sealer: Sealer, earlier: Manifest | None = None
+        self,
+        artifact: ArtifactId,
+        sealer: Sealer,
+        earlier: Manifest | None = None,
+        kept: KeptBytes | None = None,
     ) -> ProvisionalWriter:
         """Fill a provisional artifact that was begun, as its reader. `earlier`: the version whose
-        chunks other machines have."""
-        return ProvisionalWriter(self._provisional(artifact), sealer, earlier)
+        chunks other machines have. What `kept` has given is not written again."""
+        is_in_place = kept.has_given if kept is not None else None
+        return ProvisionalWriter(self._provisional(artifact), sealer, earlier, is_in_place)
 
     def _provisional(self, artifact: ArtifactId) -> ProvisionalCopy:
         copy = self._catalogue.places(artifact)[-1]

@@ -1,6 +1,6 @@
 """The values that a store takes and returns."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Literal, Protocol
 
@@ -50,6 +50,20 @@ class CacheEntry(msgspec.Struct, frozen=True):
     key: str
     artifact: ArtifactId
     record: bytes
+
+
+class SourceKeys(msgspec.Struct, frozen=True):
+    """What a reading of a source is known by. `address` stands for what was asked for, whatever its
+    version. `files` has a key and the size for each file, in the order of the content. That key
+    names one version of one file, and is empty if the source does not tell versions apart."""
+
+    address: str
+    files: Sequence[tuple[str, int]] = ()
+
+    @property
+    def is_resumable(self) -> bool:
+        """Whether a later reading could use any of the bytes."""
+        return any(key for key, _ in self.files)
 
 
 class CacheUsage(msgspec.Struct, frozen=True):

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
 
 from strew.agent.artifacts.holds import Wish
+from strew.agent.artifacts.resuming import Resuming
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.transfer import Transfer
@@ -24,6 +25,8 @@ from strew.protocol.messages import ChunksFound, swarm_key_of
 from strew.store.chunks.intake import ProvisionalWriter
 from strew.store.chunks.seals import Sealer
 from strew.store.disk import DiskStore
+from strew.store.reuse.remnants import KeptBytes
+from strew.store.values import SourceKeys
 from strew.swarm.layout import STAR_MAX
 from strew.tasks import ReadAhead, Tasks, in_thread
 
@@ -58,8 +61,8 @@ def long_chunk_bytes(machines: int, size_bytes: int) -> int:
 
 
 class Feeds:
-    """Opens feeds. If the context of a feed ends before its `finish`, the provisional artifact is
-    deleted unless it has other wishes, and programs that read it get an error."""
+    """Opens feeds. If the context of a feed ends before its `finish`, programs that read it get an
+    error. Its provisional artifact stays if it has other wishes, or as a remnant."""
 
     def __init__(
         self, driver: Driver, store: DiskStore, swarms: Swarms, artifacts: Artifacts
@@ -68,6 +71,7 @@ class Feeds:
         self._store = store
         self._swarms = swarms
         self._artifacts = artifacts
+        self.resuming = Resuming(store, artifacts)
 
     @asynccontextmanager
     async def begin(
@@ -77,20 +81,33 @@ class Feeds:
         *,
         cached: bool,
         earlier: Manifest | None = None,
+        keys: SourceKeys | None = None,
+        admit: Callable[[int], Awaitable[None]] | None = None,
     ) -> AsyncIterator[Feed]:
         """Begin to read a file, or a folder with these entries; see `Manifest.provisional`.
 
         Content that is not `cached` is to be published, and is kept like an upload. Chunks whose
-        bytes `earlier` has are not sent: machines reuse them after converting. Raises
-        UsageError if the content is too large, and DiskError."""
+        bytes `earlier` has are not sent: machines reuse them after converting. With `keys` it takes
+        over the files of remnants, calls `admit` with the space that it needs besides, and may
+        become a remnant itself. Raises UsageError if the content is too large, and DiskError."""
         sealer, node = Sealer(), self._driver.node
         machines = 1 + node.gossip.living if node is not None and node.gossip is not None else 1
         manifest = await in_thread(
             Manifest.provisional, root, entries, sealer.key, partial(long_chunk_bytes, machines)
         )
         place = Inside.CACHE if cached else Inside.STORE
-        with self._artifacts.want(manifest.id, HoldKind.READING, place, manifest=manifest) as wish:
-            yield await self._open(wish, sealer, earlier)
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(self.resuming.delete_if_useless, manifest.id)
+            with self._artifacts.hold(manifest.id):
+                if keys is not None:
+                    taken_bytes = await self.resuming.inherit(manifest, keys, cached=cached)
+                    if taken_bytes is not None and admit is not None:
+                        await admit(max(0, manifest.size_bytes - taken_bytes))
+                wish = self._artifacts.want(
+                    manifest.id, HoldKind.READING, place, manifest=manifest, leaves_remnant=True
+                )
+            stack.enter_context(wish)
+            yield await self._open(wish, sealer, earlier, keys)
 
     @asynccontextmanager
     async def take_over(self, download: Wish) -> AsyncIterator[Feed]:
@@ -101,11 +118,16 @@ class Feeds:
             self._artifacts.name_peers(wish.transfer, wish.transfer.peers)  # for the new origin
             yield await self._open(wish, Sealer(), None)
 
-    async def _open(self, wish: Wish, sealer: Sealer, earlier: Manifest | None) -> Feed:
+    async def _open(
+        self, wish: Wish, sealer: Sealer, earlier: Manifest | None, keys: SourceKeys | None = None
+    ) -> Feed:
         await wish.joined()
-        writer = await in_thread(self._store.open_intake, wish.artifact, sealer, earlier)
+        store, kept = self._store, None
+        if keys is not None and keys.is_resumable:
+            kept = await in_thread(store.remnants.record, wish.artifact, keys)
+        writer = await in_thread(store.open_intake, wish.artifact, sealer, earlier, kept)
         return Feed(
-            self._driver, self._store, self._swarms, self._artifacts, wish, writer, sealer.key
+            self._driver, store, self._swarms, self._artifacts, wish, writer, sealer.key, kept
         )
 
     def accept_reader(self, transfer: Transfer, key: bytes) -> None:
@@ -128,12 +150,14 @@ class Feed:
         wish: Wish,
         writer: ProvisionalWriter,
         key: bytes,
+        kept: KeptBytes | None,
     ) -> None:
         self._driver = driver
         self._store = store
         self._swarms = swarms
         self._artifacts = artifacts
         self._writer = writer
+        self._kept = kept
         self.wish = wish
         """The hold on the provisional artifact."""
         self.transfer = wish.transfer
@@ -146,6 +170,16 @@ class Feed:
     def offset_bytes(self) -> int:
         """How much of the content is stored."""
         return self._writer.offset_bytes
+
+    async def read_kept(self, offset_bytes: int, end_bytes: int) -> AsyncGenerator[bytes, None]:
+        """What an earlier reading has left of a file, from its first byte, which is at this offset
+        of the content, up to `end_bytes` or the first gap. The `read` of `fill` must pass it on."""
+        kept = self._kept
+        while kept is not None and offset_bytes < end_bytes and kept.has(offset_bytes):
+            if not (data := await in_thread(kept.read, offset_bytes)):
+                return
+            yield data[: end_bytes - offset_bytes]
+            offset_bytes += len(data)
 
     async def fill(self, read: Read, on_data: OnData = lambda data: None) -> None:
         """Store and send out all of the content. `read` is called at most once, for what the fleet

@@ -206,6 +206,7 @@ class Artifacts:
         holder: HostPort | None = None,
         notice: Notice | None = None,
         converts: Wish | None = None,
+        leaves_remnant: bool = False,
     ) -> Wish:
         """Have an artifact downloaded to a place. If it is being downloaded already, the wish joins
         that download and adds its `sources`.
@@ -228,6 +229,7 @@ class Artifacts:
             notice,
             has_manifest=bool(manifest),
             converts=converts is not None,
+            leaves_remnant=leaves_remnant,
         )
         wish = owned.wishes[hold] = Wish(artifact, hold, self.tell, place, manifest, holder)
         if converts is not None:

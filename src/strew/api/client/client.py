@@ -61,6 +61,7 @@ from strew.api.formats.values import (
     LENGTHS,
     OF_NAME,
     PACK,
+    PATIENT,
     PEM,
     PLACE,
     PORT,
@@ -645,12 +646,16 @@ class NodeClient(Connection):
         body = await self._exchange("PUT", path, self._publisher, data=b"")
         return self._decode(body, VerificationReport)
 
-    async def import_from(self, request: ImportRequest, name: Name | None) -> ImportReport:
+    async def import_from(
+        self, request: ImportRequest, name: Name | None, *, is_patient: bool = False
+    ) -> ImportReport:
         """Have the process read what is at an address, to be published under `name`, or as a model
-        for whoever may not publish. Repeat the request to get the progress."""
+        for whoever may not publish. Repeat the request to get the progress. For `is_patient`, see
+        PATIENT."""
         path, shown = f"/api/v1/models?{DIRECT}=1", self._node
         if name is not None:
             path, shown = f"/api/v1/imports?name={quote(str(name))}", self._publisher
+        path += f"&{PATIENT}=1" if is_patient else ""
         headers = {hdrs.CONTENT_TYPE: "application/json", **shown}
         body = await self._exchange("POST", path, headers, data=msgspec.json.encode(request))
         return self._decode(body, ImportReport)

@@ -232,7 +232,8 @@ class ImportReport(msgspec.Struct, frozen=True, kw_only=True):
     artifact `provisional`, whose chunks have the seals of its first reader or of `readers`.
     `digest` is that of a container image. `left_out` has the first names in the paths of a model's
     files that were not selected. `warnings` name the patterns that matched nothing. `hub` is
-    the hub from which a model is read."""
+    the hub from which a model is read. `outage` is the last error of a source that is being waited
+    for."""
 
     stage: Literal["finding", "reading", "hashing", "done", "failed"] = "finding"
     size_bytes: int = 0
@@ -248,6 +249,7 @@ class ImportReport(msgspec.Struct, frozen=True, kw_only=True):
     left_out: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     hub: str = ""
+    outage: str = ""
 
 
 IMAGE_MIRROR_PATH = "_strew/mirror"

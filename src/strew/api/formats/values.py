@@ -64,6 +64,10 @@ DIRECT: Final = "direct"
 """In the query of a request for a model: the caller downloads it from this process, and needs no
 tracker or hash table to find it."""
 
+PATIENT: Final = "patient"
+"""In the query of a request to read an address: the caller has a deadline of its own, so a source
+that is away is waited for while the caller repeats the request."""
+
 RECORDING: Final = "recording"
 """GET a report: return the recording that it is made of."""
 

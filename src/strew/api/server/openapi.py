@@ -43,6 +43,7 @@ from strew.api.formats.values import (
     OF_MACHINE,
     OF_NAME,
     PACK,
+    PATIENT,
     PEM,
     PORT,
     RECORDING,
@@ -274,13 +275,13 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
         "Have this process read what is at an address, to be published.",
         ImportReport,
         ImportRequest,
-        query=("name",),
+        query=("name", PATIENT),
     ),
     "import-model": DescribedOperation(
         "Have this process read a public model of the hub.",
         ImportReport,
         ImportRequest,
-        query=(DIRECT,),
+        query=(DIRECT, PATIENT),
     ),
     "verify": DescribedOperation(
         "Have this process hash its copy of an artifact, and begin to repair it.",

@@ -121,6 +121,7 @@ async def get(
         selection=files.selection(),
         sources=named,
         stays=stay,
+        has_deadline=within is not None,
     )
     async with interruptible(), AsyncExitStack() as running:
         async with deadline(deadline_in(within)):

@@ -72,6 +72,8 @@ class Get:
     selection: Selection = EVERYTHING
     sources: tuple[Address, ...] = ()
     stays: bool = False
+    has_deadline: bool = False
+    """Whether a hub that is away is waited for without a limit, as the caller has one."""
     keeps_state: bool = True
     trusts_records: bool = False
     """For these two, see `Job`."""
@@ -124,6 +126,7 @@ async def getting_patiently(
     request: Get, settings: Settings, out: Listener, limit: Deadline | None = None
 ) -> AsyncIterator[Got]:
     """The same, and it outlasts an outage of the tracker."""
+    request = replace(request, has_deadline=limit is not None and limit.within_s is not None)
     async with AsyncExitStack() as running:
         yield await patiently(
             lambda: running.enter_async_context(getting(request, settings, out)), settings.at, limit
@@ -175,7 +178,12 @@ async def _way_in_fleet(
         as_member = msgspec.structs.replace(access.settings, fleet_key=key.text)
         origin = await running.enter_async_context(connected(as_member))
         model = Import(
-            origin, request.reference, hf_cache=request.hf_cache, selection=request.selection
+            origin,
+            request.reference,
+            hf_cache=request.hf_cache,
+            selection=request.selection,
+            is_patient=request.has_deadline,
+            out=out,
         )
         manifest = await _begin_model(model, request, out)
         model.warn(out)

@@ -158,7 +158,7 @@ async def run_push(
         if isinstance(source, str) and _is_id(source):
             hand_over = partial(_stored, _artifact(source), out)
         elif isinstance(source, str) and is_address(source):
-            hand_over = partial(_imported, source, request, signatory, out)
+            hand_over = partial(_imported, source, request, signatory, limit, out)
         else:
             if local is None:
                 ingesting = _ingested(settings, tracker, request, name, signatory, out)
@@ -194,7 +194,14 @@ async def _push_image(
         nonlocal digest
         for each in filter(None, (notice.name, given)):
             await check(tracker, each, Path(each.name), 0, signatory)
-        read = Import(tracker, f"oci://{image}", name=notice.name, file_name=push_id)
+        read = Import(
+            tracker,
+            f"oci://{image}",
+            name=notice.name,
+            file_name=push_id,
+            is_patient=limit.within_s is not None,
+            out=out,
+        )
         artifact, digest = await read.finish(), read.report.digest
         return HandedOver(artifact, await tracker.manifest(artifact), 0)
 
@@ -279,6 +286,7 @@ async def _imported(
     address: str,
     request: Push,
     signatory: Signatory | None,
+    limit: Deadline,
     out: Listener,
     tracker: NodeClient,
     notice: UploadNotice,
@@ -294,7 +302,10 @@ async def _imported(
         hf_cache=request.hf_cache,
         file_name=request.file_name or "",
         selection=request.kept.selection,
+        is_patient=limit.within_s is not None,
+        out=out,
     )
+    limit.reached = read.reached
     with closing(out.progress()) as progress:
         while (artifact := read.artifact) is None:
             await read.poll(progress)

@@ -12,6 +12,7 @@ from functools import partial
 from strew.api.formats.mirror_values import CompleteContent, SourceRecord
 from strew.content.manifest import Manifest
 from strew.errors import (
+    DiskError,
     InputChangedError,
     IntegrityError,
     OperatorError,
@@ -22,9 +23,9 @@ from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.mirrors.engine.content import Content, ContentStage, first_error
 from strew.mirrors.engine.fetch import Fetch
-from strew.mirrors.engine.intake import Intake, TooLargeError
+from strew.mirrors.engine.intake import SPOOLED_BYTES_MAX, Intake, TooLargeError
 from strew.mirrors.engine.originals import Original
-from strew.mirrors.engine.reading import SPOOLED_BYTES_MAX, Reading
+from strew.mirrors.engine.reading import Reading
 from strew.mirrors.engine.reports import Reports
 from strew.mirrors.engine.stored import StoredContents
 from strew.mirrors.host import Host
@@ -36,8 +37,8 @@ RUNNING_MAX = 1024
 """Contents that are in use at the same time."""
 
 IDLE_S = 30.0
-"""An unfinished content that nobody has waited for during this time is deleted. Lower: a client
-that resumes has to wait for its beginning again; higher: more is read in vain."""
+"""An unfinished content that nobody has waited for during this time is no longer read. Lower: a
+client that resumes waits while the beginning is hashed again; higher: more is read in vain."""
 
 STOP_WITHIN_S = 3.0
 """For so long a node that stops waits until verified contents are stored."""
@@ -62,6 +63,7 @@ class Contents:
         self, host: Host, reports: Reports, before_lookup: Callable[[str], Awaitable[None]]
     ) -> None:
         self.coordinator = reports.coordinator
+        self.silent_hosts = host.silent_hosts
         self._host = host
         self._reports = reports
         self._before_lookup = before_lookup
@@ -159,11 +161,13 @@ class Contents:
                 await bring(intake)
                 watching.cancel()
             await content.original.aclose()
+            await _tidy(intake.supersede_remnants())
             await content.until(lambda: not content.users)
         except* StrewError as errors:
             error = first_error(errors)
             is_wrong = isinstance(error, IntegrityError | InputChangedError)
             content.verdict.is_wrong = is_wrong and content.copy is not None
+            await _tidy(intake.on_failure(error))  # before anybody can try again
             content.fail(error)
         except* Exception as errors:
             _log.error("cannot get a content: internal error", exc_info=errors)
@@ -233,6 +237,14 @@ class Contents:
                 needed_s = now
             elif not content.is_awaited or now - max(needed_s, content.left_s) > IDLE_S:
                 raise UnavailableError("nobody waited for this content any more")
+
+
+async def _tidy(work: Awaitable[None]) -> None:
+    """Wait for work on remnants, whose failure is not that of the content."""
+    try:
+        await work
+    except DiskError as error:
+        _log.warning("cannot give up what an earlier reading has left", reason=str(error))
 
 
 def _may_share(content: Content, wanted: Original) -> bool:

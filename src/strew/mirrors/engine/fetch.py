@@ -211,17 +211,18 @@ class Fetch:
         """Ask the source without the lease. Raises what `describe_within` raises."""
         original = self._content.original
         try:
-            return await describe_within(original, earlier, within_s)
+            return await describe_within(original, earlier, within_s, self._host.silent_hosts)
         finally:
             await original.aclose()
 
     async def _read(self, answer: CoordinatorAnswer) -> None:
         """This node has the lease. It goes on with the artifact of the reader before, if that is
-        here or at a peer."""
+        here or at a peer, unless it has a remnant of its own."""
         intake, state = self._intake, answer.report.state
 
         async def resume() -> bool:
-            if state is not None and state.provisional is not None and intake.download is None:
+            may_join = intake.download is None and not intake.remnants
+            if state is not None and state.provisional is not None and may_join:
                 await self._join(state, answer)
             if not intake.is_provisional:
                 return False
@@ -270,7 +271,8 @@ class Fetch:
             manifest = await self._manifest(artifact, state, answer)
             if manifest is None:
                 return
-        await intake.admit(state.record.size_bytes or 0)
+            await intake.supersede_remnants(spared=artifact)
+        await intake.admit(state.record.size_bytes or 0, may_resume=True)
         self._content.describe(state.record)
         if manifest is not None:
             intake.join(manifest, answer.peers)

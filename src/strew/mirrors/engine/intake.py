@@ -7,6 +7,7 @@ be provisional. It is converted when its swarm no longer needs it, so programs r
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, closing
 
 from msgspec import structs
@@ -16,12 +17,23 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.sizes import format_size
 from strew.discovery.announce.protocol import Peer
-from strew.errors import DeniedError, InputChangedError, UnavailableError
+from strew.errors import (
+    DeniedError,
+    DiskError,
+    InputChangedError,
+    IntegrityError,
+    StrewError,
+    UnavailableError,
+)
+from strew.logs import Logger
 from strew.mirrors.engine.content import Check, Content, ContentStage
 from strew.mirrors.engine.originals import AtRemote
 from strew.mirrors.engine.stored import StoredContent, StoredContents
 from strew.mirrors.host import Download, Feeding, Host
+from strew.mirrors.sources.caching import UnsharedError
+from strew.mirrors.sources.retries import GONE, SourceRefused
 from strew.store.cache.spool import Spool
+from strew.store.values import SourceKeys
 from strew.tasks import in_thread
 
 LINGER_CHECK_S = 0.5
@@ -30,6 +42,12 @@ LINGER_CHECK_S = 0.5
 LINGER_MAX_S = 30.0
 """Or after this time. Lower: slow nodes convert while their programs wait; higher: the content does
 not survive a restart for longer."""
+
+SPOOLED_BYTES_MAX = 1 << 20
+"""Larger files spread while they are read, and can be resumed. Lower: more files cost two swarms;
+higher: other nodes wait longer for their first byte."""
+
+_log = Logger(__name__)
 
 
 class TooLargeError(DeniedError):
@@ -62,6 +80,10 @@ class Intake:
         """The download that brings the chunks now."""
         self.hashing: asyncio.Task[None] | None = None
         """Hashes what the download brings."""
+        self.remnants: set[ArtifactId] = set()
+        """What earlier readings of this content had left when it was looked up."""
+        self._check: Check | None = None
+        """Hashes what this node reads from the source into a provisional artifact."""
         self._stored = StoredContents(host)
         self._stopping = stopping
         self._group = group
@@ -78,10 +100,13 @@ class Intake:
     # --- from the store --------------------------------------------------------------------------
 
     async def look_up(self) -> None:
-        """Find and hold the version that the store has."""
-        self.found = await self._stored.find(self.content.original.key)
+        """Find and hold the version that the store has, and find the remnants."""
+        original = self.content.original
+        self.found = await self._stored.find(original.key)
         if self.found is not None:
             self._stack.enter_context(self.found.hold)
+        if not original.is_in_record and not (self.found is not None and original.is_fixed):
+            self.remnants = set(await in_thread(self.host.store.remnants.find, original.keys(None)))
 
     def has_version(self, version: str) -> bool:
         """Whether this is the version that was found in the store."""
@@ -114,12 +139,14 @@ class Intake:
 
     # --- room ------------------------------------------------------------------------------------
 
-    async def admit(self, size_bytes: int) -> None:
-        """Make room for a new version, for which the outdated one may be deleted. Raises
-        TooLargeError, or NoRoomError if the disk is too full."""
+    async def admit(self, size_bytes: int, *, may_resume: bool = False) -> None:
+        """Make room for a new version, for which the outdated one may be deleted. If it
+        `may_resume` a remnant, its feed makes the room for the rest. Raises TooLargeError, or
+        NoRoomError if the disk is too full."""
         self.release_found()
         self.require_kept(size_bytes)
-        await self.host.admit(size_bytes)
+        if not (may_resume and self.remnants):
+            await self.host.admit(size_bytes)
 
     def release_found(self) -> None:
         """Give up the version in the store, as another one is going to be served."""
@@ -136,14 +163,60 @@ class Intake:
                 hint="raise --mirror-keep",
             )
 
+    # --- remnants --------------------------------------------------------------------------------
+
+    async def supersede_remnants(self, spared: ArtifactId | None = None) -> None:
+        """Give up the remnants of a content that comes in another way, or is gone."""
+        if self.remnants:
+            keys = self.content.original.keys(self.content.record)
+            await self.host.resuming.supersede(keys, spared)
+            self.remnants &= {spared}
+
+    async def distrust(self, offset_bytes: int = 0) -> None:
+        """Let no later reading use the file with the byte at this offset, nor those behind it."""
+        if (provisional := self.content.provisional) is not None:
+            await in_thread(self.host.store.remnants.distrust, provisional.artifact, offset_bytes)
+
+    async def on_failure(self, error: StrewError) -> None:
+        """Give up the bytes that an error has shown to be wrong or of no use. A folder keeps the
+        files that had passed their check. Raises DiskError if the index cannot be used."""
+        content, original = self.content, self.content.original
+        is_gone = isinstance(error, SourceRefused) and error.status in GONE
+        if isinstance(error, IntegrityError | InputChangedError):
+            await self.distrust(
+                self._check.offset_bytes if self._check and original.is_folder else 0
+            )
+        elif isinstance(error, UnsharedError) or (is_gone and not original.is_folder):
+            await self.distrust()
+            await self.supersede_remnants()
+        elif content.have_bytes > SPOOLED_BYTES_MAX and self._is_read_for_once:
+            _log.warning(
+                "what was read is deleted, and the next reading begins at the first byte",
+                reason="the source gives no validator or no size",
+            )
+
+    @property
+    def _is_read_for_once(self) -> bool:
+        """Whether this node reads the source into a copy that cannot become a remnant."""
+        content = self.content
+        is_resumable = content.original.keys(content.record).is_resumable
+        return isinstance(content.copy, Spool) or (self._check is not None and not is_resumable)
+
     # --- from other nodes ------------------------------------------------------------------------
 
     def join(self, manifest: Manifest, peers: tuple[Peer, ...]) -> None:
         """Download an artifact from peers, and hash it as it arrives."""
-        self.download = self._stack.enter_context(self.host.download(manifest, peers))
+        keys = self.content.original.keys(self.content.record)
+        is_kept = manifest.is_provisional and keys.is_resumable
+        if is_kept:
+            self._stack.push_async_callback(self.host.resuming.delete_if_useless, manifest.id)
+        download = self.host.download(manifest, peers, leaves_remnant=is_kept)
+        self.download = self._stack.enter_context(download)
         if manifest.is_provisional:
-            self.content.provisional = self.download
-        self.content.read_from(self.download)
+            self.content.provisional = download
+        if is_kept and self._check is None:  # else this node was its reader
+            self._group.create_task(_record(download, keys))
+        self.content.read_from(download)
         self.start_hashing()
 
     def start_hashing(self) -> None:
@@ -198,7 +271,8 @@ class Intake:
         self.download = self.content.provisional = feeding.download
         self.content.read_from(feeding.download)
         self.stop_hashing()
-        return feeding, self.content.new_check()
+        self._check = self.content.new_check()
+        return feeding, self._check
 
     def follow_next_reader(self) -> None:
         """Get the rest from the node that has taken the lease. An origin would not ask other
@@ -268,3 +342,11 @@ class Intake:
         if isinstance(original, AtRemote) and original.is_unconfirmed:
             return
         await self._stored.remember(CompleteContent(original.key, record, final), original.digest)
+
+
+async def _record(download: Download, keys: SourceKeys) -> None:
+    with contextlib.suppress(StrewError):  # the download has ended, and `Fetch` learns why
+        try:
+            await download.record(keys)
+        except DiskError as error:
+            _log.warning("a download cannot be resumed if it fails", reason=str(error))

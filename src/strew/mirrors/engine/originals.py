@@ -14,15 +14,20 @@ from strew.content.listing import Entry
 from strew.mirrors.sources import passing
 from strew.mirrors.sources.caching import UnsharedError, may_share
 from strew.mirrors.sources.description import VERSION_CHARS, Description
-from strew.mirrors.sources.prefetch import Pieces
+from strew.mirrors.sources.prefetch import Kept, Pieces, resumed
 from strew.mirrors.sources.remote import FILE_MODE, Remote
-from strew.mirrors.sources.retries import Patience
+from strew.mirrors.sources.retries import LONG, Outages, Patience
 from strew.mirrors.sources.source import Source
 from strew.mirrors.sources.verifier import Verifier
 from strew.mirrors.sources.web import CONTENT_BASE, Location, headers_in
+from strew.store.values import SourceKeys
 
 FILE_NAME = "content"
 """The name of every file of a mirror, so that equal bytes at two addresses are stored once."""
+
+OUTAGE_S = 120.0
+"""For this long the reading of a command waits for a source that has gone away, unless the command
+has a deadline. Lower: a restart of the source ends it; higher: a script learns of it later."""
 
 
 class Original(Protocol):
@@ -64,13 +69,27 @@ class Original(Protocol):
 
     def verifier(self) -> Verifier: ...
 
-    async def describe(self, earlier: SourceRecord | None, patience: Patience) -> SourceRecord:
-        """What the source has now; the version of `earlier` if that is current. Raises StrewError
-        if the source refuses or does not answer."""
+    def keys(self, record: SourceRecord | None) -> SourceKeys:
+        """The keys under which a later reading finds the bytes of this version. Without a record
+        only the address counts."""
 
-    def read(self, record: SourceRecord, offset: int, before: Callable[[], Pieces]) -> Pieces:
-        """The bytes of this version from an offset on; `before` gives those up to there. Raises
-        StrewError if the source does not send them, or has another version."""
+    async def describe(
+        self, earlier: SourceRecord | None, patience: Patience, *, is_begun: bool = False
+    ) -> SourceRecord:
+        """What the source has now; the version of `earlier` if that is current. If an earlier
+        reading `is_begun`, the first bytes are probably not needed. Raises StrewError if the source
+        refuses or does not answer."""
+
+    def read(
+        self,
+        record: SourceRecord,
+        offset: int,
+        before: Callable[[], Pieces],
+        kept: Kept | None = None,
+    ) -> Pieces:
+        """The bytes of this version from an offset on; `before` gives those up to there. What is
+        `kept` of a file takes the place of the source's bytes. Raises StrewError if the source does
+        not send them, or has another version."""
 
     async def aclose(self) -> None: ...
 
@@ -99,11 +118,21 @@ class AtLocation:
     def verifier(self) -> Verifier:
         return Verifier([(self.location.url.name, self.location.expected)])
 
-    async def describe(self, earlier: SourceRecord | None, patience: Patience) -> SourceRecord:
+    def keys(self, record: SourceRecord | None) -> SourceKeys:
+        if record is None or not (self.digest or description_of(record).has_validator):
+            return SourceKeys(self.key)
+        version = f"mirror {self.key} {self.digest or record.version}"
+        return SourceKeys(self.key, [(version, record.size_bytes or 0)])
+
+    async def describe(
+        self, earlier: SourceRecord | None, patience: Patience, *, is_begun: bool = False
+    ) -> SourceRecord:
         await self.aclose()
         source, known = self.location.source(), description_of(earlier) if earlier else None
         self._described = ("", source)
-        found = await source.describe(known, patience=self.location.patience or patience)
+        found = await source.describe(
+            known, first_bytes=1 if is_begun else None, patience=self.location.patience or patience
+        )
         self._described = (found.version, source)
         part_of = self.location.part_of
         if earlier is not None and source.confirmation is not None:
@@ -114,13 +143,27 @@ class AtLocation:
         headers = {name: text for name, text in found.headers.items() if name != dropped}
         return SourceRecord(found.version, found.size_bytes, headers, found.sha256, part_of=part_of)
 
-    async def read(self, record: SourceRecord, offset: int, before: Callable[[], Pieces]) -> Pieces:
+    async def read(
+        self,
+        record: SourceRecord,
+        offset: int,
+        before: Callable[[], Pieces],
+        kept: Kept | None = None,
+    ) -> Pieces:
         if self._described is not None and self._described[0] == record.version:
             source, self._described = self._described[1], None
         else:
             await self.aclose()
             source = self.location.source(description_of(record))
-        async with aclosing(source), aclosing(source.read(offset, before=before)) as pieces:
+
+        def rest(first: int, before: Callable[[], Pieces]) -> Pieces:
+            return source.read(first, before=before)
+
+        if kept is not None and record.size_bytes and not offset:
+            reading = resumed(kept, 0, record.size_bytes, rest)
+        else:
+            reading = rest(offset, before)
+        async with aclosing(source), aclosing(reading) as pieces:
             async for piece in pieces:
                 yield piece
 
@@ -147,8 +190,10 @@ class AtUrl(AtLocation):
         if self.unshared is not None:
             await self.unshared[1].aclose()
 
-    async def describe(self, earlier: SourceRecord | None, patience: Patience) -> SourceRecord:
-        record = await super().describe(earlier, patience)
+    async def describe(
+        self, earlier: SourceRecord | None, patience: Patience, *, is_begun: bool = False
+    ) -> SourceRecord:
+        record = await super().describe(earlier, patience, is_begun=is_begun)
         if may_share(record.headers, is_admitted=self.location.known is not None):
             return record
         if self._has_program and self._described is not None:
@@ -159,14 +204,17 @@ class AtUrl(AtLocation):
 
 class AtRemote:
     """What a command names by its address. The caller closes the Remote. `part_of` names it in
-    lists of transfers."""
+    lists of transfers, and `address` is that of its `keys`."""
 
     is_fixed = True
     is_streamed = is_in_record = False
     fresh_s = FRESH_S
 
-    def __init__(self, remote: Remote, key: str, part_of: str = "") -> None:
+    def __init__(self, remote: Remote, key: str, address: str, part_of: str = "") -> None:
         self._remote = remote
+        files = [(file.key, file.expected.size_bytes or 0) for file in remote.files]
+        self._keys = SourceKeys(address, files)
+        self.outages = Outages(OUTAGE_S)
         self.key = key
         is_covered = all(
             file.expected.digest or file.expected.size_bytes == 0 for file in remote.files
@@ -187,11 +235,22 @@ class AtRemote:
     def verifier(self) -> Verifier:
         return self._remote.verifier()
 
-    async def describe(self, earlier: SourceRecord | None, patience: Patience) -> SourceRecord:
+    def keys(self, record: SourceRecord | None) -> SourceKeys:
+        return self._keys
+
+    async def describe(
+        self, earlier: SourceRecord | None, patience: Patience, *, is_begun: bool = False
+    ) -> SourceRecord:
         return self._record
 
-    def read(self, record: SourceRecord, offset: int, before: Callable[[], Pieces]) -> Pieces:
-        return self._remote.read(offset)
+    def read(
+        self,
+        record: SourceRecord,
+        offset: int,
+        before: Callable[[], Pieces],
+        kept: Kept | None = None,
+    ) -> Pieces:
+        return self._remote.read(offset, kept, LONG._replace(outages=self.outages))
 
     async def aclose(self) -> None:
         pass

@@ -12,9 +12,11 @@ import math
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
+from functools import partial
 from typing import Any
 
 from msgspec import structs
+from yarl import URL
 
 from strew import clocks
 from strew.api.formats.mirror_values import (
@@ -37,18 +39,15 @@ from strew.logs import Logger
 from strew.mirrors.coordination.coordinator import CoordinatorAnswer
 from strew.mirrors.coordination.leases import RENEW_S
 from strew.mirrors.engine.content import first_error
-from strew.mirrors.engine.intake import Intake, TooLargeError
-from strew.mirrors.engine.originals import AtLocation, Original
+from strew.mirrors.engine.intake import SPOOLED_BYTES_MAX, Intake, TooLargeError
+from strew.mirrors.engine.originals import AtLocation, AtRemote, Original
 from strew.mirrors.host import Feeding
-from strew.mirrors.sources.caching import UnsharedError
-from strew.mirrors.sources.prefetch import Pieces
+from strew.mirrors.sources.caching import UnsharedError, may_be_stale
+from strew.mirrors.sources.prefetch import Kept, Pieces
 from strew.mirrors.sources.retries import BRIEF, ONCE, SourceRefused, is_limited, is_outage
+from strew.mirrors.sources.silence import SilentHosts
 from strew.mirrors.sources.upstream import status_of
 from strew.tasks import in_thread
-
-SPOOLED_BYTES_MAX = 1 << 20
-"""Larger files spread while they are read. Lower: more files cost two swarms; higher: other nodes
-wait longer for their first byte."""
 
 ADMITTED_BYTES_MAX = 4 << 20
 """For a file of unknown size, room is made in steps that double up to this size."""
@@ -60,6 +59,10 @@ LEAVE_WITHIN_S = 3.0
 
 CHECKED_WITHIN_S = 7.0
 """For the question whether a content has changed: clients give up after 10 s."""
+
+SILENT_WITHIN_S = 0.5
+"""The same at a host that has just been silent. Lower: a far host is not heard when it is back;
+higher: a program that needs many cached files waits longer."""
 
 Ask = Callable[..., Awaitable[CoordinatorAnswer]]
 """Sends a request with this act and these fields to the coordinator."""
@@ -147,16 +150,19 @@ class Reading:
         intake, original = self._intake, self._content.original
         record = structs.replace(record, complete=False)
         size_bytes = record.size_bytes
+        is_fed = original.is_folder or (size_bytes or 0) > SPOOLED_BYTES_MAX
         intake.give_up_final()
         if intake.publishes:
             intake.release_found()
         else:
-            await intake.admit(size_bytes or 0)
+            await intake.admit(size_bytes or 0, may_resume=is_fed)
         self._content.describe(record)
-        if original.is_folder or (size_bytes or 0) > SPOOLED_BYTES_MAX:
+        if is_fed:
             root, entries = original.layout(size_bytes or 0)
-            cached = not intake.publishes
-            await self._feed(self._host.feed(root, entries, cached=cached, earlier=self._earlier))
+            cached, keys = not intake.publishes, original.keys(record)
+            await self._feed(
+                self._host.feed(root, entries, cached=cached, earlier=self._earlier, keys=keys)
+            )
         else:
             await self._spool(record)
 
@@ -166,7 +172,13 @@ class Reading:
         original, earlier = self._content.original, known[0] if known else None
         within_s = CHECKED_WITHIN_S if known else DESCRIBED_WITHIN_S
         try:
-            record = await describe_within(original, earlier, within_s)
+            record = await describe_within(
+                original,
+                earlier,
+                within_s,
+                self._host.silent_hosts,
+                is_begun=bool(self._intake.remnants),
+            )
         except UnavailableError as error:
             # a rate limit is passed on to all nodes that have nothing else, to spare the source
             self.is_unanswered = is_outage(error) and bool(known or not is_limited(error))
@@ -183,16 +195,27 @@ class Reading:
 
     # --- the bytes -------------------------------------------------------------------------------
 
-    async def _read(self, offset: int) -> Pieces:
-        content = self._content
+    async def _read(self, offset: int, kept: Kept | None = None) -> Pieces:
+        content, original, is_trusted = self._content, self._content.original, True
         assert content.record is not None
         self._host.on_source_read()
-        source = content.original.read(content.record, offset, lambda: content.read(0, offset))
+        uncounted = partial(self._uncounted, kept) if kept is not None else None
+        source = original.read(content.record, offset, lambda: content.read(0, offset), uncounted)
         async with aclosing(source) as pieces:
             async for piece in pieces:
+                if is_trusted and isinstance(original, AtRemote) and original.is_unconfirmed:
+                    is_trusted = False  # these bytes may not be of the version that its key names
+                    await self._intake.distrust()
                 offset += len(piece)
                 content.have_bytes = offset
                 self._unreported_bytes += len(piece)
+                yield piece
+
+    async def _uncounted(self, kept: Kept, offset: int, end: int) -> Pieces:
+        """Kept bytes, which are not reported as read from the source."""
+        async with aclosing(kept(offset, end)) as pieces:
+            async for piece in pieces:
+                self._unreported_bytes -= len(piece)
                 yield piece
 
     async def _feed(self, opening: contextlib.AbstractAsyncContextManager[Feeding]) -> None:
@@ -204,7 +227,7 @@ class Reading:
         keys = (*others[1 - READER_KEYS_MAX :], feeding.key)
         state = ContentState(content.record, feeding.download.artifact, keys)
         await self._report(state)
-        await feeding.fill(self._read, check.update)
+        await feeding.fill(partial(self._read, kept=feeding.kept), check.update)
         content.hashed(check)
         content.describe(content.complete_record())
         await self._report(structs.replace(state, record=content.record))
@@ -283,7 +306,8 @@ class Reading:
         assert self._ask is not None
         content, state = self._content, self._state
         if act != "claim":
-            fields["read_bytes"], self._unreported_bytes = self._unreported_bytes, 0
+            fields["read_bytes"] = max(0, self._unreported_bytes)
+            self._unreported_bytes -= fields["read_bytes"]
         if act == "read":
             fields["state"] = state
         if act == "read" and content.is_stored and state is not None and state.final is not None:
@@ -317,26 +341,43 @@ class Reading:
 
 
 async def describe_within(
-    original: Original, earlier: SourceRecord | None, within_s: float
+    original: Original,
+    earlier: SourceRecord | None,
+    within_s: float,
+    silent_hosts: SilentHosts,
+    *,
+    is_begun: bool = False,
 ) -> SourceRecord:
     """What the source has now. Raises UnavailableError if it does not answer in time, and
     StrewError if it refuses."""
-    host = original.location.url.host if isinstance(original, AtLocation) else None
-    async with answered_within(within_s, host):
-        return await original.describe(earlier, BRIEF if earlier is None else ONCE)
+    url = original.location.url if isinstance(original, AtLocation) else None
+    async with answered_within(within_s, url, silent_hosts, earlier):
+        patience = BRIEF if earlier is None else ONCE
+        return await original.describe(earlier, patience, is_begun=is_begun)
 
 
 @contextlib.asynccontextmanager
-async def answered_within(within_s: float, host: str | None = None) -> AsyncIterator[None]:
-    """Limit the wait for a source. Raises UnavailableError when the time is over."""
+async def answered_within(
+    within_s: float, url: URL | None, silent_hosts: SilentHosts, copy: SourceRecord | None = None
+) -> AsyncIterator[None]:
+    """Limit the wait for a source, and remember whether its host was silent. A host that has just
+    been silent gets only a moment if a `copy` may be used instead. Raises UnavailableError when the
+    time is over."""
+    is_away = url is not None and url in silent_hosts
+    if is_brief := is_away and copy is not None and may_be_stale(copy.headers):
+        within_s = SILENT_WITHIN_S
     try:
         async with asyncio.timeout(within_s):
             yield
     except TimeoutError:
+        if url is not None and not is_brief:
+            silent_hosts.add(url)
         raise UnavailableError(
-            f"{host or 'the source'} has not answered within {within_s:.0f} s",
+            f"{url.host if url else 'the source'} has not answered within {round(within_s, 1):g} s",
             hint="try again later",
         ) from None
+    if url is not None:
+        silent_hosts.discard(url)
 
 
 class _LeaseLost(Exception):

@@ -4,6 +4,9 @@ Each request belongs to a job, and repeating it tells how far that is. Requests 
 is being read share one job, but each push of a model or a bucket looks up what is there now. The
 reading itself is a content (strew.mirrors.engine.contents), which spreads meanwhile, and is not
 read again while it is the same.
+
+A source that goes away during the reading is waited for, and for a patient caller also one that is
+away from the start. The caller is told why.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import contextlib
 import hashlib
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -20,7 +24,7 @@ from aiohttp import web
 from msgspec import structs
 
 from strew.api.formats.mirror_values import PART_OF_MAX, ImportReport, ImportRequest
-from strew.api.formats.values import DIRECT
+from strew.api.formats.values import DIRECT, PATIENT
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Handler, named_in
 from strew.api.server.responses import json_response
@@ -40,13 +44,13 @@ from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.mirrors.engine.content import Content, ContentStage
 from strew.mirrors.engine.contents import Contents
-from strew.mirrors.engine.originals import AtRemote
+from strew.mirrors.engine.originals import OUTAGE_S, AtRemote
 from strew.mirrors.host import Hold, Host
 from strew.mirrors.imports.stored_files import remember_files
 from strew.mirrors.oci.prefetch import Prefetcher
-from strew.mirrors.sources.addresses import Sources
+from strew.mirrors.sources.addresses import Sources, lasting_part
 from strew.mirrors.sources.remote import Remote
-from strew.mirrors.sources.retries import SourceRefused
+from strew.mirrors.sources.retries import Outages, Patience, SourceRefused, retried
 from strew.protocol.prefetches import is_image_address
 from strew.tasks import Tasks, in_thread
 
@@ -55,7 +59,7 @@ WAIT_S, PUBLISHER_WAIT_S = 1.0, 0.25
 
 UNWANTED_S = 45.0
 """A job ends when nobody has asked for it for so long. Lower: a command that is started again
-begins at the first byte; higher: a source is read for nobody."""
+waits while all that was read is hashed again; higher: a source is read for nobody."""
 
 JOBS_MAX = 256
 """Jobs that read at one time."""
@@ -93,6 +97,8 @@ class _Job:
     report: ImportReport = field(default_factory=ImportReport)
     content: Content | None = None
     """While it is being read."""
+    outages: Outages = field(default_factory=lambda: Outages(0.0))
+    """Those of the search for the files, and then those of the content."""
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
@@ -140,7 +146,12 @@ class Imports:
         await self._tasks.aclose()
 
     async def ask(
-        self, request: ImportRequest, *, reference: str = "", is_direct: bool = False
+        self,
+        request: ImportRequest,
+        *,
+        reference: str = "",
+        is_direct: bool = False,
+        is_patient: bool = False,
     ) -> ImportReport:
         """Begin a job, or tell how far it is. With `reference` the caller may publish under that
         name. Raises UnavailableError if too many jobs run, and UsageError for a bad pattern."""
@@ -163,16 +174,21 @@ class Imports:
             caller = self._callers[request.job] = _Caller(job, ImportReport())
         job = caller.job
         job.wanted_s = self._host.now()
+        if is_patient:
+            job.outages.extend(UNWANTED_S)
         if not job.has_result and job.report == caller.report:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(PUBLISHER_WAIT_S if reference else WAIT_S):
                     await job.changed.wait()
         caller.report = job.report
-        if job.content is None:
+        if job.has_result:
             return job.report
+        report = structs.replace(job.report, outage=job.outages.reason)
+        if job.content is None:
+            return report
         provisional = job.content.provisional
         readers = tuple(provisional.reader_keys) if provisional is not None else ()
-        return structs.replace(job.report, have_bytes=job.content.have_bytes, readers=readers)
+        return structs.replace(report, have_bytes=job.content.have_bytes, readers=readers)
 
     def _begin(self, what: _What) -> _Job:
         if len(self._reading) >= JOBS_MAX:
@@ -197,7 +213,7 @@ class Imports:
 
     async def _work(self, job: _Job) -> None:
         try:
-            remote = await self._remote(job)
+            remote = await retried(partial(self._remote, job), Patience(1, 0.0, job.outages))
             with contextlib.ExitStack() as holds:
                 async with contextlib.aclosing(remote):
                     artifact, is_new = await self._store(job, remote, holds)
@@ -247,7 +263,7 @@ class Imports:
         reference = job.what.reference
         key = hashlib.sha256(f"{remote.name}/{remote.mark}".encode()).hexdigest()
         part_of = "" if reference else job.what.address[:PART_OF_MAX]
-        original = await in_thread(AtRemote, remote, key, part_of)
+        original = await in_thread(AtRemote, remote, key, _address_key(job.what), part_of)
         try:
             return await self._bring(job, original)
         except StrewError:
@@ -259,7 +275,9 @@ class Imports:
         reference = job.what.reference
         earlier = await self._host.latest_version(reference) if reference else None
         with self._contents.open(original, publishes=bool(reference), earlier=earlier) as content:
-            job.content = content
+            assert isinstance(content.original, AtRemote)
+            job.content, job.outages = content, content.original.outages
+            job.outages.extend(OUTAGE_S)  # it may have waited for an earlier command
             job.update(stage="reading", size_bytes=original.size_bytes or 0, provisional=None)
             try:
                 await content.until(lambda: content.provisional or content.is_stored)
@@ -297,7 +315,16 @@ class Imports:
             error = error.for_command()
         elif isinstance(error, IntegrityError) and job.what.address.startswith("http"):
             error = InputChangedError(error.message)  # the released code of a wrong --digest
-        self._end(job, stage="failed", code=error.code, reason=error.message, hint=error.hint or "")
+        hint = error.hint or ""
+        if (
+            isinstance(error, UnavailableError)
+            and job.report.stage == "reading"
+            and job.outages.reason
+        ):
+            hint = "; ".join(
+                filter(None, (hint, "with --deadline, the source is waited for longer"))
+            )
+        self._end(job, stage="failed", code=error.code, reason=error.message, hint=hint)
 
     def _end(self, job: _Job, **result: object) -> None:
         if not job.has_result:
@@ -320,14 +347,28 @@ class ImportHandlers:
         if reference is None:
             raise UsageError("the request does not say under which name it is to be published")
         wanted = await _request_in(request)
-        return json_response(await self._imports().ask(wanted, reference=reference))
+        is_patient = PATIENT in request.query
+        return json_response(
+            await self._imports().ask(wanted, reference=reference, is_patient=is_patient)
+        )
 
     async def _import_model(self, request: web.Request) -> web.Response:
         """For a caller that may not publish: what a hub gives to everybody."""
         wanted = await _request_in(request)
         if not wanted.address.startswith("hf://"):
             raise DeniedError("only models of the hub can be read without the right to publish")
-        return json_response(await self._imports().ask(wanted, is_direct=DIRECT in request.query))
+        is_direct, is_patient = DIRECT in request.query, PATIENT in request.query
+        return json_response(
+            await self._imports().ask(wanted, is_direct=is_direct, is_patient=is_patient)
+        )
+
+
+def _address_key(what: _What) -> str:
+    """The same for all versions of what a job reads. Each reading replaces the remnant of the last
+    one with this key."""
+    selection = what.selection
+    facts = lasting_part(what.address), selection.include, selection.exclude, bool(what.reference)
+    return hashlib.sha256(ascii(facts).encode()).hexdigest()
 
 
 async def _named(remote: Remote, name: str) -> Remote:

@@ -19,9 +19,10 @@ from strew.errors import ProtocolError, StrewError
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import layout_of_file
 from strew.mirrors.sources.description import NOTHING_KNOWN, VERSION_CHARS
-from strew.mirrors.sources.prefetch import Pieces
+from strew.mirrors.sources.prefetch import Kept, Pieces
 from strew.mirrors.sources.retries import HIDDEN, Patience, SourceRefused, is_outage
 from strew.mirrors.sources.verifier import Verifier
+from strew.store.values import SourceKeys
 from strew.tasks import Tasks
 
 Request = Callable[[], Coroutine[Any, Any, Descriptor]]
@@ -57,7 +58,12 @@ class _Lookup:
     def verifier(self) -> Verifier:
         return Verifier([("answer", NOTHING_KNOWN)])
 
-    async def describe(self, earlier: SourceRecord | None, patience: Patience) -> SourceRecord:
+    def keys(self, record: SourceRecord | None) -> SourceKeys:
+        return SourceKeys(self.key)
+
+    async def describe(
+        self, earlier: SourceRecord | None, patience: Patience, *, is_begun: bool = False
+    ) -> SourceRecord:
         try:
             answer = _Answer(await self._request())
         except SourceRefused as refused:
@@ -71,7 +77,13 @@ class _Lookup:
             return earlier
         return SourceRecord(version, len(body), {_ANSWER: body.decode()})
 
-    async def read(self, record: SourceRecord, offset: int, before: Callable[[], Pieces]) -> Pieces:
+    async def read(
+        self,
+        record: SourceRecord,
+        offset: int,
+        before: Callable[[], Pieces],
+        kept: Kept | None = None,
+    ) -> Pieces:
         yield record.headers.get(_ANSWER, "").encode()[offset:]
 
     async def aclose(self) -> None:

@@ -13,22 +13,17 @@ from functools import partial
 
 import aiohttp
 from aiohttp import hdrs
-from yarl import URL
 
 from strew.content.image import MANIFEST_TYPES, Descriptor
 from strew.errors import DeniedError, UnavailableError
-from strew.limits.bounded import BoundedMap
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.registries import Kind, Session
 from strew.mirrors.sources.retries import SourceRefused
+from strew.mirrors.sources.silence import SilentHosts
 from strew.tasks import Tasks
 
 SLOW_S, SILENT_S = 1.0, 3.0
 """After SLOW_S without an answer `/v2/` is requested too, which may take SILENT_S."""
-
-AWAY_S = 30.0
-"""For so long this node sends a silent registry no request. Else a runtime that reaches it by
-another way would wait for each layer."""
 
 REGISTRIES_MAX = 10_000
 
@@ -39,17 +34,17 @@ class Presence:
     """Asks registries what a name stands for, and knows which are silent. The caller closes it."""
 
     def __init__(self) -> None:
-        self._now = asyncio.get_running_loop().time
         self._checks: Recent[bool | None] = Recent(REGISTRIES_MAX)
-        self._away_until_s: BoundedMap[URL, float] = BoundedMap(REGISTRIES_MAX)
+        self._silent = SilentHosts()
 
     async def close(self) -> None:
         """End the checks that are under way."""
         await self._checks.close()
 
     def is_away(self, session: Session) -> bool:
-        """Whether the registry has just been silent to a request and to `/v2/`."""
-        return self._away_until_s.get(session.base, 0.0) > self._now()
+        """Whether the registry has just been silent to a request and to `/v2/`. It gets no request
+        then, or a runtime that reaches it by another way would wait for each layer."""
+        return session.base in self._silent
 
     async def describe(
         self, session: Session, kind: Kind, reference: str, accept: str
@@ -63,7 +58,7 @@ class Presence:
                 checking = tasks.submit(self._check(session))
                 await asyncio.wait([asking, checking], return_when=asyncio.FIRST_COMPLETED)
                 if not asking.done() and await checking is None:
-                    self._away_until_s[session.base] = self._now() + AWAY_S
+                    self._silent.add(session.base)
                     raise UnavailableError(f"{session.repository.registry} does not answer")
             try:
                 found = await asking

@@ -11,10 +11,11 @@ from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
 from strew.mirrors.sources.buckets import Buckets
 from strew.mirrors.sources.hub_token import token_of_machine
-from strew.mirrors.sources.models import at_hub
+from strew.mirrors.sources.models import at_hub, parse_address
 from strew.mirrors.sources.remote import Remote
 from strew.mirrors.sources.repositories import HubCaller, ReadPage, Repositories
 from strew.mirrors.sources.retries import LONG, Patience, retried
+from strew.mirrors.sources.signed_urls import without_signature
 from strew.mirrors.sources.stored_first import FindStored
 from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
 from strew.mirrors.sources.urls import Urls
@@ -23,6 +24,17 @@ from strew.tasks import in_thread
 
 _RATE_LIMITS_ONLY = Patience(1, LONG.limited_s)
 """Each request to a hub is retried already, but only as long as its clients would wait."""
+
+
+def lasting_part(address: str) -> str:
+    """What stays of a valid address from one version to the next: it has neither the revision of a
+    model nor the signature of a URL."""
+    scheme = address.partition("://")[0].lower()
+    if scheme == "hf":
+        parsed = parse_address(address)
+        return f"hf://{parsed.repository.name}/{parsed.path}"
+    is_url = scheme in ("http", "https")
+    return str(without_signature(url_from(address))) if is_url else address.rstrip("/")
 
 
 class Sources:

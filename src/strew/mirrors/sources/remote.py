@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple, Protocol, Self
@@ -14,7 +14,8 @@ from strew.content.paths import broken_linux_path_rule, hides_something
 from strew.content.selection import Selection, Unmatched
 from strew.errors import UsageError
 from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.prefetch import Pieces, Segment, in_order
+from strew.mirrors.sources.prefetch import Kept, Pieces, Segment, in_order, resumed
+from strew.mirrors.sources.retries import LONG, Patience
 from strew.mirrors.sources.source import OneRequest, range_bytes_for
 from strew.mirrors.sources.turns import Turns
 from strew.mirrors.sources.verifier import Verifier
@@ -29,16 +30,22 @@ class Readable(Protocol):
     """Gives the bytes of a file; see source.Source."""
 
     def read(
-        self, offset: int = 0, *, range_bytes: int = 0, turns: Turns | None = None
+        self,
+        offset: int = 0,
+        *,
+        range_bytes: int = 0,
+        turns: Turns | None = None,
+        before: Callable[[], Pieces] | None = None,
+        patience: Patience = LONG,
     ) -> Pieces: ...
 
     async def aclose(self) -> None: ...
 
 
 class RemoteFile(NamedTuple):
-    """A file with its path in the folder; a single file has its name instead. Once it was read, it
-    can be found under `key`, if it has one (see `stored_first`). `one_request` is that of its
-    source."""
+    """A file with its path in the folder; a single file has its name instead. If it has a `key`,
+    that names this version of it, and what was read of it can be found there (see `stored_first`).
+    `one_request` is that of its source."""
 
     path: str
     expected: Expected
@@ -53,7 +60,13 @@ class Inline(NamedTuple):
     content: bytes
 
     async def read(
-        self, offset: int = 0, *, range_bytes: int = 0, turns: Turns | None = None
+        self,
+        offset: int = 0,
+        *,
+        range_bytes: int = 0,
+        turns: Turns | None = None,
+        before: Callable[[], Pieces] | None = None,
+        patience: Patience = LONG,
     ) -> Pieces:
         yield self.content[offset:]
 
@@ -178,21 +191,30 @@ class Remote:
         )
         return replace(part, warnings=warnings)
 
-    def read(self, offset: int = 0) -> Pieces:
-        """The bytes of all files from this offset of the content on. Large files are read in
-        several ranges at once, and small ones ahead. They must go through `verifier`."""
+    def read(self, offset: int = 0, kept: Kept | None = None, patience: Patience = LONG) -> Pieces:
+        """The bytes of all files from this offset of the content on; the source is not asked for
+        what is `kept`. Large files are read in several ranges at once, and small ones ahead. They
+        must go through `verifier`."""
         range_bytes, turns = range_bytes_for(self.size_bytes or 0), Turns()
 
+        def rest(file: RemoteFile, first: int, before: Callable[[], Pieces] | None) -> Pieces:
+            return file.source.read(
+                first, range_bytes=range_bytes, turns=turns, before=before, patience=patience
+            )
+
         def parts() -> Iterator[Segment]:
-            skip_bytes = offset
+            end = 0
             for file in self.files:
                 size_bytes = file.expected.size_bytes
-                if size_bytes is not None and size_bytes <= skip_bytes:
-                    skip_bytes -= size_bytes
+                start, end = end, end + (size_bytes or 0)
+                first = max(0, offset - start)
+                if size_bytes is not None and size_bytes <= first:
                     continue
-                read = partial(file.source.read, skip_bytes, range_bytes=range_bytes, turns=turns)
-                yield Segment((size_bytes or 0) - skip_bytes, read)
-                skip_bytes = 0
+                if kept is not None and size_bytes and not first:
+                    read = partial(resumed, kept, start, size_bytes, partial(rest, file))
+                else:
+                    read = partial(rest, file, first, None)
+                yield Segment((size_bytes or 0) - first, read)
 
         return in_order(parts(), turns, range_bytes)
 

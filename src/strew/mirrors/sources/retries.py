@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import re
+import weakref
 from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple, TypeVar
 
@@ -36,11 +37,52 @@ _USED_UP = re.compile(r";\s*r=0\s*;\s*t=([0-9]{1,9})")
 T = TypeVar("T")
 
 
+NOTICED_S = 3.0
+"""Failures count as an outage once they have lasted this long."""
+
+
+class Outages:
+    """Lets the requests of one reading go on after their last try, for `waits_s` after the first
+    failure of each or for as long as `extend` says, and tells why they wait."""
+
+    def __init__(self, waits_s: float) -> None:
+        self._waits_s = waits_s
+        self._until_s = 0.0
+        self._failing: weakref.WeakKeyDictionary[Retries, tuple[float, str]] = (
+            weakref.WeakKeyDictionary()
+        )
+        """Since when each series of requests has failed, and its last error."""
+
+    @property
+    def reason(self) -> str:
+        """The error of the request that has failed for longest; empty if there is no outage."""
+        since_s, reason = min(self._failing.values(), default=(0.0, ""))
+        return reason if clocks.monotonic_s() - since_s >= NOTICED_S else ""
+
+    def extend(self, for_s: float) -> None:
+        """Give up no request within this time from now."""
+        self._until_s = max(self._until_s, clocks.monotonic_s() + for_s)
+
+    def on_failure(self, series: Retries, error: UnavailableError) -> bool:
+        """Note a failed request. Returns whether its source is still waited for."""
+        now = clocks.monotonic_s()
+        since_s = self._failing[series][0] if series in self._failing else now
+        self._failing[series] = since_s, error.message
+        is_in_time = now < max(since_s + self._waits_s, self._until_s)
+        return is_in_time and not isinstance(error, CertificateRefused)
+
+    def on_progress(self, series: Retries) -> None:
+        """Note that a series of requests no longer fails."""
+        self._failing.pop(series, None)
+
+
 class Patience(NamedTuple):
-    """How many requests in a row may fail, and for how long the source may say to come back."""
+    """How many requests in a row may fail, and for how long the source may say to come back. With
+    `outages`, that decides what happens afterwards."""
 
     tries: int
     limited_s: float
+    outages: Outages | None = None
 
 
 ONCE = Patience(1, 0.0)
@@ -50,6 +92,10 @@ BRIEF = Patience(5, 8.0)
 
 LONG = Patience(6, 900.0)
 """Hubs count requests for 5 minutes."""
+
+
+class CertificateRefused(UnavailableError):
+    """One side has not accepted the other's certificate, which waiting does not mend."""
 
 
 class SourceRefused(UnavailableError):
@@ -132,18 +178,25 @@ class Retries:
 
     def reset(self) -> None:
         """The source has sent something new."""
+        if self._failures and self._patience.outages is not None:
+            self._patience.outages.on_progress(self)
         self._failures, self._limited_s = 0, 0.0
 
     async def wait(self, error: UnavailableError) -> None:
         """Wait until the next request is due. Raises the error if there is to be none."""
+        if not (is_outage(error) or is_limited(error)):
+            raise error
         self._failures += 1
+        patience = self._patience
+        is_awaited = patience.outages is not None and patience.outages.on_failure(self, error)
         pause_s = BACKOFF.pause_s(self._failures, random.Random())
         if isinstance(error, SourceRefused) and error.is_limited:
             pause_s = error.after_s or pause_s
             self._limited_s += pause_s
-            if self._limited_s > self._patience.limited_s:
+            is_awaited &= pause_s <= LONG.limited_s
+            if self._limited_s > patience.limited_s and not is_awaited:
                 raise error
-        elif not is_outage(error) or self._failures >= self._patience.tries:
+        elif self._failures >= patience.tries and not is_awaited:
             raise error
         await asyncio.sleep(pause_s)
 
@@ -153,6 +206,9 @@ async def retried(request: Callable[[], Awaitable[T]], patience: Patience) -> T:
     retries = Retries(patience)
     while True:
         try:
-            return await request()
+            result = await request()
         except UnavailableError as error:
             await retries.wait(error)
+        else:
+            retries.reset()
+            return result

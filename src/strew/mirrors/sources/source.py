@@ -235,6 +235,7 @@ class Source:
         range_bytes: int = 0,
         turns: Turns | None = None,
         before: Callable[[], Pieces] | None = None,
+        patience: Patience = LONG,
     ) -> Pieces:
         """All bytes from `offset` on: with one request, or in ranges of `range_bytes`, several at
         once in `turns`. `before` gives the bytes up to `offset`, for a source without a
@@ -245,7 +246,8 @@ class Source:
         try:
             if range_bytes and (is_long or self._one_request):
                 try:
-                    async with aclosing(self._in_ranges(offset, range_bytes, turns)) as pieces:
+                    ranges = self._in_ranges(offset, range_bytes, turns, patience)
+                    async with aclosing(ranges) as pieces:
                         async for piece in pieces:
                             offset += len(piece)
                             if given is not None and self._one_request:
@@ -258,7 +260,7 @@ class Source:
                     given = _Given(offset, None)  # hashing the ranges would only have cost time
             if is_long:  # it waits for the files before it, so it must not have one of their turns
                 turns = Turns()
-            async with aclosing(self._span(offset, None, given, LONG, turns)) as pieces:
+            async with aclosing(self._span(offset, None, given, patience, turns)) as pieces:
                 async for piece in pieces:
                     yield piece
         finally:
@@ -271,10 +273,12 @@ class Source:
 
     # --- several ranges at once ------------------------------------------------------------------
 
-    async def _in_ranges(self, offset: int, range_bytes: int, turns: Turns) -> Pieces:
+    async def _in_ranges(
+        self, offset: int, range_bytes: int, turns: Turns, patience: Patience
+    ) -> Pieces:
         """The bytes from `offset` on, as far as they are to be read in ranges."""
-        if await self._has_ranges(offset, turns):
-            ranges = self._ranges(offset, range_bytes, turns)
+        if await self._has_ranges(offset, turns, patience):
+            ranges = self._ranges(offset, range_bytes, turns, patience)
             async with aclosing(in_order(ranges, turns, range_bytes)) as pieces:
                 async for piece in pieces:
                     yield piece
@@ -302,20 +306,22 @@ class Source:
         self._one_request.reason = f"{reason}, so it was read with one request"
         _log.warning("a file is read with one request", reason=reason)
 
-    async def _has_ranges(self, offset: int, turns: Turns) -> bool:
+    async def _has_ranges(self, offset: int, turns: Turns, patience: Patience) -> bool:
         """Whether the source sends parts, and these can be joined."""
         if self._unread is None:
             request = partial(self._endpoint.get, offset, offset + FIRST_RANGE_BYTES)
             async with turns.turn(turns.next_place()):
-                self._unread = await retried(request, LONG)
+                self._unread = await retried(request, patience)
         is_same = self._check(self._unread.description)
         return is_same and self._unread.span is not None and self.size_bytes is not None
 
-    def _ranges(self, offset: int, range_bytes: int, turns: Turns) -> Iterator[Segment]:
+    def _ranges(
+        self, offset: int, range_bytes: int, turns: Turns, patience: Patience
+    ) -> Iterator[Segment]:
         assert self._unread is not None and self._unread.span and self.size_bytes is not None
         end = max(offset, min(self._unread.span[1], offset + range_bytes))
         while offset < self.size_bytes:
-            yield Segment(end - offset, partial(self._span, offset, end, None, LONG, turns))
+            yield Segment(end - offset, partial(self._span, offset, end, None, patience, turns))
             length_bytes = min(range_bytes, SHORT_BYTES) if turns.is_starting else range_bytes
             offset, end = end, min(end + length_bytes, self.size_bytes)
             is_late = self._one_request and clocks.monotonic_s() >= self._one_request.from_s
@@ -392,6 +398,14 @@ class Source:
         if self._must_compare and answer.span is not None and answer.span[0]:
             await answer.aclose()
             return await self._answer(offset, end, given)  # from the start, this time
+        if offset and not (answer.span and answer.span[0]):
+            _log.warning(
+                "a file is read from its first byte again",
+                source=self._endpoint.name,
+                reason="it has no validator that fits"
+                if self._must_compare
+                else "it has no ranges",
+            )
         return answer
 
     async def _body(

@@ -34,6 +34,7 @@ from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableErro
 from strew.mirrors.sources.authorities import context_for
 from strew.mirrors.sources.proxy import Proxy, proxy_for
 from strew.mirrors.sources.recent import Recent
+from strew.mirrors.sources.retries import CertificateRefused
 from strew.net.window import SourceWindows
 from strew.tasks import in_thread
 
@@ -386,12 +387,12 @@ def unreadable(host: str, error: Exception, proxy: Proxy | None = None) -> Unava
     """The error for a failed connection. The library's text is not used: it has the whole URL."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         reason = getattr(error.certificate_error, "verify_message", "") or "not valid"
-        return UnavailableError(
+        return CertificateRefused(
             f"the certificate of {host} is not accepted: {reason}",
             hint="install its authority on that machine, or name it with SSL_CERT_FILE",
         )
     if "ALERT_CERTIFICATE_REQUIRED" in str(error):
-        return UnavailableError(
+        return CertificateRefused(
             f"{host} demands a client certificate, which strew does not send",
             hint="such a source cannot be mirrored",
         )

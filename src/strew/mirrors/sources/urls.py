@@ -96,9 +96,10 @@ class Urls:
             found = await _described(source, self._published.get(address), login)
             self._published[address] = found
             expected = Expected(found.size_bytes, sha256 or found.sha256)
-            file = RemoteFile(file_name(url, found), expected, source, one_request=one_request)
             released = f"{found.size_bytes} {found.etag} {found.modified} {expected.sha256}"
             is_named = found.has_validator or bool(sha256)
+            key = f"url {address} {found.version}" if is_named else ""
+            file = RemoteFile(file_name(url, found), expected, source, key, one_request)
             # a weak ETag cannot join parts, but says that the whole is still current
             version = released + found.resource if found.etag and not is_named else found.version
             remote = Remote.file(f"{address} {version}", file)

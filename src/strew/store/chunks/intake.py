@@ -56,10 +56,17 @@ class ProvisionalWriter:
     """Writes the content of a provisional artifact in one pass, from its first byte. All bytes go
     through `cut` and then through `store`, which may run in two threads at once. It is of no use
     after an error. A reader that takes over begins a new writer, and gives it what is here already
-    from `DiskStore.read_range`."""
+    from `DiskStore.read_range`. A chunk that `is_in_place` is not written again."""
 
-    def __init__(self, copy: ProvisionalCopy, sealer: Sealer, earlier: Manifest | None) -> None:
+    def __init__(
+        self,
+        copy: ProvisionalCopy,
+        sealer: Sealer,
+        earlier: Manifest | None,
+        is_in_place: Callable[[int], bool] | None = None,
+    ) -> None:
         self._copy = copy
+        self._is_in_place = is_in_place
         self._manifest = manifest = copy.manifest
         self._sealer = sealer
         params, chunk_bytes = params_for(manifest.size_bytes), manifest.params.average_bytes
@@ -110,7 +117,9 @@ class ProvisionalWriter:
         for chunk in self._provisional.chunks(data):
             index, digest = self._stored, digest_of(chunk)
             if index not in copy.have:
-                copy.put_sealed(index, chunk, digest, self._sealer.seal(artifact, index, digest))
+                seal = self._sealer.seal(artifact, index, digest)
+                is_in_place = self._is_in_place is not None and self._is_in_place(index)
+                copy.put_sealed(index, chunk, digest, seal, is_in_place)
             if copy.digests[index] != digest:
                 raise self._changed_error(f"chunk {index} is not what another reader got")
             self._stored += 1

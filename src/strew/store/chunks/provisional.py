@@ -1,7 +1,8 @@
 """The `.part` of a provisional artifact, whose chunks are verified by their seals.
 
-Seals and digests are kept in memory only, so the next process deletes such a `.part`. It is never
-installed and its chunks never enter the index: an ordinary download takes it over."""
+Seals are kept in memory only, so no later process resumes such a download. If it has a journal, the
+next reading of its source takes its files (strew.store.reuse.remnants). It is never installed and
+its chunks never enter the index: an ordinary download takes it over."""
 
 import threading
 from collections.abc import Callable, Iterable, Iterator
@@ -11,6 +12,7 @@ from strew.content.manifest import SEAL_BYTES, Manifest
 from strew.errors import NotFoundError
 from strew.store.chunks.comparing import compare
 from strew.store.chunks.copy import LocalCopy, ReadableCopy, wrong_bytes
+from strew.store.chunks.journal import Journal
 from strew.store.chunks.placement import Placement
 from strew.store.chunks.reader import FileReader
 from strew.store.chunks.seals import UnknownReaderError, signer_of
@@ -47,6 +49,7 @@ class ProvisionalCopy(LocalCopy):
         """The digests of the chunks that are here, or were."""
         self.final: ArtifactId | None = None
         """The id that this machine found when it cut and hashed all the content itself."""
+        self.journal: Journal | None = None
         self._seals: dict[int, bytes] = {}
         self._putting = threading.Lock()
         """Two readers may have sealed different data for a chunk, which must not be mixed."""
@@ -63,13 +66,17 @@ class ProvisionalCopy(LocalCopy):
         self._require_valid(index, digest, seal)
         return self.put_sealed(index, content, digest, seal)
 
-    def put_sealed(self, index: int, data: memoryview, digest: Digest, seal: bytes) -> bool:
-        """Write a chunk whose seal the caller has just made or verified."""
+    def put_sealed(
+        self, index: int, data: memoryview, digest: Digest, seal: bytes, is_in_place: bool = False
+    ) -> bool:
+        """Write a chunk whose seal the caller has just made or verified. One that `is_in_place` has
+        just been read from there."""
         manifest = self.manifest
 
         def write() -> None:
-            self.write(manifest, manifest.offset(index), data)
-            self.digests[index], self._seals[index] = digest, seal
+            if not is_in_place:
+                self.write(manifest, manifest.offset(index), data)
+            self._remember(index, digest, seal)
 
         with self._putting:
             return self._fill(index, write)
@@ -78,7 +85,22 @@ class ProvisionalCopy(LocalCopy):
         """Check and remember the seal of a chunk. Raises IntegrityError if it is not valid, and
         UnknownReaderError if its key was not accepted."""
         self._require_valid(index, digest, seal)
+        self._remember(index, digest, seal)
+
+    def _remember(self, index: int, digest: Digest, seal: bytes) -> None:
         self.digests[index], self._seals[index] = digest, seal
+        self._add_to_journal(index, digest)
+
+    def record_in(self, journal: Journal) -> None:
+        """Add all chunks to a journal: those that are here, and those that come."""
+        self.journal = journal
+        for index, digest in self.digests.copy().items():
+            self._add_to_journal(index, digest)
+
+    def _add_to_journal(self, index: int, digest: Digest) -> None:
+        journal, manifest = self.journal, self.manifest
+        if journal is not None:
+            journal.add(manifest.offset(index), manifest.lengths[index], digest)
 
     def _require_valid(self, index: int, digest: Digest, seal: bytes) -> None:
         key = signer_of(seal, self.artifact, index, digest)
@@ -112,3 +134,9 @@ class ProvisionalCopy(LocalCopy):
     ) -> Iterator[tuple[int, bool | None]]:
         """Compare chunks on disk with the digests that were sealed."""
         return compare(self.placement, manifest, indexes, self.digests.get)
+
+    def close(self) -> None:
+        """Close its files."""
+        super().close()
+        if self.journal is not None:
+            self.journal.close()

@@ -317,6 +317,15 @@ class Index:
         rows = self._run("SELECT key, artifact, record FROM keys WHERE key=?", (key,))
         return CacheEntry(*rows[0]) if rows else None
 
+    def keys(self, keys: Sequence[str]) -> list[CacheEntry]:
+        """Those of up to 999 keys that are saved."""
+        query = f"SELECT key, artifact, record FROM keys WHERE key IN ({','.join('?' * len(keys))})"
+        return [CacheEntry(*row) for row in self._run(query, keys)]
+
+    def keys_of(self, artifact: ArtifactId) -> list[CacheEntry]:
+        rows = self._run("SELECT key, artifact, record FROM keys WHERE artifact=?", (artifact,))
+        return [CacheEntry(*row) for row in rows]
+
     def recent_keys(self, count: int) -> list[CacheEntry]:
         """The keys of the complete cached artifacts that were used last, the latest first."""
         rows = self._run(

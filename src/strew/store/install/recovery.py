@@ -31,7 +31,6 @@ def recover(catalogue: Catalogue) -> None:
     cannot be read."""
     _resolve_roots(catalogue)
     _find_own(catalogue)
-    _delete_provisional(catalogue)
     ended = _delete_replaced(catalogue)
     targets = defaultdict(set)
     for row in catalogue.index.all():
@@ -82,15 +81,6 @@ def clean_up(catalogue: Catalogue) -> list[DiskError]:
     for folder in folders:
         catalogue.deletion.find(folder, kept)
     return errors
-
-
-def _delete_provisional(catalogue: Catalogue) -> None:
-    """Delete provisional artifacts: their seals were in the memory of an earlier process."""
-    for row in catalogue.index.unfinished():
-        with contextlib.suppress(OSError, StrewError):  # then it ends as any other partial one
-            is_provisional = catalogue.manifest_files.get(row.artifact).is_provisional
-            if is_provisional and not catalogue.is_unmounted(row):
-                catalogue.forget(row)
 
 
 def _delete_replaced(catalogue: Catalogue) -> set[str]:

@@ -2,6 +2,7 @@
 
 .strew-NAME-ID.part      a download to NAME; ID is from the artifact
 .strew-NAME-ID.have      its list of chunks
+.strew-NAME-ID.sums      its journal, if it is read from a source; only in the data folder
 .strew-NAME-INODE.mark   what strew installed at NAME, if it does not fit into an attribute
 .strew-NAME-INODE.old    the previous version of NAME, until it is deleted
 .strew-NAME-INODE.kept   one that is to be kept, until it is copied into the store

@@ -65,6 +65,12 @@ def claims_path(root: str, artifact: ArtifactId) -> str:
     return os.path.join(os.path.dirname(root), claims_name(root, artifact))
 
 
+def journal_path(root: str, artifact: ArtifactId) -> str:
+    """The path of its journal, which only the `.part` of a reading has."""
+    name = hidden.of_artifact(os.path.basename(root), artifact, "sums")
+    return os.path.join(os.path.dirname(root), name)
+
+
 def open_part(
     pool: FilePool,
     room: Room,
@@ -276,6 +282,7 @@ def remove_part(root: str, artifact: ArtifactId) -> str:
             if ClaimList.is_locked(folder_fd, claims):
                 return old
             old = hide_old(folder_fd, target_name, name, claims)
+            remove_in(folder_fd, os.path.basename(journal_path(root, artifact)))
             remove_in(folder_fd, claims)
             remove_in(folder_fd, name)
     except FileNotFoundError:
