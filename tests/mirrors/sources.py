@@ -43,6 +43,8 @@ class Source:
         """The next answer that reaches the first of these offsets breaks off there."""
         self.before: Callable[[BaseHTTPRequestHandler], object] = lambda _: None
         """Is called with each request, and may change it."""
+        self.refusing: Callable[[str, int], int] = lambda path, first: 0
+        """The status for a request of a path from an offset on; 0 if it is answered."""
         self.received: dict[str, bytes] = {}
         """The paths that take other methods than GET and HEAD, each with its last body."""
         self.has_ranges = True
@@ -114,6 +116,10 @@ class Source:
             is_limited, self.limited = self.limited > 0, max(0, self.limited - 1)
         if is_limited:
             self._refuse(request, *self.limiting)
+            return
+        asked = re.match(r"bytes=(\d+)", request.headers.get("Range", ""))
+        if status := self.refusing(path, int(asked[1]) if asked else 0):
+            self._refuse(request, status, {})
             return
         for prefix, tokens in self.guarded.items():
             shown = request.headers.get("Authorization", "").removeprefix("Bearer ")

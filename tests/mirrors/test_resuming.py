@@ -1,0 +1,273 @@
+"""A reading outlasts an outage of its source, and the next one goes on where it has ended."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import signal
+import subprocess
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from yarl import URL
+
+from strew.api.formats.mirror_values import ImportReport, ImportRequest, SourceRecord
+from strew.content.digest import ArtifactId
+from strew.errors import UnavailableError
+from strew.limits.backoff import Backoff
+from strew.mirrors.coordination.leases import Leases
+from strew.mirrors.engine import contents, originals, reading
+from strew.mirrors.host import Host
+from strew.mirrors.imports import imports
+from strew.mirrors.service import _Running
+from strew.mirrors.sources import retries, silence
+from tests.agent import gossiping_fleet
+from tests.cli.processes import until
+from tests.members import Members, Process
+from tests.mirrors.sources import Source
+from tests.mirrors.test_hub import publish
+from tests.mirrors.test_publishing import content_of
+from tests.mirrors.test_url import content, through
+
+SIZE_BYTES = 8_000_000
+CUT_BYTES = SIZE_BYTES * 88 // 100
+DATA = content(1, SIZE_BYTES)
+MARK = 1.05
+
+
+def refusing(status: int, name: str = "", offset: int = CUT_BYTES) -> Callable[[str, int], int]:
+    """Refuses the requests for a file from an offset on."""
+    return lambda path, first: status if path.endswith(name) and first >= offset else 0
+
+
+def hidden_in(data: Path) -> list[Path]:
+    return gossiping_fleet.matching(data, "held/*/.strew-*")
+
+
+@pytest.fixture
+def source() -> Iterator[Source]:
+    with Source({"/w.bin": DATA}) as source:
+        yield source
+
+
+# --- real processes ------------------------------------------------------------------------------
+
+
+def test_a_push_says_why_it_waits_and_the_next_one_goes_on_after_a_kill(
+    source: Source, tmp_path: Path
+) -> None:
+    files = {f"{number}.bin": content(number, 2_000_000) for number in range(5)}
+    publish(source, "1" * 40, files, "org/model")
+    source.refusing = refusing(500, "/4.bin", 1_000_000)
+    with Members(tmp_path) as fleet:
+        at = fleet.tracker("serve", "--hf-upstream", source.url(""), "--mirror-upstream=127.0.0.1")
+        words = ("push", "hf://org/model", "model:1", "--at", at.at)
+        pushing = fleet.start(*words, "--deadline", "1h")
+        assert "waits for the source: 127.0.0.1 answered 500" in pushing.event("warning")["message"]
+        assert pushing.stop(signal.SIGINT) == 130
+        at.running.kill()
+        at.start()
+
+        files["1.bin"] = content(9, 1_234_567)
+        publish(source, "2" * 40, files, "org/model")
+        source.refusing, source.sent_bytes = refusing(0), 0
+        assert fleet.call(*words).code == 0
+        assert source.sent_bytes < MARK * (1_234_567 + 1_000_000)
+        assert fleet.call("get", "model:1", "--at", at.at).code == 0
+        assert content_of(tmp_path / "model") == files
+        until(lambda: not hidden_in(at.data), "the deletion of the remnant")
+
+
+def test_curl_goes_on_at_a_node_that_was_not_the_reader_after_a_stop(
+    source: Source, tmp_path: Path
+) -> None:
+    def curl(node: Process, name: str) -> subprocess.Popen[bytes]:
+        url = through(node, source.url("/w.bin"))
+        return subprocess.Popen(["curl", "-sf", "-C", "-", "-o", tmp_path / name, url])
+
+    def has_most(name: str) -> bool:
+        return (tmp_path / name).exists() and (tmp_path / name).stat().st_size > 0.85 * SIZE_BYTES
+
+    source.pauses = {CUT_BYTES: (goes_on := threading.Event())}
+    with Members(tmp_path) as fleet:
+        flags = ("--mirror", "url", "--mirror-upstream", "127.0.0.1")
+        reader = fleet.member("one", *flags)
+        other = fleet.member("two", *flags, by=[reader.at])
+        fleet.all_know()
+        with curl(reader, "first") as first:
+            until(lambda: has_most("first"), "the bytes at the reader")
+            with curl(other, "second") as second:
+                until(lambda: has_most("second"), "the bytes at the other node")
+                other.running.stop()
+                reader.running.stop()
+        assert first.returncode and second.returncode
+        other.start()
+        goes_on.set()
+        assert curl(other, "second").wait() == 0
+        assert (tmp_path / "second").read_bytes() == DATA
+        assert source.sent_bytes < MARK * SIZE_BYTES
+        until(lambda: not hidden_in(other.data), "the deletion of the remnant")
+
+
+# --- one process, with short pauses --------------------------------------------------------------
+
+
+class Node:
+    """The mirrors of a process, which read addresses for pushes."""
+
+    def __init__(self, running: _Running) -> None:
+        self.running, self.store = running, running.host.store
+
+    async def push(
+        self,
+        address: str,
+        on_report: Callable[[ImportReport], object] = bool,
+        *,
+        is_patient: bool = False,
+        **fields: Any,
+    ) -> ImportReport:
+        """The last report. `on_report` may end the push by returning "leave"."""
+        request = ImportRequest(secrets.token_hex(16), address, **fields)
+        while True:
+            report = await self.running.imports.ask(request, reference="w:1", is_patient=is_patient)
+            if report.stage in ("done", "failed") or on_report(report) == "leave":
+                return report
+
+    async def published(self, address: str, **fields: Any) -> bytes:
+        """The content of a push that succeeds, and leaves nothing else behind."""
+        report = await self.push(address, **fields)
+        assert report.artifact is not None, report
+        await self.until_clean()
+        return self.store.read_range(ArtifactId(report.artifact), 0, report.size_bytes)
+
+    async def until_clean(self) -> None:
+        await gossiping_fleet.until(
+            lambda: all(stored.state == "complete" for stored in self.store.artifacts())
+        )
+        await gossiping_fleet.until(lambda: not hidden_in(self.store.folder))
+
+
+@contextlib.asynccontextmanager
+async def node_in(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, hub: str = ""
+) -> AsyncIterator[Node]:
+    """A reading waits for its source only if its caller is patient."""
+    monkeypatch.setattr(retries, "BACKOFF", Backoff(0.01, 0.01))
+    monkeypatch.setattr(retries, "NOTICED_S", 0.2)  # after the last of the usual tries
+    for module in (originals, imports):
+        monkeypatch.setattr(module, "OUTAGE_S", 0.0)
+    settings: dict[str, Any] = {"hf_upstream": hub} if hub else {}
+    async with gossiping_fleet.member(
+        folder, mirror_upstream=("127.0.0.1",), **settings
+    ) as process:
+        host = Host(process)
+        running = _Running(host, process.settings, Leases(host.now))
+        try:
+            async with asyncio.timeout(60.0):
+                yield Node(running)
+        finally:
+            await running.close()
+
+
+@pytest.fixture
+async def node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: Source
+) -> AsyncIterator[Node]:
+    async with node_in(tmp_path, monkeypatch, source.url("")) as node:
+        yield node
+
+
+@pytest.mark.parametrize("offset", [0, CUT_BYTES])
+async def test_a_patient_push_outlasts_an_outage(node: Node, source: Source, offset: int) -> None:
+    def end_outage(report: ImportReport) -> None:
+        if "answered 500" in report.outage:
+            source.refusing = refusing(0)
+
+    source.refusing = refusing(500, offset=offset)
+    assert (await node.push(source.url("/w.bin"), end_outage, is_patient=True)).stage == "done"
+    assert source.sent_bytes <= SIZE_BYTES
+
+
+@pytest.mark.parametrize(("status", "code"), [(500, "unavailable"), (403, "denied")])
+async def test_the_next_push_goes_on(node: Node, source: Source, status: int, code: str) -> None:
+    source.refusing = refusing(status)
+    failed = await node.push(source.url("/w.bin"), is_patient=status == 403)
+    assert (failed.stage, failed.code) == ("failed", code)
+    source.refusing = refusing(0)
+    assert await node.published(source.url("/w.bin")) == DATA
+    assert source.sent_bytes < MARK * SIZE_BYTES
+
+
+async def test_a_cancelled_push_is_resumed(
+    node: Node, source: Source, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source.refusing = refusing(500)
+    with monkeypatch.context() as hurried:
+        hurried.setattr(imports, "OUTAGE_S", 60.0)
+        hurried.setattr(imports, "UNWANTED_S", 1.0)
+        hurried.setattr(contents, "IDLE_S", 0.0)
+        await node.push(source.url("/w.bin"), lambda report: report.outage and "leave")
+        await gossiping_fleet.until(lambda: not node.running.contents._running)
+    source.refusing = refusing(0)
+    assert await node.published(source.url("/w.bin")) == DATA
+    assert source.sent_bytes < MARK * SIZE_BYTES
+
+
+@pytest.mark.parametrize("change", ["content", "no ranges"])
+async def test_a_file_begins_again_if_it_must(
+    node: Node, source: Source, change: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    source.refusing = refusing(500)
+    assert (await node.push(source.url("/w.bin"))).stage == "failed"
+    source.refusing = refusing(0)
+    if change == "content":
+        source.files["/w.bin"] = content(2, SIZE_BYTES)
+    else:
+        source.has_ranges = False
+    assert await node.published(source.url("/w.bin")) == source.files["/w.bin"]
+    assert ("it has no ranges" in capsys.readouterr().out) == (change == "no ranges")
+
+
+@pytest.mark.parametrize("why", ["no validator", "gone"])
+async def test_bytes_of_no_use_are_deleted(
+    node: Node, source: Source, why: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    source.has_etag, status = why == "gone", 404 if why == "gone" else 500
+    source.cuts = [] if why == "gone" else [CUT_BYTES]
+    source.refusing = lambda *asked: status if source.sent_bytes > 0.8 * SIZE_BYTES else 0
+    assert (await node.push(source.url("/w.bin"))).stage == "failed"
+    await node.until_clean()
+    assert ("begins at the first byte" in capsys.readouterr().out) == (why == "no validator")
+
+
+async def test_only_the_wrong_file_of_a_model_is_read_again(node: Node, source: Source) -> None:
+    files = {"a.bin": DATA, "b.bin": content(3, 4_000_000)}
+    publish(source, "1" * 40, files, "org/model")
+    source.files[path := f"/storage/{'1' * 40}/b.bin"] = content(4, 4_000_000)
+    assert "digest of 'b.bin'" in (await node.push("hf://org/model")).reason
+    source.files[path], source.sent_bytes = files["b.bin"], 0
+    assert await node.published("hf://org/model") == DATA + files["b.bin"]
+    assert source.sent_bytes < MARK * 4_000_000
+
+
+@pytest.mark.virtual
+async def test_a_silent_host_is_waited_for_once_in_a_while() -> None:
+    hosts, now = silence.SilentHosts(), asyncio.get_running_loop().time
+
+    async def waited_s(url: str, answers_s: float = 99.0, **headers: str) -> float:
+        began_s, copy = now(), SourceRecord("1", headers=headers)
+        with contextlib.suppress(UnavailableError):
+            async with reading.answered_within(7.0, URL(url), hosts, copy):
+                await asyncio.sleep(answers_s)
+        return round(now() - began_s, 1)
+
+    assert [await waited_s(f"https://a/{name}") for name in "xyz"] == [7.0, 0.5, 0.5]
+    assert await waited_s("https://b/x") == 7.0
+    assert await waited_s("https://a/x", **{"Cache-Control": "must-revalidate"}) == 7.0
+    await asyncio.sleep(silence.AWAY_S)
+    assert await waited_s("https://a/x") == 7.0
+    assert [await waited_s("https://a/x", answers_s) for answers_s in (0.1, 3.0)] == [0.1, 3.0]
