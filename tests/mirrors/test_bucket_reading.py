@@ -31,6 +31,7 @@ from strew.mirrors.sources.remote import Remote
 from strew.mirrors.sources.upstream import Allowed
 from tests.mirrors.test_buckets import KEYS, az, endpoint, gs
 from tests.mirrors.test_cloud_settings import own_environment
+from tests.mirrors.test_resuming import node_in
 
 __all__ = ["az", "endpoint", "gs", "own_environment"]
 
@@ -412,3 +413,21 @@ async def test_an_empty_object_becomes_a_file_with_a_warning(bucket: Bucket) -> 
     bucket.put({"empty": b""})
     [warning] = (await bucket.read("/empty"))[1].warnings
     assert "so it becomes an empty file" in warning
+
+
+@each_store
+async def test_the_next_push_reads_only_unfinished_and_changed_objects(
+    bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = {name: random.Random(name).randbytes(128 << 10) for name in "abcd"}
+    bucket.put(files)
+    busy = refusal(500, "InternalError")
+    bucket.relay.change = lambda request, real: busy if request.path.endswith("/d") else real
+    async with node_in(tmp_path / "data", monkeypatch) as node:
+        assert "answered 500" in (await node.push(bucket.address("/"))).reason
+    bucket.put(changed := {"b": b"changed"})
+    bucket.relay.change, bucket.relay.seen = lambda _, real: real, []
+    async with node_in(tmp_path / "data", monkeypatch) as node:
+        assert await node.published(bucket.address("/")) == b"".join((files | changed).values())
+    read = {path.rpartition("/")[2] for _, path, _ in bucket.relay.seen if "prefix=" not in path}
+    assert read == {"b", "d"}

@@ -21,9 +21,11 @@ from strew.errors import UnavailableError
 from strew.limits.backoff import Backoff
 from strew.mirrors.coordination.leases import Leases
 from strew.mirrors.engine import contents, originals, reading
+from strew.mirrors.engine.originals import AtLocation
 from strew.mirrors.host import Host
 from strew.mirrors.imports import imports
 from strew.mirrors.service import _Running
+from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources import retries, silence
 from tests.agent import gossiping_fleet
 from tests.cli.processes import until
@@ -194,7 +196,9 @@ async def test_a_patient_push_outlasts_an_outage(node: Node, source: Source, off
 
 @pytest.mark.parametrize(("status", "code"), [(500, "unavailable"), (403, "denied")])
 async def test_the_next_push_goes_on(node: Node, source: Source, status: int, code: str) -> None:
-    source.refusing = refusing(status)
+    source.refusing = lambda _, first: (
+        status * (first >= CUT_BYTES or not first and source.sent_bytes > 0)
+    )
     failed = await node.push(source.url("/w.bin"), is_patient=status == 403)
     assert (failed.stage, failed.code) == ("failed", code)
     source.refusing = refusing(0)
@@ -217,7 +221,7 @@ async def test_a_cancelled_push_is_resumed(
     assert source.sent_bytes < MARK * SIZE_BYTES
 
 
-@pytest.mark.parametrize("change", ["content", "no ranges"])
+@pytest.mark.parametrize("change", ["content", "no ranges", "ranges refused"])
 async def test_a_file_begins_again_if_it_must(
     node: Node, source: Source, change: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -226,10 +230,12 @@ async def test_a_file_begins_again_if_it_must(
     source.refusing = refusing(0)
     if change == "content":
         source.files["/w.bin"] = content(2, SIZE_BYTES)
-    else:
+    elif change == "no ranges":
         source.has_ranges = False
+    else:
+        source.refusing = lambda *_: 403 if "Range" in source.requests[-1][2] else 0
     assert await node.published(source.url("/w.bin")) == source.files["/w.bin"]
-    assert ("it has no ranges" in capsys.readouterr().out) == (change == "no ranges")
+    assert ("it has no ranges" in capsys.readouterr().out) == (change != "content")
 
 
 @pytest.mark.parametrize("why", ["no validator", "gone"])
@@ -242,6 +248,18 @@ async def test_bytes_of_no_use_are_deleted(
     assert (await node.push(source.url("/w.bin"))).stage == "failed"
     await node.until_clean()
     assert ("begins at the first byte" in capsys.readouterr().out) == (why == "no validator")
+
+
+async def test_a_mirror_begins_again_if_ranges_are_refused(node: Node, source: Source) -> None:
+    location = await node.running.sources.urls.location(URL(source.url("/w.bin")), 0.0, {})
+    source.cuts, source.refusing = [CUT_BYTES], refusing(500, offset=1)
+    with node.running.contents.open(AtLocation(location)) as cut, pytest.raises(UnavailableError):
+        await cut.stored()
+    source.refusing = lambda *_: 403 if "Range" in source.requests[-1][2] else 0
+    with node.running.contents.open(AtLocation(location)) as again:
+        assert await read_all(again, SIZE_BYTES) == DATA
+        await again.stored()
+        await node.until_clean()
 
 
 async def test_only_the_wrong_file_of_a_model_is_read_again(node: Node, source: Source) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import aclosing
+from functools import partial
 from typing import Protocol, Self
 
 from aiohttp import hdrs
@@ -16,8 +17,8 @@ from strew.mirrors.sources.caching import UnsharedError, may_share
 from strew.mirrors.sources.description import VERSION_CHARS, Description
 from strew.mirrors.sources.prefetch import Kept, Pieces, resumed
 from strew.mirrors.sources.remote import FILE_MODE, Remote
-from strew.mirrors.sources.retries import LONG, Outages, Patience
-from strew.mirrors.sources.source import Source
+from strew.mirrors.sources.retries import LONG, Outages, Patience, SourceRefused
+from strew.mirrors.sources.source import Source, may_refuse_ranges
 from strew.mirrors.sources.verifier import Verifier
 from strew.mirrors.sources.web import CONTENT_BASE, Location, headers_in
 from strew.store.values import SourceKeys
@@ -130,9 +131,13 @@ class AtLocation:
         await self.aclose()
         source, known = self.location.source(), description_of(earlier) if earlier else None
         self._described = ("", source)
-        found = await source.describe(
-            known, first_bytes=1 if is_begun else None, patience=self.location.patience or patience
-        )
+        describe = partial(source.describe, known, patience=self.location.patience or patience)
+        try:
+            found = await describe(first_bytes=1 if is_begun else None)
+        except SourceRefused as refusal:
+            if not (is_begun and may_refuse_ranges(refusal)):
+                raise
+            found = await describe()
         self._described = (found.version, source)
         part_of = self.location.part_of
         if earlier is not None and source.confirmation is not None:

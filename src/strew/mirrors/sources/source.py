@@ -111,6 +111,11 @@ def _is_forbidden(error: UnavailableError) -> bool:
     return isinstance(error, SourceRefused) and error.status == 403
 
 
+def may_refuse_ranges(error: UnavailableError) -> bool:
+    """Whether a request that has got this error may succeed without its range."""
+    return isinstance(error, SourceRefused) and error.status in (400, 403)
+
+
 @dataclass(slots=True)
 class OneRequest:
     """Lets a reading in ranges go on with one request: if ranges are refused or get other
@@ -195,6 +200,7 @@ class Source:
         """The answer that described the content; `read` goes on with it."""
         self._must_compare = False
         """An answer did not say which version it has."""
+        self._refuses_ranges = False
 
     async def aclose(self) -> None:
         """Close the answer that was not read."""
@@ -338,7 +344,7 @@ class Source:
         request, so that no other request goes to a busy source in its place."""
         retries, place = Retries(patience), turns.next_place()
         while not self._has_ended(offset, end):
-            before = offset
+            before, is_whole = offset, self._needs_all
             async with turns.turn(place) as on_objection:
                 try:
                     async with aclosing(await self._answer(offset, end, given)) as answer:
@@ -359,6 +365,9 @@ class Source:
                     elif offset and _is_forbidden(error) and on_objection():
                         await asyncio.sleep(BACKOFF.first_s)
                         continue
+                    elif offset and end is None and may_refuse_ranges(error) and not is_whole:
+                        self._refuses_ranges = True
+                        continue
                     await retries.wait(error)
 
     def _has_ended(self, offset: int, end: int | None) -> bool:
@@ -369,7 +378,7 @@ class Source:
         is_foreign = self._known is None and end is None  # bytes before `offset` have no version
         self._must_compare |= is_foreign and offset > 0 and not self._expected.digest
         self._must_compare |= self._known is not None and not self._can_resume
-        from_start = self._must_compare and end is None
+        from_start = self._needs_all and end is None
         first = 0 if from_start else offset
         answer = self._unread
         if answer is not None and first == (answer.span or (0,))[0]:
@@ -398,13 +407,12 @@ class Source:
         if self._must_compare and answer.span is not None and answer.span[0]:
             await answer.aclose()
             return await self._answer(offset, end, given)  # from the start, this time
-        if offset and not (answer.span and answer.span[0]):
+        is_noted = self._one_request is not None and self._one_request.reason
+        if offset and not (answer.span and answer.span[0]) and not is_noted:
             _log.warning(
                 "a file is read from its first byte again",
                 source=self._endpoint.name,
-                reason="it has no validator that fits"
-                if self._must_compare
-                else "it has no ranges",
+                reason="it has no validator" if self._must_compare else "it has no ranges",
             )
         return answer
 
@@ -457,6 +465,11 @@ class Source:
             self.size_bytes = offset
 
     # --- versions --------------------------------------------------------------------------------
+
+    @property
+    def _needs_all(self) -> bool:
+        """Whether a request for the rest of the content must begin at its first byte."""
+        return self._must_compare or self._refuses_ranges
 
     @property
     def _can_resume(self) -> bool:
