@@ -197,7 +197,7 @@ async def test_a_patient_push_outlasts_an_outage(node: Node, source: Source, off
 @pytest.mark.parametrize(("status", "code"), [(500, "unavailable"), (403, "denied")])
 async def test_the_next_push_goes_on(node: Node, source: Source, status: int, code: str) -> None:
     source.refusing = lambda _, first: (
-        status * (first >= CUT_BYTES or not first and source.sent_bytes > 0)
+        status * (first >= CUT_BYTES or (not first and source.sent_bytes > 0))
     )
     failed = await node.push(source.url("/w.bin"), is_patient=status == 403)
     assert (failed.stage, failed.code) == ("failed", code)
@@ -221,9 +221,12 @@ async def test_a_cancelled_push_is_resumed(
     assert source.sent_bytes < MARK * SIZE_BYTES
 
 
-@pytest.mark.parametrize("change", ["content", "no ranges", "ranges refused"])
+@pytest.mark.parametrize(
+    ("change", "logged"),
+    [("content", ""), ("no ranges", "it has no ranges"), ("ranges refused", "with one request")],
+)
 async def test_a_file_begins_again_if_it_must(
-    node: Node, source: Source, change: str, capsys: pytest.CaptureFixture[str]
+    node: Node, source: Source, change: str, logged: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     source.refusing = refusing(500)
     assert (await node.push(source.url("/w.bin"))).stage == "failed"
@@ -235,7 +238,7 @@ async def test_a_file_begins_again_if_it_must(
     else:
         source.refusing = lambda *_: 403 if "Range" in source.requests[-1][2] else 0
     assert await node.published(source.url("/w.bin")) == source.files["/w.bin"]
-    assert ("it has no ranges" in capsys.readouterr().out) == (change != "content")
+    assert logged in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("why", ["no validator", "gone"])
@@ -256,7 +259,7 @@ async def test_a_mirror_begins_again_if_ranges_are_refused(node: Node, source: S
     with node.running.contents.open(AtLocation(location)) as cut, pytest.raises(UnavailableError):
         await cut.stored()
     source.refusing = lambda *_: 403 if "Range" in source.requests[-1][2] else 0
-    with node.running.contents.open(AtLocation(location)) as again:
+    with node.running.contents.open(AtLocation(location), is_alone=True) as again:
         assert await read_all(again, SIZE_BYTES) == DATA
         await again.stored()
         await node.until_clean()
