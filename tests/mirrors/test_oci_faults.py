@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from strew.content.image import MANIFEST_BYTES_MAX
+from strew.store.chunks.journal import WrittenRanges
 from tests.agent.gossiping_fleet import matching
 from tests.cli.processes import until
 from tests.faults.disks import SmallDisk, fill
@@ -306,6 +307,27 @@ def test_a_pull_of_containerd_outlasts_its_node(
         resumed.set()
         pulling.result()
     assert own.bypasses()
+
+
+def test_a_layer_is_resumed_after_a_kill_of_its_reader(own: Site, tmp_path: Path) -> None:
+    own.fleet.tracker("tracker")
+    node, app, resumed = own.node("node"), large(own), threading.Event()
+    own.front.pauses[app.layer.digest] = (HALF_BYTES, resumed)
+
+    def is_half_written() -> bool:
+        journals = matching(node.data, "held/cache/.*.sums")
+        written = (WrittenRanges.load(str(path), 2 * HALF_BYTES).all for path in journals)
+        return any(ranges and ranges[-1].end_bytes > 0.9 * HALF_BYTES for ranges in written)
+
+    with ThreadPoolExecutor() as pool:
+        pool.submit(request, node, app.paths[-1])
+        until(is_half_written, "half of the layer")
+        node.kill()
+    node.start()
+    own.front.reset()
+    resumed.set()
+    pull(Skopeo(tmp_path / "skopeo"), node, app)
+    assert own.front.sent[app.layer.digest] < 1.2 * HALF_BYTES
 
 
 @pytest.mark.long

@@ -84,6 +84,20 @@ def test_a_push_says_why_it_waits_and_the_next_one_goes_on_after_a_kill(
         until(lambda: not hidden_in(at.data), "the deletion of the remnant")
 
 
+@pytest.mark.long
+def test_get_says_why_it_waits_for_a_hub(source: Source, tmp_path: Path) -> None:
+    publish(source, "1" * 40, {"w.bin": DATA}, "org/model")
+    source.refusing = refusing(500, "/w.bin")
+    with Members(tmp_path) as fleet:
+        at = fleet.tracker("serve", "--hf-upstream", source.url(""), "--mirror-upstream=127.0.0.1")
+        getting = fleet.start("get", "hf://org/model", "--at", at.at, "--data", "getter")
+        assert "waits for the source" in getting.event("warning")["message"]
+        source.refusing = refusing(0)
+        getting.event("result")
+    assert content_of(tmp_path / "model") == {"w.bin": DATA}
+    assert source.sent_bytes < MARK * SIZE_BYTES
+
+
 def test_curl_goes_on_at_a_node_that_was_not_the_reader_after_a_stop(
     source: Source, tmp_path: Path
 ) -> None:
