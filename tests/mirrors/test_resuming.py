@@ -90,7 +90,8 @@ def test_get_says_why_it_waits_for_a_hub(source: Source, tmp_path: Path) -> None
     source.refusing = refusing(500, "/w.bin")
     with Members(tmp_path) as fleet:
         at = fleet.tracker("serve", "--hf-upstream", source.url(""), "--mirror-upstream=127.0.0.1")
-        getting = fleet.start("get", "hf://org/model", "--at", at.at, "--data", "getter")
+        words = ("get", "hf://org/model", "--at", at.at, "--output", str(tmp_path / "model"))
+        getting = fleet.start(*words, "--data", str(tmp_path / "getter"))
         assert "waits for the source" in getting.event("warning")["message"]
         source.refusing = refusing(0)
         getting.event("result")
