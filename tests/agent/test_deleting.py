@@ -1,5 +1,6 @@
 """What an order to delete leaves alone, between the real parts of a process."""
 
+import asyncio
 import os
 from types import SimpleNamespace
 
@@ -9,6 +10,7 @@ from structlog.testing import capture_logs
 
 from strew.agent.artifacts.deleting import AT_ONCE, Deleter, NameHolds, abandon_elsewhere
 from strew.agent.artifacts.retention import Retention
+from strew.agent.artifacts.space import Space
 from strew.agent.artifacts.targets import Followed
 from strew.errors import DiskError, NotFoundError
 from strew.lifecycle.holds import HoldKind, Inside
@@ -21,12 +23,14 @@ from tests.agent.test_holds import DATA, Stalling, manifest_of, put_all
 
 @pytest.fixture
 def without_retention(monkeypatch):
-    """Its checks would unpin and delete, at any moment, what a test has put into the store."""
+    """Its checks and those of the disk would unpin and delete, at any moment, what a test has put
+    into the store."""
 
     async def check(self):
         pass
 
     monkeypatch.setattr(Retention, "check", check)
+    monkeypatch.setattr(Space, "run", lambda self, pin: asyncio.Event().wait())
 
 
 @pytest.fixture

@@ -41,6 +41,7 @@ from strew.settings.hook import parse_hook
 from strew.store.disk import DiskStore
 from strew.store.reuse import borrowing
 from strew.store.system.posix import no_room_error
+from strew.store.target.deletion import ABANDONED_S
 from tests.agent.gossiping_fleet import content, member, serving, until, write
 from tests.agent.test_fetches import KEY, settings_in
 
@@ -218,7 +219,7 @@ async def test_a_notice_starts_nothing_that_its_name_would_not(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("layout", ["flat", "releases"])
-async def test_a_push_that_is_given_up_leaves_nothing_and_can_be_continued_until_then(
+async def test_a_push_that_is_given_up_can_be_continued_and_leaves_a_followed_folder_after_a_week(
     tmp_path: Path, layout: str, virtual: World
 ) -> None:
     path, into = version(tmp_path, 1), tmp_path / "node/into"
@@ -238,13 +239,17 @@ async def test_a_push_that_is_given_up_leaves_nothing_and_can_be_continued_until
             assert not node.artifacts.transfers
 
         await give_up()
-        virtual.here.skip(retention.UNFINISHED_S)
+        await node.retention.check()
+        virtual.here.skip(ABANDONED_S)
         for process in (origin, node):
             await process.retention.check()
-            assert not process.store.artifacts()
-        assert os.listdir(into) == []
+        assert os.listdir(into) == [] and not node.store.artifacts()
+        assert origin.store.artifacts()
 
         await give_up()
+        for _ in range(2):
+            await node.retention.check()
+            virtual.here.skip(retention.UNFINISHED_S)
         await node.retention.check()
         assert hidden(into)
         async with uploading(origin, path, "app:1") as upload:
@@ -254,27 +259,6 @@ async def test_a_push_that_is_given_up_leaves_nothing_and_can_be_continued_until
             await upload.name()
             file = into / ("file" if layout == "flat" else "app/releases/1/file")
             await until(lambda: content(file) == content(path))
-            sent_bytes = upload.publisher.swarms.traffic(upload.manifest.id)["sent_bytes"]
-            assert sent_bytes == SIZE_BYTES - upload.manifest.offset(upload.half)
-
-
-async def test_each_interruption_of_a_push_leaves_the_whole_time_to_continue_it(
-    tmp_path: Path, virtual: World
-) -> None:
-    path = version(tmp_path, 1)
-    async with serving(tmp_path / "origin") as origin:
-        for _ in range(3):
-            async with uploading(origin, path, "app:1") as upload:
-                await until(lambda: have(origin, upload.manifest) == upload.half)
-                await asyncio.sleep(retention.CHECK_EVERY_S)
-            virtual.here.skip(life.IDLE_S)
-            await until(lambda: not origin.artifacts.running)
-            await origin.retention.check()
-            virtual.here.skip(0.9 * retention.UNFINISHED_S)
-            await origin.retention.check()
-            assert origin.store.artifacts()
-        async with uploading(origin, path, "app:1") as upload:
-            await upload.send_rest()
             sent_bytes = upload.publisher.swarms.traffic(upload.manifest.id)["sent_bytes"]
             assert sent_bytes == SIZE_BYTES - upload.manifest.offset(upload.half)
 

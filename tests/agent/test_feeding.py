@@ -344,7 +344,7 @@ async def test_the_cache_leaves_room_on_its_disk_and_gives_way_to_releases(
         assert all(still_here(node, artifacts))
         await node.space.admit_cached(1_000_000)
         assert still_here(node, artifacts) == [False, True, True, True]
-        assert await make_room(node, HoldKind.NAME, tmp_path, 4_000_000)
+        assert await make_room(node, HoldKind.NAME, tmp_path, 4_200_000)
         assert still_here(node, artifacts) == [False, False, False, False]
 
         idle = cache(node, 2)

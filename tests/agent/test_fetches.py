@@ -334,7 +334,7 @@ async def test_a_version_that_is_replaced_before_it_was_reported_is_not(
             while newer:
                 await fetch(newer.pop()).finished
 
-        monkeypatch.setattr(node.space, "keep_store_limit", keep_limit)
+        monkeypatch.setattr(node.space, "keep_limits", keep_limit)
         monkeypatch.setattr(
             node._folder,
             "installed",

@@ -8,7 +8,6 @@ import time
 
 import pytest
 
-from strew.agent.artifacts import retention
 from strew.content.listing import Entry
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.lifecycle.states import LifeState
@@ -75,8 +74,7 @@ async def test_an_upload_that_ends_while_retention_has_it_listed_as_partial_is_s
         assert origin.swarms.serves_all(manifest.id) and origin.store.find(manifest.id).pinned
 
 
-async def test_retention_leaves_a_download_that_begins_after_it_has_decided(tmp_path, monkeypatch):
-    monkeypatch.setattr(retention, "UNFINISHED_S", 0.0)
+async def test_retention_leaves_a_download_that_begins_after_it_has_decided(tmp_path):
     manifest = manifest_of(tmp_path)
     async with member(tmp_path / "node") as node, node.retention._checking:
         node.store.begin(manifest, None)
@@ -106,14 +104,13 @@ async def test_the_cache_spares_what_is_held_after_it_was_chosen(tmp_path, monke
     async with member(tmp_path / "node", mirror_keep_bytes=500_000) as node:
         await node.retention.check()
         oldest, other = (node.store.cache.add("file", data).id for data in (DATA, DATA[::-1]))
-        trim, holds, loop = node.store.cache.trim, [], asyncio.get_running_loop()
+        measure, holds, loop = node.store.candidates, [], asyncio.get_running_loop()
 
-        def choose(**options):
-            chosen = trim(**options)
+        def candidates(**options):
             loop.call_soon_threadsafe(lambda: holds.append(node.artifacts.hold(oldest)))
-            return chosen
+            return measure(**options)
 
-        monkeypatch.setattr(node.store.cache, "trim", choose)
+        monkeypatch.setattr(node.store, "candidates", candidates)
         await node.space.admit_cached(200_000)
         assert node.store.find(oldest) and not node.store.find(other)
 

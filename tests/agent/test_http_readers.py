@@ -11,7 +11,8 @@ from strew.agent.artifacts import http_readers
 from strew.agent.artifacts.http_readers import COPIES_MAX, FINISH_S, IDLE_S, Readers
 from strew.agent.artifacts.retention import CHECK_EVERY_S
 from strew.api.handlers.files import PART_WITHIN_S
-from strew.errors import NotFoundError
+from strew.errors import NoRoomError, NotFoundError
+from strew.lifecycle.holds import Hold, HoldKind
 from tests.agent.gossiping_fleet import KEY, push, serving, until, write
 
 pytestmark = pytest.mark.virtual
@@ -75,12 +76,12 @@ async def test_a_download_that_pauses_between_its_chunks_finishes(tmp_path, limi
         got = (await chunk(origin, old, 0))[1]
         await next_version(origin, tmp_path, references[1])
         for index in range(1, count):
-            await origin.space.keep_store_limit()
+            await origin.space.keep_limits()
             await asyncio.sleep(IDLE_S - 1 if index < 3 else 1)
             got += (await chunk(origin, old, index))[1]
         assert count > 3 and got == DATA
         await asyncio.sleep(IDLE_S + CHECK_EVERY_S)
-        await origin.space.keep_store_limit()
+        await origin.space.keep_limits()
         assert not origin.store.find(old)
 
 
@@ -113,12 +114,15 @@ async def test_a_version_that_is_published_again_is_served_to_all(tmp_path):
         assert await fetch(url_of(origin, old)) == (200, DATA)
 
 
-async def test_a_reader_does_not_keep_a_push_from_a_full_disk(tmp_path):
+async def test_a_reader_does_not_keep_a_push_from_a_full_disk(tmp_path, monkeypatch):
     async with serving(tmp_path / "serve") as origin:
         old = await first_version(origin, tmp_path, "app:now")
         await chunk(origin, old, 0)
         await next_version(origin, tmp_path, "app:now")
-        await origin.space._collect(1 << 60)
+        await origin.retention.check()
+        monkeypatch.setattr("strew.agent.artifacts.space._free_bytes", lambda folder: 0)
+        error = NoRoomError("full", need_bytes=1, folder=str(tmp_path))
+        assert await origin.space.make_room(Hold(HoldKind.UPLOAD), error, origin.retention.check)
         assert not origin.store.find(old)
 
 

@@ -17,6 +17,9 @@ from strew.errors import DiskError, NoRoomError
 from strew.lifecycle.holds import Hold, HoldKind
 from strew.protocol.publication import Publication
 from strew.store.disk import DiskStore
+from strew.store.ingest.ingest import read_manifest
+from strew.store.ingest.scanning import scan
+from strew.store.target.deletion import ABANDONED_S
 from strew.store.values import StoredArtifact
 from tests.agent.gossiping_fleet import content, member, publish, push, serving, until, write
 from tests.virtual.world import World
@@ -90,22 +93,23 @@ async def test_a_full_disk_is_helped_by_what_no_name_names(
         assert set(stored(origin)) == {pushed[2].artifact, last.artifact}
 
 
-async def test_what_a_push_left_goes_with_the_next_or_after_a_while(
+async def test_what_a_push_left_stays_until_its_room_is_needed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual: World
 ) -> None:
-    publisher = DiskStore(tmp_path / "publisher")
-    left = [publisher.ingest(version(tmp_path, n, name)) for n, name in ((1, "app"), (2, "tool"))]
-    disk = DiskStore(tmp_path / "serve")
-    for manifest in left:
-        disk.begin(manifest, None)
+    path = version(tmp_path, 1)
+    disk, left = DiskStore(tmp_path / "serve"), read_manifest(scan(path, None), None)
+    disk.begin(left, None)
+    disk.put(left.id, 0, path.read_bytes()[: left.lengths[0]])
     disk.close()
     async with serving(tmp_path / "serve") as origin:
-        assert set(stored(origin)) == {manifest.id for manifest in left}
         pushed = await push(origin, version(tmp_path, 3), "app:1")
-        await until(lambda: set(stored(origin)) == {pushed.artifact, left[1].id})
-        virtual.here.skip(retention.UNFINISHED_S)
-        await until(lambda: set(stored(origin)) == {pushed.artifact})
-    publisher.close()
+        virtual.here.skip(2 * ABANDONED_S)
+        for _ in range(2):
+            await origin.retention.check()
+            virtual.here.skip(retention.UNFINISHED_S)
+        assert set(stored(origin)) == {pushed.artifact, left.id}
+        monkeypatch.setattr(space, "_free_bytes", lambda folder: space.STATE_BYTES)
+        await until(lambda: set(stored(origin)) == {pushed.artifact}, 2 * space.CHECK_EVERY_S)
 
 
 async def test_a_push_that_is_given_no_name_goes_after_a_while(

@@ -7,6 +7,8 @@ from functools import partial
 
 import pytest
 
+from strew import clocks
+from strew.agent.artifacts import space
 from strew.agent.artifacts.targets import Followed
 from strew.errors import NoRoomError
 from strew.lifecycle.holds import Hold, HoldKind, Inside
@@ -130,14 +132,15 @@ async def test_an_early_download_goes_first_even_if_that_does_not_suffice(disk_w
     [
         (HoldKind.NOTICE, "into", 1, 1),
         (HoldKind.NOTICE, "into", 2, 2),
-        (HoldKind.NOTICE, "into", 3, 0),
+        (HoldKind.NOTICE, "into", 3, 3),
+        (HoldKind.NOTICE, "into", 4, 0),
         (HoldKind.CACHE, Inside.CACHE, 1, 0),
     ],
 )
-async def test_an_early_download_deletes_only_idle_cached_artifacts_and_a_cached_one_none(
+async def test_an_early_download_deletes_only_what_nothing_holds_and_a_cached_one_none(
     disk_with, kind, place, units, deleted
 ):
-    names = ["old cached", "new cached", "early", "stored", "read"]
+    names = ["old cached", "new cached", "stored", "early", "read"]
     async with disk_with(*names) as disk:
         disk.set_free(0)
         assert await disk.make_room(units, kind, place) == bool(deleted)
@@ -168,7 +171,7 @@ async def test_a_new_cached_artifact_takes_the_room_of_idle_ones(disk_with, free
     async with disk_with(*names) as disk:
         disk.set_free(free_units)
         with pytest.raises(NoRoomError, match="for keep-free"):
-            await disk.node.space.admit_cached(round((free_units + 1.1) * UNIT))
+            await disk.node.space.admit_cached(round((free_units + 2.1) * UNIT))
         assert disk.left() == names
         await disk.download("new", HoldKind.CACHE, Inside.CACHE)
         assert disk.left() == [*names[deleted:], "new"]
@@ -198,18 +201,17 @@ async def test_the_cache_keeps_its_own_limit_and_what_is_left_of_the_stores(
         "mirror_keep_bytes": cache_units and cache_units * UNIT,
         "store_limit_bytes": store_units and store_units * UNIT,
     }
-    async with disk_with(*names, **limits) as disk:
-        disk.node.space.stored_bytes = 2 * UNIT
-        await disk.node.space.keep_cache_limit()
-        assert disk.left() == names[-left:]
+    async with disk_with("pinned", "stored", *names, **limits) as disk:
+        await disk.node.space.check()
+        assert disk.left() == ["pinned", "stored", *names[-left:]]
         await disk.node.space.admit_cached(UNIT)
-        assert len(disk.left()) == left - 1
+        assert len(disk.left()) == 2 + left - 1
 
 
 async def test_the_cache_gives_back_what_is_to_stay_free(disk_with):
     async with disk_with("old cached", "new cached", "stored") as disk:
         disk.set_free(0)
-        await disk.node.space.keep_cache_limit()
+        await disk.node.space.keep_limits()
         assert disk.left() == ["new cached", "stored"]
 
 
@@ -222,11 +224,65 @@ async def test_a_download_that_ends_deletes_the_oldest_beyond_the_stores_limit(d
         assert disk.left() == [*PROTECTED, "new stored", "new"]
 
 
-async def test_what_an_early_download_has_left_goes_before_the_cache(disk_with):
-    async with disk_with("cached", "partial", follow=("app:*",)) as disk:
-        disk.node.store.begin(disk.manifest("left"), disk.folder / "left")
+@pytest.mark.parametrize(("free_units", "deleted"), [(1, 0), (0.5, 1), (-1.5, 3), (-9, 5)])
+async def test_room_that_others_have_taken_is_made_in_order_and_of_nothing_that_is_held(
+    disk_with, free_units, deleted
+):
+    async with disk_with(*PROTECTED, *ORDER) as disk:
+        disk.set_free(free_units)
+        for _ in range(len(ORDER)):
+            await disk.node.space.check()
+        assert disk.left() == PROTECTED + ORDER[deleted:]
+
+
+async def test_the_headroom_is_freed_of_what_was_not_used_recently(disk_with, monkeypatch):
+    async with disk_with("first stored", "second stored", "third stored") as disk:
+        disk.set_free(1.2)
+        await disk.node.space.check()
+        assert len(disk.left()) == 3
+        later_s = clocks.unix_s() + space.RECENT_S
+        monkeypatch.setattr(clocks, "unix_s", lambda: later_s)
+        disk.node.artifacts.hold(disk.artifacts["first stored"]).release()
+        disk.set_free(1.4)
+        await disk.node.space.check()
+        assert len(disk.left()) == 3
+        disk.set_free(1.2)
+        await disk.node.space.check()
+        assert disk.left() == ["first stored", "third stored"]
+
+
+async def test_the_version_that_was_held_last_goes_last_also_after_a_restart(disk_with):
+    async with disk_with("first stored", "second stored") as disk:
+        disk.node.artifacts.hold(disk.artifacts["first stored"]).release()
+        await disk.node.space.check()
+    async with disk_with() as restarted:
+        restarted.artifacts = disk.artifacts
+        restarted.set_free(0.5)
+        await restarted.node.space.check()
+        assert restarted.left() == ["first stored"]
+
+
+async def test_what_a_running_download_may_reuse_goes_last(disk_with):
+    async with disk_with("partial", "stored") as disk:
+        successor = manifest_of(disk.folder, b"next", "partial")
+        wish = disk.node.artifacts.want(successor.id, HoldKind.REQUEST, manifest=successor)
+        await wish.joined()
         disk.set_free(0)
-        assert await disk.make_room(1) and disk.left() == ["cached", "partial"]
+        assert await disk.make_room(1) and disk.left() == ["partial"]
+        assert await disk.make_room(2) and disk.left() == []
+
+
+async def test_a_download_that_was_left_at_a_target_goes_for_its_disk_or_for_a_quota(disk_with):
+    async with disk_with("partial", "pinned") as disk:
+        for name in ("left", "left too"):
+            manifest = disk.manifest(name)
+            disk.node.store.begin(manifest, disk.folder / name)
+            put_all(disk.node.store, manifest, disk.data)
+        assert await disk.make_room(1) and disk.left() == ["partial", "pinned", "left too"]
+        disk.set_free(-9)
+        for _ in range(2):
+            await disk.node.space.check()
+        assert disk.left() == ["pinned"] and not list(disk.folder.glob(".strew-*"))
 
 
 async def test_what_has_just_lost_its_name_is_unpinned_for_a_release(disk_with):

@@ -11,7 +11,7 @@ from strew.lifecycle import messages as m
 from strew.lifecycle.holds import WISHES, HoldKind, Inside
 from strew.lifecycle.life import IDLE_S
 from strew.lifecycle.states import TRANSITIONS, LifeState
-from tests.lifecycle.world import FULL, OTHER, PASSING, PUBLISHER, REFUSED, World
+from tests.lifecycle.world import DELETIONS, FULL, OTHER, PASSING, PUBLISHER, REFUSED, World
 
 NOTICE = object()
 
@@ -89,7 +89,7 @@ class AnyOrder(RuleBasedStateMachine):
     @precondition(lambda self: not self.world.is_provisional)
     @rule(origin=st.booleans())
     def find(self, origin):
-        if not isinstance(self.world.work, m.Delete):  # whoever finds a copy has secured it
+        if not isinstance(self.world.work, DELETIONS):  # whoever finds a copy has secured it
             self.world.find(origin=origin)
 
     @precondition(lambda self: self.world.complete)

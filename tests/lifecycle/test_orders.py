@@ -84,26 +84,31 @@ def test_a_second_publisher_goes_on_where_the_first_one_left():
 
 
 @pytest.mark.parametrize(
-    ("kind", "place", "stays"),
-    [(HoldKind.UPLOAD, Inside.STORE, True), (HoldKind.CACHE, Inside.CACHE, False)],
+    ("kind", "place"), [(HoldKind.UPLOAD, Inside.STORE), (HoldKind.CACHE, Inside.CACHE)]
 )
-def test_only_a_download_that_somebody_resumes_keeps_its_data_after_a_timeout(kind, place, stays):
-    world = World()
+@pytest.mark.parametrize("is_provisional", [False, True])
+def test_a_download_keeps_its_chunks_after_a_timeout_if_they_have_digests(
+    kind, place, is_provisional
+):
+    world = World(is_provisional=is_provisional)
     wish = world.take(kind, place)
     world.run_until(LifeState.FILLING)
     world.wait(life.IDLE_S + 1)
     world.settle_down()
-    assert (world.ended, world.partial is not None) == ({wish: "failed"}, stays)
+    assert (world.ended, world.partial is None) == ({wish: "failed"}, is_provisional)
 
 
-def test_abandoned_data_stays_until_its_last_reader_has_left():
+@pytest.mark.parametrize("is_abandoned", [False, True])
+def test_a_cancelled_download_is_left_as_it_is_until_its_last_reader_has_left(is_abandoned):
     world = World()
     wish, program = world.take(HoldKind.CACHE, Inside.CACHE), world.take(HoldKind.PROGRAM)
     world.run_until(LifeState.FILLING)
     world.release(wish)
+    if is_abandoned:
+        world.tell(m.Abandoned())
     assert world.work is None
     world.release(program)
-    assert world.work == m.Delete(only_incomplete=True)
+    assert world.work == (m.Delete(only_incomplete=True) if is_abandoned else m.SetAside())
 
 
 def test_an_early_download_goes_on_in_its_swarm_when_its_name_comes():

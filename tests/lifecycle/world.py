@@ -11,6 +11,8 @@ PASSING = m.WorkFailed(DiskError("failing"), is_passing=True)
 FULL = m.WorkFailed(NoRoomError("full", need_bytes=1, folder="/"), is_passing=True)
 REFUSED = m.WorkFailed(UsageError("refused"))
 
+DELETIONS = m.Delete | m.SetAside
+
 
 class World:
     def __init__(self, *, is_provisional=False):
@@ -61,7 +63,7 @@ class World:
             case m.WishEnded():
                 self._on_ended(action)
             case m.CancelWork():
-                assert self.work is not None and not isinstance(self.work, m.Settle | m.Delete)
+                assert self.work is not None and not isinstance(self.work, m.Settle | DELETIONS)
                 self.is_cancelled = True
             case _:
                 self._on_work(action, event)
@@ -79,6 +81,8 @@ class World:
     def _on_work(self, work, event):
         assert self.work is None, "only one piece of work at a time"
         self.work, self.is_cancelled = work, False
+        if isinstance(work, m.SetAside):
+            assert not self.holds, "what somebody reads is not closed"
         if isinstance(work, m.Delete):
             assert not self.holds, "nothing held is deleted"
             if not work.only_incomplete:
@@ -139,7 +143,7 @@ class World:
     def end_work(self, failure=None):
         """A thread that was cancelled does its work all the same."""
         work, self.work = self.work, None
-        if failure is not None and not isinstance(work, m.Delete):
+        if failure is not None and not isinstance(work, DELETIONS):
             is_passing = failure.is_passing and not isinstance(work, m.Locate)
             result = m.WorkFailed(failure.error, is_passing)
             result = (
@@ -172,6 +176,8 @@ class World:
                     return m.WorkDone(m.Serving())
             case m.MakeRoom():
                 return m.RoomMade(True)
+            case m.SetAside():
+                return m.WorkDone(None if self.complete in (None, Inside.CACHE) else m.Serving())
             case m.Delete(only_incomplete):
                 self.partial, self.is_partial_whole = None, False
                 self.complete = self.complete if only_incomplete else None

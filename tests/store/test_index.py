@@ -90,12 +90,15 @@ def test_saving_again_changes_the_place_and_not_the_age(index: Index) -> None:
     assert row.pinned
 
 
-def test_chunks_are_found_by_digest_in_complete_artifacts(index: Index) -> None:
+def test_chunks_are_found_by_digest_in_complete_artifacts_first(index: Index) -> None:
     index.save(row_of(ONE))
     index.save(row_of(TWO, state="partial"))
     index.add_chunks(ONE)
+    assert index.unindexed() == [TWO.id]
     index.add_chunks(TWO)
-    assert found(index, b"b", b"d") == {(ONE.id, 1)}
+    assert not index.unindexed()
+    shared = prefix_of(ONE.digest(1))
+    assert [artifact for _, artifact, _ in index.find([shared])] == [ONE.id, TWO.id]
     index.save(row_of(TWO))
     index.add_chunks(TWO)
     assert found(index, b"b", b"d") == {(ONE.id, 1), (TWO.id, 0), (TWO.id, 1)}

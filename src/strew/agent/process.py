@@ -35,6 +35,7 @@ from strew.agent.artifacts.streaming import Streams
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.targets import FollowedFolder, NoFolder
 from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.twins import Twins
 from strew.agent.artifacts.versions import Versions
 from strew.agent.data_folder import asks_for_signatures, asks_for_token
 from strew.agent.driver import Driver
@@ -358,7 +359,7 @@ class Process:
         deleter = self._deleter = Deleter(
             store, swarms, artifacts, named, has_releases=has_releases
         )
-        self.space = Space(settings, driver, store, swarms, artifacts, deleter)
+        self.space = Space(settings, driver, store, swarms, artifacts, deleter, self._folder)
         self.repairs = Repairs(driver, store, artifacts, deleter, self._folder)
         self.retention = Retention(
             settings,
@@ -371,7 +372,6 @@ class Process:
             versions=versions,
             folder=self._folder,
             deleter=deleter,
-            space=self.space,
             repairs=self.repairs,
         )
         self.cached = CachedSwarms(driver, store, swarms, artifacts)
@@ -404,7 +404,7 @@ class Process:
     ) -> None:
         """What talks to peers and trackers."""
         settings, tracker = self.settings, self.tracker
-        pacer = Pacer(self.identity.node, rates.site, settings.background)
+        pacer = self._pacer = Pacer(self.identity.node, rates.site, settings.background)
         records, running = self.store.records, self.artifacts.running
         self.packs = Packs(
             settings.pack, self.driver, records, running, self.buckets.down, self.fallbacks
@@ -510,6 +510,7 @@ class Process:
             deleter=self._deleter,
             reports=reports,
             predecessors=Predecessors(self.packs, self.store, self.names),
+            twins=Twins(self.driver, self.store, self.artifacts, self._pacer.background),
         )
         self.artifacts.connect(steps, reports, self._links.addresses_in)
 
@@ -959,6 +960,7 @@ class Process:
             keep("names", self.saved_names.keep)
             await self._start_volumes()
             keep("retention", self.retention.run)
+            keep("space", partial(self.space.run, self.retention.check))
             if self._token_keeper is not None:
                 keep("tokens", self._token_keeper.run)
         if self.tracker is not None:

@@ -39,7 +39,8 @@ class WishRules(NamedTuple):
     pauses: bool
     """It waits while the disk is full or failing. Other wishes fail then."""
     resumes: bool
-    """If it fails, the incomplete data stays for another attempt."""
+    """If it fails, the chunks of a provisional artifact stay for another attempt. Those of other
+    artifacts always do."""
     stays: bool
     """The hold remains after the download, until its holder releases it."""
 

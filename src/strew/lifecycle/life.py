@@ -47,6 +47,7 @@ from strew.lifecycle.messages import (
     Reuse,
     RoomMade,
     Serving,
+    SetAside,
     Settle,
     StateEntered,
     Terms,
@@ -123,6 +124,8 @@ class Life:
         """The notice that this process gives as the origin."""
         self._is_abandoned = False
         """The incomplete data is to be deleted as soon as nothing holds it."""
+        self._is_stopped = False
+        """It is to be set aside then, unless it is deleted."""
         self._changed_s = -math.inf
         """When the copy in the store last changed. What was read from the store before is stale."""
         self._due_s = 0.0
@@ -198,7 +201,7 @@ class Life:
         self.holds.add(hold)
         if hold.kind in WISHES:
             self.wishes[hold] = self._now
-            self._is_abandoned = False
+            self._is_abandoned = self._is_stopped = False
             if hold.has_manifest:
                 self._end_search()
 
@@ -361,7 +364,8 @@ class Life:
             is_lost = is_read and self._download.is_provisional  # its key is never used again
             self._is_void |= is_lost and not is_converted
             resumes = not is_lost and any(WISHES[wish.kind].resumes for wish in wishes)
-            self._is_abandoned = error is None or not resumes
+            self._is_stopped = not self._download.is_provisional
+            self._is_abandoned = not self._is_stopped and (error is None or not resumes)
             self._interrupt()
             self._end_transfer(outcome, error)
         self._end_wishes(wishes, outcome, error)
@@ -400,6 +404,8 @@ class Life:
                 return True
             if state is LifeState.IDLE and self._is_abandoned and not self.holds:
                 self._work(LifeState.DELETING, Delete(only_incomplete=True))
+            elif state is LifeState.IDLE and self._is_stopped and not self.holds:
+                self._work(LifeState.DELETING, SetAside())
             return False
         if state is not LifeState.SETTLING and (plan := self._plan(download)) != download.plan:
             download.plan = plan
@@ -462,7 +468,7 @@ class Life:
 
     def _work(self, state: LifeState, work: Work, wishes: Iterable[Hold] | None = None) -> None:
         if state is LifeState.DELETING:
-            self._is_abandoned = False
+            self._is_abandoned = self._is_stopped = False
         elif self._download is not None:
             self._download.working_for = tuple(self.wishes if wishes is None else wishes)
         self._enter(state)

@@ -224,7 +224,12 @@ class Delete(Struct, frozen=True):
     only_incomplete: bool
 
 
-Work = Locate | Begin | Reuse | Flush | Finish | Settle | MakeRoom | Delete
+class SetAside(Struct, frozen=True):
+    """Close a download that has ended, and free the space of its missing chunks. The others stay
+    for later downloads."""
+
+
+Work = Locate | Begin | Reuse | Flush | Finish | Settle | MakeRoom | Delete | SetAside
 
 
 class CancelWork(Struct, frozen=True):

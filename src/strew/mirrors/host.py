@@ -264,7 +264,7 @@ class Host:
 
     async def keep_cache_limit(self) -> None:
         """Delete what the cache has above its limit, except what is held."""
-        await self._process.space.keep_cache_limit()
+        await self._process.space.keep_limits()
 
     async def serve_as_origin(self, manifest: Manifest) -> None:
         """Keep a complete artifact like an upload, and be its origin: it is about to get a name."""

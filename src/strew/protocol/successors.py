@@ -26,6 +26,11 @@ def successors_of(names: NameIndex, name: str) -> dict[str, Successor]:
     return successors
 
 
+def has_successor(withdrawal: Publication) -> bool:
+    """Whether a name was withdrawn because newer versions are kept, and not by a user."""
+    return isinstance(ended := decode(withdrawal), Withdrawal) and ended.successor is not None
+
+
 def unheard_successors(names: NameIndex, artifact: str) -> Iterator[str]:
     """The references that have replaced a withdrawn artifact, and whose records are still missing.
     A successor may itself have been replaced."""

@@ -16,14 +16,14 @@ import errno
 import fcntl
 import os
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.errors import DiskError, InUseError, NotFoundError, StrewError, UsageError
+from strew.errors import DiskError, InUseError, NoRoomError, NotFoundError, StrewError, UsageError
 from strew.store.cache.cache import Cache, promote
 from strew.store.cache.records import RecordFiles
 from strew.store.chunks.copy import LocalCopy, OldVersion, ReadableCopy, SpareWriter
@@ -37,15 +37,16 @@ from strew.store.chunks.states import STATES, CopyState
 from strew.store.compat.earlier_names import rename_earlier
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
-from strew.store.index.database import IndexRow
+from strew.store.index.database import CACHED_BYTES_MIN, IndexRow
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.known import KnownDigests
 from strew.store.ingest.scanning import PLAIN, KeptAttributes, ScannedInput, scan
 from strew.store.install import installing, recovery
 from strew.store.ranges import Ranges
+from strew.store.reuse import incomplete
 from strew.store.reuse.borrowing import Repayment
 from strew.store.reuse.conversion import Conversion, converting
-from strew.store.reuse.copying import OnContent, reuse
+from strew.store.reuse.copying import Filling, OnContent, reuse
 from strew.store.system import reserve, temporary
 from strew.store.system.folders import folder_of, kind_at, remove
 from strew.store.system.posix import as_disk_errors, disk_error, free_bytes_at
@@ -63,7 +64,7 @@ from strew.store.target.changes import Changes
 from strew.store.target.hard_links import FileLinker
 from strew.store.target.link_tree import link_verified
 from strew.store.target.mark import Mark
-from strew.store.values import ChunkWriter, Kind, ProgressCallback, StoredArtifact
+from strew.store.values import Candidate, ChunkWriter, Kind, ProgressCallback, StoredArtifact
 
 
 class DiskStore:
@@ -98,6 +99,8 @@ class DiskStore:
             with _as_folder_errors(self.folder):
                 reserve.use(self.folder)
                 self._catalogue = Catalogue(self.folder, Room(keep_free))
+                self.own_folder = self._catalogue.own_folder
+                """The folder of the store's own artifacts, which may be on another disk."""
                 recovery.recover(self._catalogue)
                 self.cache = Cache(self._catalogue)
                 """The cached artifacts and their keys. Methods that take an id work for these
@@ -344,7 +347,8 @@ class DiskStore:
         borrows: bool = False,
         on_content: OnContent = lambda manifest, path: None,
     ) -> int:
-        """Copy missing chunks from other complete artifacts and from the old content of the target.
+        """Copy missing chunks from other artifacts, complete or not, and from the old content of
+        the target.
 
         All are verified. Calls `on_chunk` with each index, in the same thread; what it raises ends
         the work. Returns the number of bytes; 0 for a provisional artifact. Old content that had to
@@ -352,20 +356,31 @@ class DiskStore:
 
         `borrows`: nobody is going to open the artifact by its path, so the store may copy chunks
         after `finish` (strew.store.reuse.borrowing)."""
-        catalogue = self._catalogue
-        copy = catalogue.places(artifact)[-1]
+        if (copy := self._reusing(artifact)) is None:
+            return 0
+        index = self._catalogue.index
+        with contextlib.closing(incomplete.Donors(self._catalogue, copy)) as donors:
+            return reuse(copy, index, donors.open, on_chunk, on_content, borrows=borrows)
+
+    def reuse_again(
+        self, artifact: ArtifactId, on_chunk: Callable[[int], None]
+    ) -> tuple[int, Mapping[ArtifactId, int]]:
+        """Copy the missing chunks that other artifacts have got since `reuse`. Returns the number
+        of bytes, and how many of those that are still missing each incomplete artifact lacks
+        too."""
+        if (copy := self._reusing(artifact)) is None:
+            return 0, {}
+        filling = Filling(copy, on_chunk)
+        with contextlib.closing(incomplete.Donors(self._catalogue, copy)) as donors:
+            filling.from_index(self._catalogue.index, donors.open, None)
+        return filling.filled_bytes, filling.awaited
+
+    def _reusing(self, artifact: ArtifactId) -> LocalCopy | None:
+        """The copy of an artifact, if it takes chunks by their digests."""
+        copy = self._catalogue.places(artifact)[-1]
         if not isinstance(copy, LocalCopy) or isinstance(copy, ProvisionalCopy):
-            return 0
-        if not STATES[copy.state].takes_chunks:
-            return 0
-        return reuse(
-            copy,
-            catalogue.index,
-            lambda source: catalogue.places(source)[0],
-            on_chunk,
-            on_content,
-            borrows=borrows,
-        )
+            return None
+        return copy if STATES[copy.state].takes_chunks else None
 
     def predecessors(self, artifact: ArtifactId) -> tuple[list[ArtifactId], list[ArtifactId]]:
         """The artifacts at the place of a download, and those with its file name, newest first."""
@@ -494,6 +509,16 @@ class DiskStore:
                 self._catalogue.forget(row)
             else:
                 self._catalogue.drop_download(artifact)
+
+    def set_aside(self, artifact: ArtifactId) -> None:
+        """Stop a download, and free the space of the chunks that it lacks. The others stay for any
+        later download. Without such chunks, or if the artifact is complete at another place, this
+        is `abandon`."""
+        with self._changing(artifact, "stop the download of"):
+            row = self._catalogue.row(artifact)
+            is_kept = row.state == "partial" and incomplete.set_aside(self._catalogue, row)
+        if not is_kept:
+            self.abandon(artifact)
 
     def named(self, name: str) -> list[ArtifactId]:
         """The artifacts with this file name, newest first."""
@@ -672,7 +697,7 @@ class DiskStore:
         one is. Empty if there is no problem. Must be called before the folder is created."""
         return self._catalogue.disk_problem(os.path.realpath(folder))
 
-    def keep_free_bytes(self, folder: Path, *, cached: bool = True) -> int:
+    def keep_free_bytes(self, folder: Path | str, *, cached: bool = True) -> int:
         """The bytes that stay free on the disk of a folder: those of the setting `keep-free`.
 
         Without the setting, the cache leaves 5 % of the disk, at most 5 GiB, which the caller must
@@ -695,8 +720,8 @@ class DiskStore:
         cache_limit_bytes: int | None = None,
     ) -> list[StoredArtifact]:
         """Remove artifacts whose files are gone, then delete the store's own that are neither
-        pinned nor kept, oldest first, until they fit into `limit_bytes` (None: no limit) and
-        `free_bytes` are free on the store's disk. Cached artifacts are deleted first, see
+        pinned nor kept (`collection.in_order`), until they fit into `limit_bytes` (None: no limit)
+        and `free_bytes` are free on the store's disk. Cached artifacts are deleted first, see
         `Cache.trim`; they count for `cache_limit_bytes` instead.
 
         With only a limit above 0, as after each download, no files are looked at while the limit is
@@ -730,14 +755,42 @@ class DiskStore:
             self.clean_up()
         return cached + stored
 
-    def collectable(
-        self, limit_bytes: int | None, free_bytes: int, spare: frozenset[ArtifactId]
-    ) -> list[StoredArtifact]:
-        """The artifacts outside the cache that `gc` would delete with these arguments."""
-        if limit_bytes and not free_bytes and self._catalogue.index.own_bytes() <= limit_bytes:
-            return []
-        going = self._choose(limit_bytes, self._short_bytes(free_bytes), spare)
-        return self._catalogue.stored(going)
+    def candidates(self, *, cached: bool) -> Iterator[Candidate]:
+        """The artifacts that nothing in the index protects, in the order in which they are deleted
+        for their space: the `cached` ones, or all others. They may be deleted meanwhile."""
+        catalogue, index = self._catalogue, self._catalogue.index
+        own_folder = str(catalogue.own_folder)
+        rows = index.least_recently_used() if cached else collection.in_order(index.unprotected())
+        for row in rows:
+            if not row.stays:
+                size_bytes = max(row.size_bytes, CACHED_BYTES_MIN) if cached else row.size_bytes
+                folder = own_folder if row.kind == "held" else os.path.dirname(row.root)
+                facts = row.name, size_bytes, row.state, row.kind, cached, row.last_used_unix_s
+                yield Candidate(row.artifact, *facts, folder)
+
+    def taken_bytes(self, candidate: Candidate) -> int:
+        """The most space that the deletion of an artifact frees. A complete one may share files
+        with others."""
+        if candidate.state == "complete":
+            return candidate.size_bytes
+        row = self._catalogue.index.get(candidate.artifact)
+        return parts.taken_bytes(row.root, row.artifact) if row is not None else 0
+
+    def record_use(self, artifacts: Collection[ArtifactId]) -> None:
+        """The holds on these artifacts have just ended, so they are deleted after the others."""
+        self._catalogue.index.set_held(artifacts)
+
+    def own_bytes(self) -> int:
+        """The size of the artifacts in the store's own folder, except the cached ones."""
+        return self._catalogue.index.own_bytes()
+
+    def folders_with_candidates(self) -> list[str]:
+        """The store's own folder, and the folders of incomplete and replaced artifacts outside
+        it."""
+        catalogue = self._catalogue
+        roots = [row.root for row in catalogue.index.unfinished() if row.kind == "installed"]
+        roots += [replaced.target for replaced in catalogue.replaced.copy().values()]
+        return [str(catalogue.own_folder), *sorted(set(map(os.path.dirname, roots)))]
 
     def _short_bytes(self, free_bytes: int) -> int:
         return free_bytes - free_bytes_at(str(self.folder)) if free_bytes else 0
@@ -833,9 +886,12 @@ class DiskStore:
                 catalogue.save_download(manifest, kind, root)
             try:
                 return catalogue.open_part(manifest, root, kind, linker)
-            except DiskError:  # perhaps no space, which abandoned downloads may occupy
-                if not catalogue.drop_replaced(root, artifact):
-                    raise
+            except NoRoomError as error:
+                if not incomplete.take_over(catalogue, manifest, root, kind):
+                    # the owner of the store frees bytes, but cannot see a quota or inodes
+                    lacks_bytes = error.need_bytes > free_bytes_at(error.folder)
+                    if lacks_bytes or not catalogue.drop_replaced(root, artifact):
+                        raise
                 return catalogue.open_part(manifest, root, kind, linker)
 
     def _linker_for(self, manifest: Manifest, root: str, kind: Kind) -> FileLinker | None:

@@ -44,6 +44,19 @@ class StoredArtifact(msgspec.Struct, frozen=True):
     replaced: bool = False
 
 
+class Candidate(msgspec.Struct, frozen=True):
+    """An artifact that may be deleted for its space. `folder` is on its disk."""
+
+    artifact: ArtifactId
+    name: str
+    size_bytes: int
+    state: State
+    kind: Kind
+    cached: bool
+    used_unix_s: float
+    folder: str
+
+
 class CacheEntry(msgspec.Struct, frozen=True):
     """The artifact that a key names. The store does not read `record`."""
 

@@ -26,7 +26,7 @@ from strew.agent.fleet.known_names import KnownNames
 from strew.agent.install.places import has_own_folder, remove_empty_folder, remove_unused_folders
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.errors import StrewError
+from strew.errors import NotFoundError, StrewError
 from strew.lifecycle.holds import HoldKind
 from strew.lifecycle.messages import Serving, WorkDone
 from strew.logs import Logger
@@ -118,18 +118,17 @@ class Deleter:
         candidates: Iterable[StoredArtifact],
         seen_s: float,
         *,
-        is_full: bool = False,
         evicts: bool = False,
     ) -> list[StoredArtifact]:
         """Delete artifacts for their space, and return those that were deleted. Here a name holds
-        only what is pinned or kept. If the disk `is_full`, readers over HTTP hold nothing. With
-        `evicts`, the holds on cached artifacts are revoked too."""
-        spared = (HoldKind.PEER,) if is_full or evicts else _DOWNLOADERS
+        only what is pinned or kept. With `evicts`, peers and readers over HTTP hold nothing, and
+        the holds on cached artifacts are revoked."""
+        spared = () if evicts else _DOWNLOADERS
         deletions = [Deletion(stored, seen_s, "") for stored in candidates]
         waiting = iter(deletions)
         while batch := list(islice(waiting, AT_ONCE)):
             for deletion in batch:
-                if evicts:
+                if evicts and deletion.stored.cached:
                     self._artifacts.revoke(deletion.stored.artifact, CACHE_HOLDS)
                     self._artifacts.stop_serving(deletion.stored.artifact, seen_s)
                 self._artifacts.delete(deletion, self._holds(deletion.stored, spared))
@@ -178,6 +177,22 @@ class Deleter:
             self.remove_folders_of(transfer)
         if stored is not None and (stored.state == "partial" or not only_incomplete):
             return WorkDone()
+        return await self._remains(owned)
+
+    async def set_aside(self, owned: Owned) -> WorkDone:
+        """Keep the chunks of a download that has ended, as its state machine has ordered."""
+        try:
+            await in_thread(self._store.set_aside, owned.artifact)
+        except NotFoundError:
+            pass  # it ended before it had a place
+        except StrewError as error:
+            _log.warning("cannot close a download", artifact=owned.artifact, reason=str(error))
+        if owned.transfer is not None:
+            self.remove_folders_of(owned.transfer)
+        return await self._remains(owned)
+
+    async def _remains(self, owned: Owned) -> WorkDone:
+        """The result of a deletion that may have left a complete copy."""
         remains = await in_thread(self._servable, owned.artifact)
         if remains is None:
             return WorkDone()

@@ -35,8 +35,8 @@ class HoldHandle:
         self.release()
 
     def release(self, *, is_void: bool = False) -> None:
-        """End the hold; later calls do nothing. If it was the last wish, the download is cancelled
-        and its data deleted. With `is_void`, peers that download by its notice do the same."""
+        """End the hold; later calls do nothing. If it was the last wish, the download is cancelled,
+        and its chunks stay. With `is_void`, peers that download by its notice delete theirs."""
         self._tell(self.artifact, HoldReleased(self.hold, is_void))
 
 

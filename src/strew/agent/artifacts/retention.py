@@ -1,9 +1,13 @@
 """Decides which artifacts a long-running process keeps on its disk, and has the others deleted.
 
-An artifact with a name stays: its origin pins it. One without a name stays until the disk is full
-(strew.agent.artifacts.space). When a name is withdrawn, by `strew rm` or by the settings `keep` and
-`keep_for`, all machines delete its artifact as soon as nothing holds it. An incomplete push is kept
-for a while, so that it can be resumed, and so is what a machine downloaded early of it.
+An artifact with a name stays: its origin pins it. One without a name stays until its room is needed
+(strew.agent.artifacts.space), and so does a download that has ended incomplete. When a name is
+withdrawn, by `strew rm` or by the settings `keep` and `keep_for`, all machines delete its artifact
+as soon as nothing holds it.
+
+An incomplete download in a user's folder is also deleted when a later version of its file is
+complete, or after a week. One whose name was withdrawn first waits for a later version that is on
+its way, which takes its chunks.
 
 Only the NAMEs that a machine follows keep a version in its folder, or take it from there. An origin
 keeps its copy, wherever that is, while any name has it.
@@ -31,11 +35,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import structs
 
+from strew import clocks
 from strew.agent.artifacts.deleting import Deleter, NameHolds, is_only_installed
 from strew.agent.artifacts.holds import HoldHandle
 from strew.agent.artifacts.repairs import Repairs
 from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.space import Space
 from strew.agent.artifacts.targets import NEWER_ARE_KEPT, WAS_REMOVED, FollowedFolder
 from strew.agent.artifacts.versions import Versions
 from strew.agent.driver import Driver
@@ -51,11 +55,12 @@ from strew.protocol.messages import swarm_key_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_pointer
-from strew.protocol.successors import successors_of
+from strew.protocol.successors import successors_of, unheard_successors
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.system import reserve
 from strew.store.system.usage import Uses, common_folder
+from strew.store.target.deletion import ABANDONED_S
 from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
 
@@ -65,8 +70,9 @@ if TYPE_CHECKING:
 CHECK_EVERY_S = 30.0
 
 UNFINISHED_S = 3600.0
-"""How long an incomplete push is kept. Lower: a large one has to start again after a break; higher:
-failed pushes fill the disk for longer."""
+"""How long an incomplete download waits for the version that is to take its chunks. Lower: a
+machine that begins that version late downloads them again; higher: parts of a removed version stay
+for longer."""
 
 UNNAMED_S = 600.0
 """How long a complete push is kept without a name, which normally comes within seconds. Lower: a
@@ -128,7 +134,6 @@ class Retention:
         versions: Versions,
         folder: FollowedFolder,
         deleter: Deleter,
-        space: Space,
         repairs: Repairs,
     ) -> None:
         self._settings = settings
@@ -141,7 +146,6 @@ class Retention:
         self._versions = versions
         self._folder = folder
         self._deleter = deleter
-        self._space = space
         self._repairs = repairs
         versions.on_success = self._on_success
         self._due = asyncio.Event()
@@ -238,9 +242,6 @@ class Retention:
                 await turns.step()
             self._artifacts.readers.sweep(seen_s)
             self._deleter.withhold_replaced()
-            own = (stored for stored in listed if stored.kind == "held")
-            self._space.stored_bytes = sum(stored.size_bytes for stored in own)
-            await self._space.keep_cache_limit()
 
     async def _check(self, stored: StoredArtifact, seen_s: float) -> None:
         """Pin or delete one artifact, if that is due."""
@@ -254,7 +255,8 @@ class Retention:
                 with contextlib.suppress(NotFoundError):  # it was deleted for its space just now
                     await in_thread(self._store.pin, artifact)
         elif stored.state == "partial":
-            await self._await_resumption(stored, seen_s, names)
+            if why := await self._why_useless(stored, names):
+                await self._deleter.delete(stored, seen_s, why)
         elif artifact in self._pushes:
             pass
         elif stored.replaced:
@@ -334,24 +336,41 @@ class Retention:
                 if artifact in listed:
                     await self._deleter.delete(listed[artifact], seen_s, "it was not resumed")
 
-    async def _await_resumption(
-        self, stored: StoredArtifact, seen_s: float, names: NameIndex
-    ) -> None:
-        """Keep an incomplete artifact for a while. It is deleted at once if another version of its
-        file was published since."""
+    async def _why_useless(self, stored: StoredArtifact, names: NameIndex) -> str:
+        """Why an incomplete artifact is deleted although its room is not needed; empty if it
+        stays."""
         artifact, now = stored.artifact, self._driver.now()
-        newest_s = max((record.published_s for record in names.of_file(stored.name)), default=0.0)
-        timeout_s = UNNAMED_S if stored.provisional else UNFINISHED_S
-        # after a start, the follower may not know yet that it wants a named one
-        is_overtaken = newest_s > stored.added_unix_s and (
-            self._named.is_surplus(artifact) or not names.has_artifact(artifact)
-        )
         if artifact in self._artifacts.running:
             self._unfinished_s.pop(artifact, None)
-        elif is_overtaken:
-            await self._deleter.delete(stored, seen_s, "another version was pushed")
-        elif now - self._unfinished_s.setdefault(artifact, now) >= timeout_s:
-            await self._deleter.delete(stored, seen_s, "it was not resumed")
+            return ""
+        idle_s = now - self._unfinished_s.setdefault(artifact, now)
+        is_surplus, own = self._named.is_surplus(artifact), names.of_artifact(artifact)
+        is_removed = is_surplus or (names.was_withdrawn(artifact) and not own)
+        if not is_removed and stored.kind != "installed":
+            return ""
+        later = {
+            record.artifact
+            for record in names.of_file(stored.name)
+            if record.artifact != artifact
+            if (
+                record.version > own[0].version if own else record.published_s > stored.added_unix_s
+            )
+        }
+        found = await in_thread(lambda: list(filter(None, map(self._store.find, later))))
+        has_later = any((other.state, other.kind) == ("complete", stored.kind) for other in found)
+        if is_removed:
+            is_awaited = bool(later or any(unheard_successors(names, artifact))) and not has_later
+            if not is_awaited or idle_s >= UNFINISHED_S:
+                return NEWER_ARE_KEPT if is_surplus else WAS_REMOVED
+        # after a start, the follower may not know yet that it wants a named one
+        if has_later and not own:
+            return "a later version is installed"
+        if own and not later and idle_s >= UNFINISHED_S:
+            return "none of its names is followed"
+        if stored.provisional and idle_s >= UNNAMED_S:
+            return "it was not resumed"
+        is_old = clocks.unix_s() - stored.added_unix_s >= ABANDONED_S
+        return "it was not resumed" if is_old and idle_s >= UNFINISHED_S else ""
 
     async def _let_go(self, stored: StoredArtifact, seen_s: float, why: str) -> None:
         """Unpin an artifact without a name, so that it may be deleted when the disk is full. With a

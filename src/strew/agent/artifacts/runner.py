@@ -101,7 +101,7 @@ class Owned:
     wishes: dict[Hold, Wish] = field(default_factory=dict)
     work: asyncio.Task[WorkResult] | None = None
     deletion: Deletion | None = None
-    """The order for which it is being deleted, unless only abandoned data is."""
+    """The order for which it is being deleted, unless only the data of a download is."""
     rank: int = 0
     """The rank of the wish for which its copy was last opened."""
     timer: asyncio.TimerHandle | None = None
@@ -146,6 +146,8 @@ class Artifacts:
         self.running: dict[ArtifactId, Transfer] = {}
         self.held: set[ArtifactId] = set()
         """The artifacts that have a hold."""
+        self.on_unheld: Callable[[ArtifactId], None] = lambda artifact: None
+        """Called when the last hold on an artifact has ended."""
         self.readers = Readers(driver.now)
         """The artifacts that programs hold over HTTP."""
         self._owned: dict[ArtifactId, Owned] = {}
@@ -406,6 +408,8 @@ class Artifacts:
         life = owned.life
         for action in life.handle(event, self._driver.now()):
             self._carry_out(owned, action)
+        if artifact in self.held and not life.holds:
+            self.on_unheld(artifact)
         (self.held.add if life.holds else self.held.discard)(artifact)
         is_discarding = _is_deleting(owned) and not owned.deletion
         is_leaving = life.state is LifeState.STOPPING or is_discarding

@@ -1,30 +1,38 @@
-"""Keeps the store within its limits, and makes room on a full disk.
+"""The keeper of a process's disks: it alone deletes artifacts for their space.
 
-What may be deleted goes in this order, and only as much as is needed:
+What nothing holds is a cache. It goes in this order, and only as much of it as is needed:
 
-1. early downloads, which a machine can repeat when their name comes; then replaced versions, even
-   if others still download them
-2. cached artifacts that nobody holds, the least recently used first
-3. incomplete artifacts that nobody downloads
-4. artifacts in the store that are neither pinned nor kept, the oldest first
-5. cached artifacts that are being read or downloaded, whose holds are revoked
+1. cached artifacts, which came through mirrors
+2. incomplete downloads that nobody waits for
+3. complete artifacts in the store that are neither pinned nor kept
 
-Programs that read over HTTP hold an artifact against the store's limit, but not against 4.
+Of each kind the one that was used longest ago goes first. What has the file name of a running
+download goes last, because that download may take its chunks or patches against it.
 
-An early download may only delete 2, and so may a download into the cache, which also never takes
-the last of a disk.
+Room is needed above `store-limit` and `mirror-keep`, for a download that does not fit, and when too
+little of a disk is free, whoever has taken it. The cache begins to go a third above `keep-free`, so
+that other programs can write for a moment without crossing that line.
+
+Some holds give way. Below `keep-free`, those who download a replaced or unpinned version from this
+machine lose it. A release that does not fit also ends early downloads and those of mirrors.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import math
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from functools import cache, partial
+from itertools import takewhile
+from typing import Literal, NamedTuple, Never
 
+from strew import clocks
 from strew.agent.artifacts.deleting import CACHE_HOLDS, Deleter
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.targets import FollowedFolder
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.content.sizes import format_size
@@ -40,18 +48,56 @@ from strew.store.system.posix import (
     is_folder_in_memory,
     no_room_error,
 )
-from strew.store.values import StoredArtifact
-from strew.tasks import in_thread
+from strew.store.values import Candidate, StoredArtifact
+from strew.tasks import in_thread, next_beat
+
+CHECK_EVERY_S = 1.0
+"""The kubelet looks at its disk every ten seconds, and evicts pods if too little is free."""
+
+HEADROOM = 1 / 3
+"""The share of `keep-free` that the cache leaves in addition."""
+
+RECENT_S = 300.0
+"""What was used within this time may stay in the headroom. Lower: a pod that is replaced, or a push
+that is repeated, downloads everything again; higher: the headroom is free less often."""
 
 STATE_BYTES = 16 << 20
-"""What a download into the store leaves free for the index and the names, if artifacts without a
-name can give it. On a disk that pushes have filled exactly, their names could not be saved."""
+"""What stays free on the store's disk for the index and the names, if the cache can give it.
+On a disk that pushes have filled exactly, their names could not be saved."""
+
+_FOR_DOWNLOAD = "a download needs the room"
+_BELOW_KEEP_FREE = "less than keep-free is free"
 
 _log = Logger(__name__)
 
 
+class _Need(NamedTuple):
+    """Bytes that are to be freed on the disk of a folder, and what may be deleted for them."""
+
+    why: str
+    folder: str
+    size_bytes: int
+    takes: Literal["all", "cached", "stored", "at targets"] = "all"
+    """`stored` is all but the mirrors' cache. Only incomplete downloads are `at targets`."""
+    is_size_limit: bool = False
+    """It counts the full sizes of the store's own artifacts, not the blocks of a disk."""
+    takes_useful: bool = False
+    """What has the file name of a running download may go too."""
+    before_unix_s: float = math.inf
+    """Only what was last used before this time may go."""
+    evicts: bool = False
+    """The holds of downloaders and mirrors give way."""
+
+
+class _Spared(NamedTuple):
+    """What is needed at one moment. A thread chooses by it, and the deletion checks it again."""
+
+    held: frozenset[ArtifactId]
+    useful_names: frozenset[str]
+
+
 class Space:
-    """Chooses the artifacts that are deleted for their space."""
+    """Applies the rules of the module. Only the members of a fleet `run` it."""
 
     def __init__(
         self,
@@ -61,17 +107,22 @@ class Space:
         swarms: Swarms,
         artifacts: Artifacts,
         deleter: Deleter,
+        followed: FollowedFolder,
     ) -> None:
         self._settings = settings
-        self._folder = str(store.folder)
+        self._folder = str(store.own_folder)
         self._driver = driver
         self._store = store
         self._swarms = swarms
         self._artifacts = artifacts
         self._deleter = deleter
-        self.stored_bytes = 0
-        """The size of the store's own artifacts that are not cached, as retention last saw it."""
-        self._admitting = asyncio.Lock()
+        self._followed = followed
+        self._used: set[ArtifactId] = set()
+        """The artifacts whose last hold has ended since the index was told."""
+        artifacts.on_unheld = self._used.add
+        self._deciding = asyncio.Lock()
+        """Locked from a look at the disk until the room is freed or taken."""
+        self._logged = ""
 
     def apply(self, settings: Settings) -> None:
         """Take over new settings."""
@@ -79,82 +130,149 @@ class Space:
 
     # --- limits ----------------------------------------------------------------------------------
 
-    async def keep_store_limit(self) -> None:
-        """Delete the oldest unpinned artifacts above the store's limit. Errors are only logged."""
-        if self._settings.store_limit_bytes is None:
-            return
+    async def run(self, pin: Callable[[], Awaitable[None]]) -> Never:
+        """Check regularly, until cancelled. `pin` first protects what has a name."""
+        with contextlib.suppress(StrewError):  # its own task logs that
+            await pin()
+        while True:
+            await next_beat(CHECK_EVERY_S)
+            await self.check()
+
+    async def check(self) -> None:
+        """Keep all limits, also on disks that others have filled. Errors are only logged."""
+        await self._keep(lambda: [*self._above_limits(), *self._short_disks()])
+
+    async def keep_limits(self) -> None:
+        """Keep the limits of the store and of the mirrors' cache, to which something has just been
+        added. Errors are only logged."""
+        await self._keep(lambda: list(self._above_limits()))
+
+    async def _keep(self, find: Callable[[], list[_Need]]) -> None:
+        """Meet each need once. They are measured again after a deletion, which may meet others."""
+        met: set[tuple[str, str]] = set()
         try:
-            await self._collect(0)
+            async with self._deciding:
+                await self._record_use()
+                needs = await in_thread(find)
+                while need := next((n for n in needs if (n.why, n.folder) not in met), None):
+                    met.add((need.why, need.folder))
+                    if await (self._relieve if need.why == _BELOW_KEEP_FREE else self._free)(need):
+                        needs = await in_thread(find)
         except StrewError as error:
-            _log.warning("cannot delete artifacts above the store's limit", reason=str(error))
+            if str(error) != self._logged:
+                _log.warning("cannot keep the limits of the disk", reason=str(error))
+            self._logged = str(error)
+        else:
+            self._logged = ""
 
-    @property
-    def _cache_limit_bytes(self) -> int | None:
-        """The cache's own limit, or what other artifacts leave of the store's."""
-        own_bytes, store_bytes = self._settings.mirror_keep_bytes, self._settings.store_limit_bytes
-        if store_bytes is None:
-            return own_bytes
-        left_bytes = max(0, store_bytes - self.stored_bytes)
-        return left_bytes if own_bytes is None else min(own_bytes, left_bytes)
+    def _above_limits(self, coming_bytes: int = 0) -> Iterator[_Need]:
+        """What the store has too much, if `coming_bytes` are added to the mirrors' cache. To be
+        called in a thread."""
+        settings, usage = self._settings, self._store.cache.usage()
+        cached_bytes = usage.size_bytes + coming_bytes
+        if (limit_bytes := settings.mirror_keep_bytes) is not None and cached_bytes > limit_bytes:
+            why, surplus_bytes = "the cache is above mirror-keep", cached_bytes - limit_bytes
+            yield _Need(why, self._folder, surplus_bytes, "cached", is_size_limit=True)
+        if (limit_bytes := settings.store_limit_bytes) is not None:
+            why = "the store is above store-limit"
+            if (surplus_bytes := self._store.own_bytes() + cached_bytes - limit_bytes) > 0:
+                takes: Literal["all", "cached"] = "cached" if coming_bytes else "all"
+                yield _Need(why, self._folder, surplus_bytes, takes, is_size_limit=True)
+        left_bytes, free_bytes = self._left_bytes(), _free_bytes(self._folder)
+        if usage.count and free_bytes < left_bytes:
+            why = "the cache takes the last of the disk"
+            yield _Need(why, self._folder, left_bytes - free_bytes, "cached")
+        if (short_bytes := min(STATE_BYTES, left_bytes) - free_bytes) > 0:
+            yield _Need("the index and the names need room", self._folder, short_bytes)
 
-    async def keep_cache_limit(self) -> None:
-        """Delete cached artifacts above their limit, and those that take the last of the disk.
-        Errors are only logged."""
-        try:
-            await self._trim_cache(self._cache_limit_bytes, await in_thread(self._left_bytes))
-        except StrewError as error:
-            _log.warning("cannot delete cached artifacts above their limit", reason=str(error))
+    def _short_disks(self) -> Iterator[_Need]:
+        """What the disks lack on which something could be deleted. To be called in a thread."""
+        folders = {_disk_of(folder): folder for folder in self._store.folders_with_candidates()}
+        for folder in folders.values():
+            if not os.path.isdir(folder):
+                continue  # its disk is not mounted
+            kept_bytes = self._store.keep_free_bytes(folder, cached=False)
+            aim_bytes = self._store.keep_free_bytes(folder) + int(HEADROOM * kept_bytes)
+            if (free_bytes := _free_bytes(folder)) >= aim_bytes:
+                continue
+            if _same_disk(folder, self._folder):
+                free_bytes += self._store.lent_bytes()  # the store frees them within a minute
+            if free_bytes < kept_bytes:
+                yield _Need(_BELOW_KEEP_FREE, folder, kept_bytes - free_bytes, takes_useful=True)
+            why, before_unix_s = "the disk is almost full", clocks.unix_s() - RECENT_S
+            yield _Need(why, folder, aim_bytes - free_bytes, before_unix_s=before_unix_s)
 
-    # --- room for the cache ----------------------------------------------------------------------
+    async def _relieve(self, need: _Need) -> int:
+        """Free the bytes that a disk lacks of `keep-free`. Returns how many were freed."""
+        await self._clear_records(need.folder)
+        freed_bytes = await self._free(need)
+        if freed_bytes < need.size_bytes:
+            freed_bytes += await self._delete_replaced(need.folder)
+        rest = need._replace(size_bytes=need.size_bytes - freed_bytes, takes="stored", evicts=True)
+        return freed_bytes + await self._free(rest)
 
-    @asynccontextmanager
+    # --- room for a new download -----------------------------------------------------------------
+
+    @contextlib.asynccontextmanager
     async def admitted(self, size_bytes: int) -> AsyncIterator[None]:
         """Like `admit_cached`. No other download is admitted until the caller has taken the
         room."""
-        async with self._admitting:
-            await self.admit_cached(size_bytes)
+        async with self._deciding:
+            await self._admit_cached(size_bytes)
             yield
 
-    async def admit_to_store(self, size_bytes: int) -> None:
-        """Delete cached and unpinned artifacts if a new download would take the room of the state
-        files. If that would not suffice, nothing is deleted, and the download may still fit."""
-        async with self._admitting:
-            need_bytes = size_bytes + await self._unreserved_bytes()
-            need_bytes += min(STATE_BYTES, await in_thread(self._left_bytes))
-            if not await self._has_room(need_bytes) and await self._freeable_bytes() >= need_bytes:
-                await self._trim_cache(None, need_bytes)
-                await self._collect(need_bytes)
-
     async def admit_cached(self, size_bytes: int) -> None:
-        """Make room for a new cached artifact, by deleting others of the cache only.
+        """Make room for a new cached artifact, by deleting what nothing holds.
 
         Raises NoRoomError, and deletes nothing, if it would take the last of the disk all the same.
         """
-        free_bytes, left_bytes = await in_thread(
-            lambda: (_free_bytes(self._folder), self._left_bytes())
-        )
+        async with self._deciding:
+            await self._admit_cached(size_bytes)
+
+    async def _admit_cached(self, size_bytes: int) -> None:
+        left_bytes = await in_thread(self._left_bytes)
         need_bytes = size_bytes + left_bytes + await self._unreserved_bytes()
         if self._settings.keep_free is not None:
             need_bytes += 2 * room.STATE_BYTES  # what the store asks for, and writes before that
-        limit_bytes = self._cache_limit_bytes
-        if free_bytes >= need_bytes or free_bytes + await self._idle_cached_bytes() >= need_bytes:
-            limit_bytes = max(0, limit_bytes - size_bytes) if limit_bytes is not None else None
-            if await self._trim_cache(limit_bytes, need_bytes) or free_bytes < need_bytes:
-                free_bytes = await in_thread(_free_bytes, self._folder)
-        if free_bytes < need_bytes:
-            error = no_room_error(os.path.join(self._folder, "cache"), need_bytes, free_bytes)
-            if not left_bytes:
-                raise error
-            if self._settings.keep_free is None:
-                purpose, hint = "that the cache leaves free", error.hint
-            else:
-                purpose, hint = "for keep-free", "free some space, or lower --keep-free"
-            raise NoRoomError(
-                f"{error.message}; the need includes {format_size(left_bytes)} {purpose}",
-                hint=hint,
-                need_bytes=need_bytes,
-                folder=self._folder,
-            )
+        if await self._free_if_enough(self._folder, need_bytes):
+            limits = await in_thread(lambda: list(self._above_limits(size_bytes)))
+            if limits := [need for need in limits if need.is_size_limit]:
+                await self._free(max(limits, key=lambda need: need.size_bytes))
+            return
+        free_bytes = await in_thread(_free_bytes, self._folder)
+        error = no_room_error(os.path.join(self._folder, "cache"), need_bytes, free_bytes)
+        if not left_bytes:
+            raise error
+        if self._settings.keep_free is None:
+            purpose, hint = "that the cache leaves free", error.hint
+        else:
+            purpose, hint = "for keep-free", "free some space, or lower --keep-free"
+        raise NoRoomError(
+            f"{error.message}; the need includes {format_size(left_bytes)} {purpose}",
+            hint=hint,
+            need_bytes=need_bytes,
+            folder=self._folder,
+        )
+
+    async def admit_to_store(self, size_bytes: int) -> None:
+        """Delete what nothing holds if a new download would take the room of the state files. If
+        that would not suffice, nothing is deleted, and the download may still fit."""
+        async with self._deciding:
+            need_bytes = size_bytes + await self._unreserved_bytes()
+            need_bytes += min(STATE_BYTES, await in_thread(self._left_bytes))
+            await self._free_if_enough(self._folder, need_bytes)
+
+    async def _free_if_enough(self, folder: str, free_bytes: int) -> bool:
+        """Delete what nothing holds until a disk has `free_bytes`, unless all of it is too little.
+        Returns whether the disk has them."""
+        need = _Need(_FOR_DOWNLOAD, folder, free_bytes - await in_thread(_free_bytes, folder))
+        if need.size_bytes <= 0:
+            return True
+        downloaded = filter(
+            self._swarms.is_requested, self._swarms.listed() | self._swarms.unlisted
+        )
+        chosen = await self._choose(need, {*downloaded, *self._artifacts.readers})
+        return sum(chosen.values()) >= need.size_bytes and await self._free(need) >= need.size_bytes
 
     async def _unreserved_bytes(self) -> int:
         """What running releases will still take of a store in memory, where they reserve
@@ -167,205 +285,240 @@ class Space:
                     return 0
             return sum(
                 stored.size_bytes - _written_bytes(stored)
-                for stored in filter(None, map(self._store.find, releases))
+                for stored in self._listed(releases)
                 if stored.kind == "held" or _same_disk(self._folder, str(stored.path))
             )
 
         return await in_thread(count) if releases else 0
 
-    async def _idle_cached_bytes(self) -> int:
-        """The size of the cached artifacts that may be deleted now."""
-        held = self._held(self._swarms.unlisted)
-
-        def count() -> int:
-            found = filter(None, map(self._store.find, held))
-            held_bytes = sum(stored.size_bytes for stored in found if stored.cached)
-            return max(0, self._store.cache.usage().size_bytes - held_bytes)
-
-        return await in_thread(count)
-
-    # --- room on a full disk ---------------------------------------------------------------------
+    # --- room for a download that has failed for lack of it --------------------------------------
 
     async def make_room(
         self, wish: Hold, error: NoRoomError, unpin: Callable[[], Awaitable[None]]
     ) -> bool:
         """Delete what a wish may delete for its download, which lacks room. Returns whether another
-        attempt may succeed. If all of it would not suffice, only early downloads are deleted.
+        attempt may succeed. If all of it would not suffice, only early downloads are ended and
+        replaced versions deleted.
 
         `unpin` lets go of the artifacts that have just lost their names.
         """
-        if not self._store.records.is_empty and await in_thread(
-            _same_disk, self._folder, error.folder
-        ):
-            await in_thread(self._store.records.clear)
-            if await self._has_room(error.need_bytes):
-                return True
+        folder, need_bytes = error.folder, error.need_bytes
+        if await self._clear_records(folder) and not await self._short_bytes(folder, need_bytes):
+            return True
         if wish.place is Inside.CACHE:
             return False
+        if wish.kind is not HoldKind.NOTICE and (
+            await self._end_early() or await self._delete_replaced(folder)
+        ):
+            return True
+        if not await self._short_bytes(folder, need_bytes):  # a quota, or too few inodes
+            async with self._deciding:
+                need = _Need(_FOR_DOWNLOAD, folder, 1, "at targets")
+                return wish.kind is not HoldKind.NOTICE and await self._free(need) > 0
         if wish.kind is HoldKind.NOTICE:
-            return await self._make_room_early(error)
-        if await self._delete_early(error.folder) or await self._delete_replaced(error.folder):
-            return True
-        need_bytes = error.need_bytes
-        if not await in_thread(_same_disk, self._folder, error.folder):
-            return False
-        if await self._has_room(need_bytes):
-            return False  # a quota, or the disk was full only for a moment
+            async with self._deciding:
+                return await self._free_if_enough(folder, need_bytes)
         await unpin()
-        if await self._freeable_bytes() < need_bytes:
-            return False
-        _log.info("deleting artifacts: the disk is full", need_bytes=need_bytes)
-        await self._trim_cache_for(need_bytes)
-        seen_s = self._driver.now()
-        for stored in await in_thread(self._store.artifacts):
-            if stored.state == "partial" and not await self._has_room(need_bytes):
-                await self._deleter.delete(stored, seen_s, "the disk is full")
-        await self._collect(need_bytes)
-        await self._trim_cache(None, need_bytes, evicts=True)
-        while not await self._has_room(need_bytes):
-            if not await self._cancel_cached():
-                return False
-        return True
+        async with self._deciding:
+            return await self._make_room_for_release(folder, need_bytes)
 
-    async def _make_room_early(self, error: NoRoomError) -> bool:
-        if not await in_thread(_same_disk, self._folder, error.folder):
+    async def _make_room_for_release(self, folder: str, need_bytes: int) -> bool:
+        short_bytes = await self._short_bytes(folder, need_bytes)
+        need = _Need(_FOR_DOWNLOAD, folder, short_bytes, takes_useful=True)
+        is_store = await in_thread(_same_disk, self._folder, folder)
+        lent_bytes = await in_thread(self._store.lent_bytes) if is_store else 0
+        if (
+            lent_bytes + sum((await self._choose(need._replace(evicts=True))).values())
+            < short_bytes
+        ):
             return False
-        free_bytes = await in_thread(_free_bytes, self._folder)
-        if not free_bytes < error.need_bytes <= free_bytes + await self._idle_cached_bytes():
-            return False
-        return await self._trim_cache_for(error.need_bytes)
-
-    async def _delete_early(self, folder: str) -> bool:
-        """End all early downloads, and delete what earlier ones left on the disk of a folder.
-        Returns whether anything was deleted."""
-        for transfer in list(self._artifacts.running.values()):
-            if transfer.plan.is_early:
-                self._artifacts.revoke(transfer.artifact, [HoldKind.NOTICE])
-        if self._artifacts.is_leaving():
-            await self._artifacts.until_left()
-            return True
-        has_deleted, seen_s = False, self._driver.now()
-        for stored in await in_thread(self._store.artifacts) if self._settings.follow else ():
-            is_left = stored.kind == "installed" and stored.state == "partial"
-            if is_left and await in_thread(_same_disk, str(stored.path), folder):
-                has_deleted |= await self._deleter.delete(stored, seen_s, "the disk is full")
-        return has_deleted
-
-    async def _delete_replaced(self, folder: str) -> bool:
-        """Delete the replaced versions on the disk of a folder. Returns whether there were any."""
-        has_deleted, seen_s = False, self._driver.now()
-        for stored in await in_thread(self._store.replaced):
-            if await in_thread(_same_disk, str(stored.path), folder):
-                has_deleted |= await self._deleter.delete(
-                    stored, seen_s, "the disk is full", cuts=True
-                )
-        return has_deleted
-
-    async def _cancel_cached(self) -> bool:
-        """End the largest download into the cache, and delete its data. Returns False if there is
-        none."""
-        sizes = {
-            artifact: transfer.manifest.size_bytes
-            for artifact, transfer in self._artifacts.running.items()
-            if not transfer.plan.listed and transfer.manifest is not None and transfer.path is None
-        }
-        if not sizes:
-            return False
-        artifact = max(sizes, key=sizes.__getitem__)
-        _log.info("download cancelled: a release needs its space", artifact=artifact)
-        self._artifacts.revoke(artifact, CACHE_HOLDS)
-        await self._artifacts.until_left()
-        return True
+        freed_bytes = 0
+        if lent_bytes:
+            await in_thread(self._store.free_lent, need_bytes)
+            freed_bytes = short_bytes - await self._short_bytes(folder, need_bytes)
+        for step in (need, need._replace(takes="stored", evicts=True), need._replace(evicts=True)):
+            freed_bytes += await self._free(step._replace(size_bytes=short_bytes - freed_bytes))
+        with contextlib.suppress(StrewError):  # it is tried again the next time
+            await in_thread(self._store.clean_up)
+        return freed_bytes > 0 or not short_bytes
 
     async def room_bytes(self) -> int:
         """The size of the largest push that the store can take, if it deletes what it may."""
-        return max(0, await self._freeable_bytes() - await in_thread(self._reserve_bytes))
+        running = self._artifacts.running.values()
+        spared = self._spared()
+        spared = spared._replace(
+            held=spared.held - {t.artifact for t in running if t.plan.is_early}
+        )
+        need = _Need(_FOR_DOWNLOAD, self._folder, 0, "stored", takes_useful=True)
 
-    async def _freeable_bytes(self) -> int:
-        """Free space on the store's disk, including what may be deleted."""
-        free_bytes = await in_thread(_free_bytes, self._folder)
-        free_bytes += (await in_thread(self._store.cache.usage)).size_bytes
-        free_bytes += await in_thread(self._store.lent_bytes)
-        listed = await in_thread(self._store.artifacts)
-        held = self._held(self._swarms.listed())
-        for stored in listed:
-            transfer = self._artifacts.running.get(stored.artifact)
-            if stored.state == "partial" and (transfer is None or transfer.plan.is_early):
-                free_bytes += _written_bytes(stored)
-            elif (stored.state, stored.kind) == ("complete", "held"):
-                is_spared = stored.pinned or stored.kept or stored.artifact in held
-                free_bytes += 0 if is_spared else stored.size_bytes
-        return free_bytes
+        def count() -> int:
+            store = self._store
+            free_bytes = _free_bytes(self._folder) + store.cache.usage().size_bytes
+            free_bytes += sum(map(store.taken_bytes, self._candidates(need, spared)))
+            return (
+                free_bytes + store.lent_bytes() - store.keep_free_bytes(self._folder, cached=False)
+            )
+
+        return max(0, await in_thread(count))
+
+    async def _short_bytes(self, folder: str, free_bytes: int) -> int:
+        """What the disk of a folder lacks of `free_bytes`."""
+        return max(0, free_bytes - await in_thread(lambda: _free_bytes(_existing(folder))))
+
+    def _left_bytes(self) -> int:
+        """What the mirrors' cache leaves free of the store's disk."""
+        return self._store.keep_free_bytes(self._folder)
+
+    # --- deleting --------------------------------------------------------------------------------
+
+    async def _clear_records(self, folder: str) -> bool:
+        """Delete the records of packed chunks, if there are any on the disk of a folder."""
+        records = self._store.records
+        if records.is_empty or not await in_thread(_same_disk, str(self._store.folder), folder):
+            return False
+        await in_thread(records.clear)
+        return True
+
+    async def _end_early(self) -> bool:
+        """End all early downloads, which frees the space of the chunks that they lack. Returns
+        whether any download was ending."""
+        for transfer in list(self._artifacts.running.values()):
+            if transfer.plan.is_early:
+                self._artifacts.revoke(transfer.artifact, [HoldKind.NOTICE])
+        is_leaving = self._artifacts.is_leaving()
+        await self._artifacts.until_left()
+        return is_leaving
+
+    async def _delete_replaced(self, folder: str) -> int:
+        """Delete the replaced versions on the disk of a folder, and return their size."""
+        size_bytes, seen_s = 0, self._driver.now()
+        for stored in await in_thread(self._store.replaced):
+            if await in_thread(_same_disk, str(stored.path), folder) and await self._deleter.delete(
+                stored, seen_s, "the disk is full", cuts=True
+            ):
+                size_bytes += stored.size_bytes
+        return size_bytes
+
+    async def _free(self, need: _Need) -> int:
+        """Delete artifacts for a need, and return the bytes that they count for. The disk is not
+        measured in between, because some file systems free blocks only after seconds."""
+        freed_bytes, tried, deleted = 0, set[ArtifactId](), list[StoredArtifact]()
+        while freed_bytes < need.size_bytes:
+            seen_s = self._driver.now()
+            chosen = await self._choose(
+                need._replace(size_bytes=need.size_bytes - freed_bytes), tried
+            )
+            if not chosen:
+                break
+            tried.update(chosen)
+            found = await in_thread(self._listed, chosen)
+            for stored in await self._delete(found, seen_s, evicts=need.evicts):
+                freed_bytes += chosen[stored.artifact]
+                deleted.append(stored)
+        _log_deleted(deleted, need.why)
+        return freed_bytes
+
+    def _listed(self, artifacts: Iterable[ArtifactId]) -> list[StoredArtifact]:
+        return list(filter(None, map(self._store.find, artifacts)))
+
+    async def _delete(
+        self, listed: list[StoredArtifact], seen_s: float, *, evicts: bool
+    ) -> list[StoredArtifact]:
+        """Delete those of the listed artifacts that are still free, and return them."""
+        listed = [s for s in listed if not (s.pinned or s.kept) and not self._is_wanted(s)]
+        ending = [s for s in listed if evicts and s.cached and s.state == "partial"]
+        for stored in ending:
+            self._artifacts.revoke(stored.artifact, CACHE_HOLDS)
+            self._artifacts.abandon(stored.artifact)
+        if ending:
+            await self._artifacts.until_left()
+        others = [stored for stored in listed if stored not in ending]
+        ended = [stored for stored in ending if stored.artifact not in self._artifacts.held]
+        return ended + await self._deleter.free(others, seen_s, evicts=evicts)
+
+    def _is_wanted(self, stored: StoredArtifact) -> bool:
+        """Whether an artifact is installed, or is the beginning of what a followed name wants."""
+        is_installed = stored.state == "complete" or self._followed.wants(stored.artifact)
+        return stored.kind != "held" and is_installed
 
     # --- choosing --------------------------------------------------------------------------------
 
-    def _held(self, swarms: set[ArtifactId]) -> frozenset[ArtifactId]:
-        """The artifacts that have holds now, with those that peers hold in these swarms. The store
-        chooses others, since their deletion would be refused."""
-        return frozenset((*self._artifacts.held, *filter(self._swarms.is_requested, swarms)))
+    async def _choose(
+        self, need: _Need, passed_over: set[ArtifactId] | None = None
+    ) -> dict[ArtifactId, int]:
+        """The first artifacts that meet a need, or all that may go, with the bytes of each."""
+        await self._record_use()
+        spared = self._spared()
 
-    async def _trim_cache(
-        self, limit_bytes: int | None, free_bytes: int, *, evicts: bool = False
-    ) -> bool:
-        """Delete cached artifacts until they fit into `limit_bytes` and `free_bytes` are free.
-        Returns whether any was deleted."""
-        deleted: list[StoredArtifact] = []
-        refused: set[ArtifactId] = set()
-        while True:
-            seen_s = self._driver.now()
-            held = frozenset() if evicts else self._held(self._swarms.unlisted)
-            chosen = await in_thread(
-                self._store.cache.trim,
-                limit_bytes=limit_bytes,
-                free_bytes=free_bytes,
-                spare=held | refused,
-                dry_run=True,
+        def choose() -> dict[ArtifactId, int]:
+            chosen, total_bytes = {}, 0
+            for candidate in self._candidates(need, spared):
+                if total_bytes >= need.size_bytes:
+                    break
+                if candidate.artifact in (passed_over or ()):
+                    continue
+                size_bytes = candidate.size_bytes
+                if not need.is_size_limit:
+                    size_bytes = self._store.taken_bytes(candidate)
+                if size_bytes:  # else its disk may not be mounted
+                    chosen[candidate.artifact] = size_bytes
+                    total_bytes += size_bytes
+            return chosen
+
+        return await in_thread(choose)
+
+    def _spared(self) -> _Spared:
+        names = (
+            transfer.manifest.name
+            for transfer in self._artifacts.running.values()
+            if transfer.manifest is not None and transfer.path is None and transfer.plan.listed
+        )
+        return _Spared(frozenset(self._artifacts.held), frozenset(names))
+
+    def _candidates(self, need: _Need, spared: _Spared) -> Iterator[Candidate]:
+        """What may be deleted for a need, in the order of the module. To be called in a thread."""
+        is_on_disk = cache(partial(_same_disk, need.folder))
+
+        def is_old(candidate: Candidate) -> bool:
+            return candidate.used_unix_s < need.before_unix_s
+
+        if need.takes in ("all", "cached") and is_on_disk(self._folder):
+            cached = takewhile(is_old, self._store.candidates(cached=True))
+            yield from (one for one in cached if need.evicts or one.artifact not in spared.held)
+        useful = []
+        for candidate in self._store.candidates(cached=False) if need.takes != "cached" else ():
+            counts = (
+                candidate.kind == "held" if need.is_size_limit else is_on_disk(candidate.folder)
             )
-            freed = await self._deleter.free(chosen, seen_s, evicts=evicts)
-            deleted += freed
-            if len(freed) == len(chosen):
-                break
-            refused |= {stored.artifact for stored in chosen}  # others must go in their place
-        if deleted:
-            size_bytes = sum(stored.size_bytes for stored in deleted)
-            _log.info("cached artifacts deleted", count=len(deleted), bytes=size_bytes)
-        return bool(deleted)
+            if not counts or candidate.artifact in spared.held or not is_old(candidate):
+                continue
+            if need.takes == "at targets" and candidate.kind == "held":
+                continue
+            if candidate.name not in spared.useful_names:
+                yield candidate
+            elif need.takes_useful:
+                useful.append(candidate)
+        yield from useful
 
-    async def _collect(self, free_bytes: int) -> None:
-        """Delete artifacts that are neither pinned nor kept, until the rest fits into the store's
-        limit and `free_bytes` are free."""
-        if free_bytes:
-            await in_thread(self._store.free_lent, free_bytes)
-        seen_s, limit_bytes = self._driver.now(), self._settings.store_limit_bytes
-        held = self._held(self._swarms.listed())
-        if not free_bytes:
-            held = held.union(self._artifacts.readers)
-        chosen = await in_thread(self._store.collectable, limit_bytes, free_bytes, held)
-        for stored in await self._deleter.free(chosen, seen_s, is_full=free_bytes > 0):
+    async def _record_use(self) -> None:
+        if used := list(self._used):
+            self._used.clear()
+            with contextlib.suppress(StrewError):  # a full disk must not prevent deletions
+                await in_thread(self._store.record_use, used)
+
+
+def _log_deleted(deleted: list[StoredArtifact], why: str) -> None:
+    if cached := [stored.size_bytes for stored in deleted if stored.cached]:
+        _log.info("cached artifacts deleted", count=len(cached), bytes=sum(cached), why=why)
+    for stored in deleted:
+        if not stored.cached:
             _log.info(
                 "deleted to free disk space",
                 artifact=stored.artifact,
                 name=stored.name,
-                bytes=stored.size_bytes,
+                bytes=_written_bytes(stored) if stored.state == "partial" else stored.size_bytes,
+                why=why,
             )
-        if free_bytes or not limit_bytes:
-            await in_thread(self._store.clean_up)
-
-    async def _has_room(self, need_bytes: int) -> bool:
-        return await in_thread(_free_bytes, self._folder) >= need_bytes
-
-    def _left_bytes(self) -> int:
-        """What the cache leaves free of the store's disk."""
-        return self._store.keep_free_bytes(self._store.folder)
-
-    def _reserve_bytes(self) -> int:
-        """What releases leave free of it. The `need_bytes` of an error includes that."""
-        return self._store.keep_free_bytes(self._store.folder, cached=False)
-
-    async def _trim_cache_for(self, need_bytes: int) -> bool:
-        """Delete so much of the cache that it still leaves its share after a release's download."""
-        share_bytes = await in_thread(lambda: self._left_bytes() - self._reserve_bytes())
-        return await self._trim_cache(None, need_bytes + share_bytes)
 
 
 def _written_bytes(stored: StoredArtifact) -> int:
@@ -373,7 +526,7 @@ def _written_bytes(stored: StoredArtifact) -> int:
 
 
 def _free_bytes(folder: str) -> int:
-    with as_disk_errors("use data folder", folder):
+    with as_disk_errors("use", folder):
         return free_bytes_at(folder)
 
 
@@ -383,10 +536,14 @@ def _same_disk(one: str, other: str) -> bool:
 
 def _disk_of(path: str) -> int:
     """The device of a path, or of its closest parent that exists."""
-    while True:
-        try:
-            return os.stat(path).st_dev
-        except OSError:
-            if path == os.path.dirname(path):
-                return -1
-            path = os.path.dirname(path)
+    try:
+        return os.stat(_existing(path)).st_dev
+    except OSError:
+        return -1
+
+
+def _existing(path: str) -> str:
+    """A path, or its closest parent that exists."""
+    while not os.path.exists(path) and path != os.path.dirname(path):
+        path = os.path.dirname(path)
+    return path

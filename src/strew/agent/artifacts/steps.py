@@ -21,6 +21,7 @@ from strew.agent.artifacts.space import Space
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.targets import Followed, GivenPath
 from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.twins import Twins
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.trackers import Trackers
@@ -44,6 +45,7 @@ from strew.lifecycle.messages import (
     Reuse,
     RoomMade,
     Serving,
+    SetAside,
     Settle,
     Work,
     WorkDone,
@@ -74,6 +76,7 @@ class Steps:
         deleter: Deleter,
         reports: Reports,
         predecessors: Predecessors,
+        twins: Twins,
     ) -> None:
         self._driver = driver
         self._store = store
@@ -86,11 +89,14 @@ class Steps:
         self._deleter = deleter
         self._reports = reports
         self._predecessors = predecessors
+        self._twins = twins
 
     async def run(self, owned: Owned, work: Work) -> WorkResult:
         """Do one piece of work. Raises StrewError if another attempt would fail too."""
         if isinstance(work, Delete):
             return await self._deleter.remove(owned, only_incomplete=work.only_incomplete)
+        if isinstance(work, SetAside):
+            return await self._deleter.set_aside(owned)
         transfer = owned.transfer
         assert transfer is not None
         try:
@@ -201,6 +207,7 @@ class Steps:
             if plan.is_filling:
                 tasks.start(self._offer_reused(artifact))
             transfer.reused_bytes += await stoppable(reuse)
+        await self._twins.wait(transfer)
         assert transfer.manifest is not None
         for old, path in unknown.items():
             await self._predecessors.offer_unknown(transfer.manifest, old, path)
@@ -237,7 +244,7 @@ class Steps:
         artifact = transfer.artifact
         if settle.lead.place is Inside.CACHE:
             self._reports.cached(transfer)
-            await self._space.keep_cache_limit()
+            await self._space.keep_limits()
             return
         seen_s = self._driver.now()
         for replaced in await in_thread(self._store.replaced):  # retention repeats it if it is held
@@ -246,7 +253,7 @@ class Steps:
             await self._retention.pushed(artifact)
         elif HoldKind.REPAIR in settle.kinds:
             await in_thread(self._store.pin, artifact)
-        await self._space.keep_store_limit()
+        await self._space.keep_limits()
         await self._leave_lost()
         stored = await in_thread(self._store.find, artifact)
         if stored is not None and not stored.replaced:  # else a newer version has its place by now

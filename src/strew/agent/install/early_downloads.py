@@ -6,7 +6,7 @@ when the name comes. Until then nothing is installed, deleted, or recorded about
 
 An early download gives way to every other. It ends at any error, when a named one needs its place
 or its disk space, and when it makes no progress (strew.lifecycle.life). The machine then waits for
-the name, and retention deletes what the download has left.
+the name. The chunks that it has stay for that download, or for that of another version.
 """
 
 from __future__ import annotations
@@ -159,8 +159,8 @@ class EarlyDownloads:
         return early.wish if early is not None else None
 
     def make_way(self, place: Followed) -> Wish | None:
-        """A download to a place begins: delete what was downloaded early of other artifacts for the
-        same place. A provisional one under the same name is returned instead, to be converted."""
+        """A download to a place begins: end the early downloads of other artifacts for the same
+        place. A provisional one under the same name is returned instead, to be converted."""
         record, provisional = place.publication, None
         for artifact, early in self._begun.items():
             if artifact == record.artifact or not early.has_data:
@@ -170,8 +170,10 @@ class EarlyDownloads:
             is_alike = facts == (notice.reference, notice.name, notice.size_bytes)
             if is_alike and early.wish.transfer.is_provisional and provisional is None:
                 provisional, early.has_data = early.wish, False
-            elif _is_same(early.place, place):
+            elif _is_same(early.place, place) and early.wish.transfer.is_provisional:
                 self._drop(early)
+            elif _is_same(early.place, place):
+                early.wish.release()
         return provisional
 
     def on_voided(self, artifact: ArtifactId) -> None:

@@ -14,7 +14,7 @@ from strew.discovery.announce.patterns import follows, name_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, is_active_name, version_in
-from strew.protocol.successors import unheard_successors
+from strew.protocol.successors import has_successor, unheard_successors
 
 
 def all_tags(patterns: Iterable[str]) -> tuple[str, ...]:
@@ -65,6 +65,10 @@ class FollowedNames:
 
     def was_withdrawn(self, artifact: str) -> bool:
         return bool(self._followed(self._index.withdrawals_of(artifact)))
+
+    def was_removed(self, artifact: str) -> bool:
+        """Whether a user has withdrawn a followed name of an artifact."""
+        return not all(map(has_successor, self._followed(self._index.withdrawals_of(artifact))))
 
     def alike(self, record: Publication) -> list[Publication]:
         """The followed names with the NAME and the artifact of a record."""

@@ -30,6 +30,7 @@ from strew.agent.install.activating import Activator
 from strew.agent.install.early_downloads import EarlyDownloads
 from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.hooks import Hooks
+from strew.agent.install.late import LateDownloads
 from strew.agent.install.places import Places
 from strew.agent.install.wanted import Earlier, Wanted
 from strew.agent.trust.trusting import Trusting
@@ -115,6 +116,9 @@ class Follower:
         self._wanted = Wanted(places)
         self._wishes: dict[ArtifactId, Wish] = {}
         """The downloads that are under way by a name."""
+        self._late = LateDownloads(swarms, artifacts)
+        self._finishing: dict[str, Wish] = {}
+        """By place, those of them that go on although another version belongs there."""
         self._open: set[str] = set()
         """Places that may lack what belongs there, or of which that was not reported."""
         self._all_s = -math.inf
@@ -202,6 +206,7 @@ class Follower:
         admits = self._trusting.admits
         self._names.keep_trusted(admits)
         self.early.trust_changed()
+        self._late.keep_only(())
         self._hints.retain(lambda obtain: admits(obtain.publication))
         self.names_changed()
 
@@ -314,6 +319,8 @@ class Follower:
             else:
                 self._hooks.keep_only(self._wanted.by_place.keys())
             self._hooks.correct_reports()
+            self._late.keep_only(self._open)
+            missing = [record for record in missing if not self._waits_for_late(record)]
             due = [publication for publication in missing if self._is_due(publication, now)]
             if due := self._next_to_begin(due, now):
                 await self._begin(due)
@@ -382,14 +389,32 @@ class Follower:
 
     def _cancel_replaced(self) -> None:
         """Give up the downloads whose name was withdrawn, is no longer trusted, or names something
-        else."""
+        else, unless they are late. Their chunks stay."""
+        self._finishing.clear()
         for artifact in [artifact for artifact in self._wishes if artifact not in self._wanted]:
-            wish = self._wishes.pop(artifact)
+            wish = self._wishes[artifact]
+            assert isinstance(wish.place, Followed)
+            place = self._places.place_of(wish.place.publication)
+            wanted, now = self._wanted.by_place.get(place), self._driver.now()
+            if wanted and self._late.goes_on(wish.transfer, place, wanted, self._followed(), now):
+                self._finishing[place] = wish
+                continue
+            del self._wishes[artifact]
             if wish.transfer.path is None:
                 _log.info(
                     "download cancelled", reference=wish.transfer.reference, artifact=artifact
                 )
             wish.release()
+
+    def _waits_for_late(self, publication: Publication) -> bool:
+        """Whether a late download has the place of a version. If so, that is reported."""
+        late = self._finishing.get(self._places.place_of(publication))
+        if late is not None:
+            reason = (
+                f"versions come faster than its link: it finishes {late.transfer.reference} first"
+            )
+            self._report(publication, "fetching", reason)
+        return late is not None
 
     def _placed(self, artifacts: Collection[ArtifactId]) -> set[ArtifactId]:
         """The artifacts that the store's index has in the folder. To be called in a thread."""

@@ -138,11 +138,16 @@ class ClaimList:
     @staticmethod
     def count(path: str) -> int:
         """Number of chunks in a list; 0 if there is none."""
+        return ClaimList.read(path).count(_ONE)
+
+    @staticmethod
+    def read(path: str) -> bytes:
+        """The byte of each chunk in a list, which may be open; empty if there is no list."""
         try:
             with open(path, "rb") as file:
-                return file.read()[_HEADER_BYTES:].count(_ONE)
+                return file.read()[_HEADER_BYTES:]
         except OSError:
-            return 0
+            return b""
 
 
 def _lock(fd: int) -> None:

@@ -376,6 +376,7 @@ class LocalCopy(ReadableCopy):
         self.rewritten: set[int] = set()
         """While it is repaired: entries that were written to, and have kept their times."""
         self._writers: dict[int, PlaceWriter | None] = {}
+        self._is_stopped = False
 
     def advance(self, event: CopyEvent) -> None:
         """Change the state. Raises KeyError if the table has no such transition."""
@@ -515,7 +516,18 @@ class LocalCopy(ReadableCopy):
         if line not in self.notes:
             self.notes.append(line)
 
+    def stop(self) -> None:
+        """Take no more chunks. When this returns, no unverified byte can reach its files, so
+        another copy may open them."""
+        with self.lock:
+            self._is_stopped = True
+            streaming = list(filter(None, self._writers.values()))
+        for writer in streaming:
+            writer.supersede()
+
     def _require_writable(self) -> None:
+        if self._is_stopped:
+            raise NotFoundError(f"the download of {self.artifact} was stopped")
         if not STATES[self.state].takes_chunks:
             raise UsageError(f"{self.artifact} is complete: it takes no chunks")
 

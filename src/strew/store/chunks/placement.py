@@ -27,6 +27,7 @@ from strew.store.system.folders import (
 )
 from strew.store.system.linking import copy_range, have_same_content
 from strew.store.system.pool import FilePool, OpenFile
+from strew.store.system.posix import deallocate
 from strew.store.system.room import UNLIMITED, Promise, Room, allocated_bytes, block_bytes_at
 
 _owners = itertools.count()
@@ -342,6 +343,22 @@ class Placement(Files):
         """Give up the space that was promised to its files."""
         if self.promise is not None:
             self.promise.left_bytes = 0
+
+    def free(self, manifest: Manifest, span: Span) -> None:
+        """Give back the space of a range that has no verified content, unless its file is missing
+        or has another name too."""
+        entry_index, inside_bytes, length_bytes = span
+        if self.is_shared(entry_index):
+            return
+        try:
+            fd = self._open(manifest.entries[entry_index].path, _WRITE)
+        except FileNotFoundError:
+            return
+        try:
+            if os.fstat(fd).st_nlink == 1:
+                deallocate(fd, inside_bytes, length_bytes)
+        finally:
+            os.close(fd)
 
     def _writing(
         self, manifest: Manifest, span: Span, fd: int | None

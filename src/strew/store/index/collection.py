@@ -2,7 +2,7 @@
 
 import contextlib
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId, is_artifact_id
@@ -16,6 +16,12 @@ from strew.store.target import parts
 _DELETED = ".deleted"
 
 
+def in_order(rows: Iterable[IndexRow]) -> list[IndexRow]:
+    """Artifacts in the order in which they are deleted for their space: incomplete ones before
+    complete ones, and of each the one that was used longest ago first."""
+    return sorted(rows, key=lambda row: (row.state == "complete", row.last_used_unix_s))
+
+
 def choose(
     rows: Sequence[IndexRow],
     limit_bytes: int | None,
@@ -26,14 +32,14 @@ def choose(
     """The artifacts to delete: those whose files are gone, except published ones, then the store's
     own that are neither pinned nor kept.
 
-    `rows` are sorted by age, oldest first. The store's own artifacts are deleted until the rest
-    fits into `limit_bytes` and `short_bytes` were freed."""
+    The store's own artifacts are deleted `in_order` until the rest fits into `limit_bytes` and
+    `short_bytes` were freed."""
     lost = [row for row in rows if vanished(row) and not is_busy(row.artifact)]
     going = [row for row in lost if not row.is_published]
     gone = {row.artifact for row in lost}
     own = [row for row in rows if row.kind == "held" and row.artifact not in gone]
     own_bytes = sum(row.size_bytes for row in own)
-    for row in own:
+    for row in in_order(own):
         if short_bytes <= 0 and (limit_bytes is None or own_bytes <= limit_bytes):
             break
         if not (row.stays or is_busy(row.artifact)):

@@ -77,9 +77,11 @@ _LATER_COLUMNS = {
     "kept_name": "BLOB NOT NULL DEFAULT x''",
     "used_unix_s": "REAL NOT NULL DEFAULT 0",
     "manifest": "BLOB NOT NULL DEFAULT x''",
+    "held_unix_s": "REAL NOT NULL DEFAULT 0",
 }
-"""Columns added since the first release, which can still open the file and add rows. The last two
-are set for cached artifacts only. Released versions do not find their files, and forget them."""
+"""Columns added since the first release, which can still open the file and add rows. `used_unix_s`
+and `manifest` are set for cached artifacts only. Versions without these columns do not find the
+files of such artifacts, and forget them."""
 
 _LATER_TABLE = """CREATE TABLE IF NOT EXISTS mounts (
     folder BLOB PRIMARY KEY, point BLOB NOT NULL, source BLOB NOT NULL
@@ -121,7 +123,7 @@ _USE_TIME_MIN_S = 1.0
 _COLUMNS = (
     "artifact, name, is_tree, size_bytes, chunk_count, state, kind, root, pinned, added_unix_s"
 )
-_ROW = f"{_COLUMNS}, kept, kept_name, used_unix_s"
+_ROW = f"{_COLUMNS}, kept, kept_name, used_unix_s, held_unix_s"
 _NUMBER = "SELECT number FROM artifacts WHERE artifact=?"
 
 
@@ -131,7 +133,8 @@ class IndexRow(msgspec.Struct, frozen=True):
     `root`: absolute path of the finished file or folder. In the store's own folder it is derived
     from that folder, which may have been moved. `kept_name`: a second place, beside `root`, while
     an installed version that stays is replaced (`keeping`). `used_unix_s`: when a cached artifact
-    was used last; 0 for all others."""
+    was used last; 0 for all others. `held_unix_s`: when the last hold on one of the others ended; 0
+    if none has."""
 
     artifact: ArtifactId
     name: str
@@ -146,6 +149,7 @@ class IndexRow(msgspec.Struct, frozen=True):
     kept: bool = False
     kept_name: str = ""
     used_unix_s: float = 0.0
+    held_unix_s: float = 0.0
 
     @classmethod
     def from_manifest(
@@ -169,6 +173,11 @@ class IndexRow(msgspec.Struct, frozen=True):
     def is_cached(self) -> bool:
         """Whether its place is in the cache."""
         return self.used_unix_s > 0
+
+    @property
+    def last_used_unix_s(self) -> float:
+        """When it was added or used last."""
+        return self.used_unix_s or max(self.added_unix_s, self.held_unix_s)
 
     @property
     def stays(self) -> bool:
@@ -277,6 +286,29 @@ class Index:
     def unfinished(self) -> list[IndexRow]:
         """Artifacts that are being downloaded, or whose download was interrupted."""
         return self._rows("WHERE state='partial'")
+
+    def unindexed(self) -> list[ArtifactId]:
+        """Incomplete artifacts whose chunks `find` does not know, except cached ones and those of
+        one chunk, which have all or nothing."""
+        rows = self._run(
+            f"""SELECT artifact FROM artifacts WHERE state='partial' AND +{_NOT_CACHED}
+            AND chunk_count>1 AND NOT EXISTS (SELECT 1 FROM chunks WHERE number=artifacts.number)"""
+        )
+        return [ArtifactId(artifact) for (artifact,) in rows]
+
+    def unprotected(self) -> list[IndexRow]:
+        """Incomplete artifacts, and the store's own that are neither pinned nor kept; without
+        cached ones."""
+        return self._rows(
+            f"""WHERE {_NOT_CACHED} AND (state='partial' OR kind='held') AND NOT (pinned OR kept)
+            ORDER BY number"""
+        )
+
+    def set_held(self, artifacts: Iterable[ArtifactId]) -> None:
+        """Set `IndexRow.held_unix_s` to the present time."""
+        statement = f"UPDATE artifacts SET held_unix_s=? WHERE artifact=? AND +{_NOT_CACHED}"
+        with self._transaction():
+            self._db.executemany(statement, ((clocks.unix_s(), one) for one in artifacts))
 
     def own_bytes(self) -> int:
         """Size of all artifacts in the store's own folder, except cached ones."""
@@ -422,9 +454,11 @@ class Index:
             self._db.execute("DELETE FROM artifacts WHERE artifact=?", (artifact,))
 
     def add_chunks(self, manifest: Manifest) -> None:
-        """Add the chunks of a complete artifact, for `find`."""
+        """Add the chunks of an artifact for `find`, unless it has just been deleted."""
         with self._transaction():
-            (number,) = self._db.execute(_NUMBER, (manifest.id,)).fetchone()
+            if (found := self._db.execute(_NUMBER, (manifest.id,)).fetchone()) is None:
+                return
+            (number,) = found
             prefixes = map(prefix_of, manifest.digests())
             self._db.executemany(
                 "INSERT OR IGNORE INTO chunks VALUES (?,?,?)",
@@ -432,7 +466,8 @@ class Index:
             )
 
     def find(self, prefixes: Sequence[int]) -> Iterable[tuple[int, ArtifactId, int]]:
-        """(prefix, artifact, chunk index) of matching chunks in complete artifacts, newest first.
+        """(prefix, artifact, chunk index) of matching chunks: those of complete artifacts first,
+        and of these the newest. An incomplete artifact may lack the chunk.
 
         A prefix is the first 8 bytes of a digest. The caller must verify the whole digest.
         """
@@ -441,7 +476,7 @@ class Index:
             marks = ",".join("?" * len(batch))
             yield from self._run(
                 f"""SELECT prefix, artifact, chunk FROM chunks JOIN artifacts USING (number)
-                WHERE prefix IN ({marks}) AND state='complete' ORDER BY number DESC, chunk""",
+                WHERE prefix IN ({marks}) ORDER BY state='partial', number DESC, chunk""",
                 batch,
             )
 
@@ -571,6 +606,7 @@ def rows_of(connection: sqlite3.Connection, folder: Path) -> list[IndexRow]:
     be read."""
     names = _column_names(connection)
     columns = f"{_COLUMNS}, kept" if "kept" in names else _COLUMNS
+    columns = _ROW if "held_unix_s" in names else columns
     condition = f"WHERE {_NOT_CACHED}" if "used_unix_s" in names else ""
     query = f"SELECT {columns} FROM artifacts {condition} ORDER BY added_unix_s, number"
     own_folder = str(own_folder_in(folder))
@@ -607,4 +643,5 @@ def _row(values: tuple, own_folder: str) -> IndexRow:  # type: ignore[type-arg]
         kept=len(values) > 10 and bool(values[10]),
         kept_name=os.fsdecode(values[11]) if len(values) > 11 else "",
         used_unix_s=used_unix_s,
+        held_unix_s=values[13] if len(values) > 13 else 0.0,
     )

@@ -1,5 +1,5 @@
-"""Fills a download with data from this machine: chunks of other artifacts, and the old content of
-the target.
+"""Fills a download with data from this machine: chunks of other artifacts, complete or not, and the
+old content of the target.
 
 All chunks are verified, so outdated or damaged sources do no harm. That is why the kernel does
 not copy them: a file that has rotted keeps its signature, and nobody else would hash these chunks.
@@ -7,6 +7,7 @@ not copy them: a file that has rotted keeps its signature, and nobody else would
 
 from array import array
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from itertools import chain, groupby
@@ -40,7 +41,7 @@ SOURCES_TRIED_MAX = 3
 
 
 class _Source(NamedTuple):
-    """A chunk of a complete artifact. The reference keeps its manifest in memory."""
+    """A chunk of another artifact. The reference keeps its manifest in memory."""
 
     copy: ReadableCopy
     manifest: Manifest
@@ -82,9 +83,12 @@ class Filling:
         and so may its source."""
         self._on_chunk = on_chunk
         self.filled_bytes = 0
+        self.awaited: Counter[ArtifactId] = Counter()
+        """After `from_index`: the bytes that are missing both here and in each incomplete
+        artifact."""
 
     def from_index(self, index: Index, open_copy: OpenCopy, borrower: Borrower | None) -> None:
-        """Copy chunks of complete artifacts, also of this one at another place."""
+        """Copy chunks of other artifacts, also of this one at another place."""
         for _ in range(SOURCES_TRIED_MAX):
             sources = self._find_sources(index, open_copy)
             self._copy_all(sources, borrower)
@@ -96,6 +100,7 @@ class Filling:
         sources: dict[int, _Source] = {}
         found: set[int] = set()
         opened: dict[ArtifactId, tuple[ReadableCopy, Manifest] | None] = {}
+        lacking: dict[ArtifactId, dict[int, int]] = {}
         for prefix, artifact, source_index in index.find(self._missing.different()):
             if prefix in found or not self._is_wanted(prefix):
                 continue
@@ -104,7 +109,11 @@ class Filling:
                     opened[artifact] = (copy := open_copy(artifact)), copy.manifest
                 except (NotFoundError, DiskError, PeerError):
                     opened[artifact] = None
-            if (known := opened[artifact]) is None or source_index not in known[0].have:
+            if (known := opened[artifact]) is None:
+                continue
+            if source_index not in known[0].have:
+                if known[0].is_hidden:
+                    lacking.setdefault(artifact, {})[prefix] = known[1].lengths[source_index]
                 continue
             found.add(prefix)
             source, digest = _Source(*known, source_index), known[1].digest(source_index)
@@ -112,6 +121,9 @@ class Filling:
             for wanted in self._missing.indexes(prefix):
                 if wanted not in self._copy.have and self._is_chunk(wanted, digest, length_bytes):
                     sources[wanted] = source
+        self.awaited.clear()
+        for artifact, lengths in lacking.items():
+            self.awaited[artifact] = sum(lengths[prefix] for prefix in lengths.keys() - found)
         return sources
 
     def _copy_all(self, sources: dict[int, _Source], borrower: Borrower | None) -> None:

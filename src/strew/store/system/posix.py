@@ -23,6 +23,9 @@ _UNSUPPORTED = (errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP)
 _REFUSED = (*_UNSUPPORTED, errno.EPERM, errno.EACCES, errno.EBADF)
 """Errors of fsync(2) on file systems that cannot flush folders."""
 
+_KEEP_SIZE, _PUNCH_HOLE = 1, 2
+"""Flags of fallocate(2)."""
+
 _TMPFS_MAGIC = 0x01021994
 _NO_MODES_MAGICS = (0x4D44, 0x2011BAB0, 0xFF534D42, 0xFE534D42)
 """FAT, exFAT, CIFS, SMB 2 and 3; from linux/magic.h."""
@@ -237,6 +240,13 @@ def preallocate(fd: int, size_bytes: int, *, in_memory: bool = False) -> None:
     except OSError as error:
         if error.errno not in _UNSUPPORTED:
             raise
+
+
+def deallocate(fd: int, offset_bytes: int, length_bytes: int) -> None:
+    """Free the blocks of a range of a file, which then reads as zeros. Raises OSError if the file
+    system cannot do that."""
+    span = ctypes.c_int64(offset_bytes), ctypes.c_int64(length_bytes)
+    call(libc.fallocate(fd, _PUNCH_HOLE | _KEEP_SIZE, *span))
 
 
 def is_in_memory(fd: int) -> bool:

@@ -28,6 +28,7 @@ from strew.store.system.folders import (
     kind_in,
     opened_folder,
     remove_in,
+    walk,
 )
 from strew.store.system.pool import FilePool
 from strew.store.system.posix import (
@@ -38,7 +39,7 @@ from strew.store.system.posix import (
     no_room_error,
     preallocate,
 )
-from strew.store.system.room import Room
+from strew.store.system.room import Room, allocated_bytes
 from strew.store.target import hidden, shape
 from strew.store.target.hard_links import Linker
 from strew.store.target.mark import Mark
@@ -120,7 +121,8 @@ def open_part(
         if is_disk_full(error):
             if fresh:
                 remove_part(root, manifest.id)
-            need_bytes = manifest.size_bytes + room.keep_free_bytes(placement.folder)
+            need_bytes = max(0, manifest.size_bytes - taken_bytes(root, manifest.id))
+            need_bytes += room.keep_free_bytes(placement.folder)
             raise no_room_error(root, need_bytes, _free_bytes(root), error) from None
         raise disk_error(error, "prepare", path) from None
     return Part(placement, *loaded)
@@ -258,6 +260,20 @@ def is_claimed(root: str, manifest: Manifest) -> bool:
 def claimed_count(root: str, artifact: ArtifactId) -> int:
     """Number of chunks that an interrupted download has written."""
     return ClaimList.count(claims_path(root, artifact))
+
+
+def taken_bytes(root: str, artifact: ArtifactId) -> int:
+    """The space that the deletion of a `.part` would free; 0 if it cannot be read."""
+    try:
+        with folder_of(part_path(root, artifact)) as (folder_fd, name):
+            status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+            if not stat.S_ISDIR(status.st_mode):
+                return allocated_bytes(status)
+            with opened_folder(folder_fd, name) as root_fd:
+                files = (entry.stat(follow_symlinks=False) for _, entry, _ in walk(root_fd))
+                return sum(allocated_bytes(file) for file in files if file.st_nlink == 1)
+    except OSError:
+        return 0
 
 
 def remove_part(root: str, artifact: ArtifactId) -> str:
