@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec import structs
 from yarl import URL
 
 from strew.api.formats.mirror_values import ImportReport, ImportRequest, SourceRecord
@@ -95,7 +96,7 @@ def test_get_says_why_it_waits_for_a_hub(source: Source, tmp_path: Path) -> None
         assert "waits for the source" in getting.event("warning")["message"]
         source.refusing = refusing(0)
         getting.event("result")
-    assert content_of(tmp_path / "model") == {"w.bin": DATA}
+        assert content_of(tmp_path / "model") == {"w.bin": DATA}
     assert source.sent_bytes < MARK * SIZE_BYTES
 
 
@@ -219,6 +220,17 @@ async def test_the_next_push_goes_on(node: Node, source: Source, status: int, co
     source.refusing = refusing(0)
     assert await node.published(source.url("/w.bin")) == DATA
     assert source.sent_bytes < MARK * SIZE_BYTES
+
+
+async def test_a_remnant_goes_when_its_room_is_needed(node: Node, source: Source) -> None:
+    source.refusing = refusing(500)
+    assert (await node.push(source.url("/w.bin"))).stage == "failed"
+    assert [stored.state for stored in node.store.artifacts()] == ["partial"]
+    space = node.running.host._process.space
+    space.apply(structs.replace(node.running.host.settings, store_limit_bytes=1))
+    await gossiping_fleet.until(lambda: not node.running.host._process.artifacts.held)
+    await space.keep_limits()
+    await node.until_clean()
 
 
 async def test_a_cancelled_push_is_resumed(

@@ -90,6 +90,15 @@ def test_a_file_is_renamed_and_goes_on_after_each_restart(machine: Machine) -> N
     assert not machine.hidden()
 
 
+def test_a_remnant_takes_only_the_space_of_its_bytes(machine: Machine) -> None:
+    file = {"e": noise(40 * CHUNK, 6)}
+    machine.read(file, 3 * CHUNK)
+    old, _ = machine.read(file, CHUNK)  # it ends before it has hashed all that it has inherited
+    machine.store.set_aside(old)
+    assert machine.hidden("*.part")[0].stat().st_blocks * 512 < 5 * CHUNK
+    assert machine.read(file)[1] == {"e": 3 * CHUNK}
+
+
 def test_only_the_changed_files_of_a_tree_are_read_again(machine: Machine) -> None:
     old, _ = machine.read(FILES, 6 * CHUNK)
     changed = {"0": noise(777, 4), "a": FILES["a"], "b/c": noise(CHUNK, 5), "moved/e": FILES["e"]}

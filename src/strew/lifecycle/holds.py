@@ -39,7 +39,8 @@ class WishRules(NamedTuple):
     pauses: bool
     """It waits while the disk is full or failing. Other wishes fail then."""
     resumes: bool
-    """If it fails, the incomplete data stays for another attempt."""
+    """If it fails, the chunks of a provisional artifact stay for another attempt. Those of other
+    artifacts always do."""
     stays: bool
     """The hold remains after the download, until its holder releases it."""
 
@@ -86,7 +87,7 @@ class Hold:
     converts: bool = False
     """It brings the files of a provisional artifact, which the download is to take over."""
     leaves_remnant: bool = False
-    """The data of its provisional download stays for the next reading, until it is abandoned."""
+    """Its provisional download is set aside when it ends, for the next reading of the source."""
 
     @property
     def rank(self) -> int:

@@ -47,6 +47,7 @@ from strew.lifecycle.messages import (
     Reuse,
     RoomMade,
     Serving,
+    SetAside,
     Settle,
     StateEntered,
     Terms,
@@ -123,6 +124,8 @@ class Life:
         """The notice that this process gives as the origin."""
         self._is_abandoned = False
         """The incomplete data is to be deleted as soon as nothing holds it."""
+        self._is_stopped = False
+        """It is to be set aside then, unless it is deleted."""
         self._leaves_remnant = False
         self._changed_s = -math.inf
         """When the copy in the store last changed. What was read from the store before is stale."""
@@ -199,7 +202,7 @@ class Life:
         self.holds.add(hold)
         if hold.kind in WISHES:
             self.wishes[hold] = self._now
-            self._is_abandoned = False
+            self._is_abandoned = self._is_stopped = False
             self._leaves_remnant |= hold.leaves_remnant
             if hold.has_manifest:
                 self._end_search()
@@ -363,7 +366,8 @@ class Life:
             is_lost = is_read and self._download.is_provisional  # its key is never used again
             self._is_void |= is_lost and not is_converted
             resumes = not is_lost and any(WISHES[wish.kind].resumes for wish in wishes)
-            self._is_abandoned = (error is None or not resumes) and not self._leaves_remnant
+            self._is_stopped = self._leaves_remnant or not self._download.is_provisional
+            self._is_abandoned = not self._is_stopped and (error is None or not resumes)
             self._interrupt()
             self._end_transfer(outcome, error)
         self._end_wishes(wishes, outcome, error)
@@ -402,6 +406,8 @@ class Life:
                 return True
             if state is LifeState.IDLE and self._is_abandoned and not self.holds:
                 self._work(LifeState.DELETING, Delete(only_incomplete=True))
+            elif state is LifeState.IDLE and self._is_stopped and not self.holds:
+                self._work(LifeState.DELETING, SetAside())
             return False
         if state is not LifeState.SETTLING and (plan := self._plan(download)) != download.plan:
             download.plan = plan
@@ -464,7 +470,7 @@ class Life:
 
     def _work(self, state: LifeState, work: Work, wishes: Iterable[Hold] | None = None) -> None:
         if state is LifeState.DELETING:
-            self._is_abandoned = False
+            self._is_abandoned = self._is_stopped = False
         elif self._download is not None:
             self._download.working_for = tuple(self.wishes if wishes is None else wishes)
         self._enter(state)

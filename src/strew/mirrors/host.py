@@ -229,7 +229,7 @@ class Host:
         self, manifest: Manifest, peers: Iterable[Peer], *, leaves_remnant: bool = False
     ) -> Download:
         """Download an artifact from these peers into the cache, or join its running download. If it
-        `leaves_remnant`, the caller has that deleted unless it is of use."""
+        `leaves_remnant`, what `Download.record` has recorded stays after its end."""
         artifacts = self._process.artifacts
         wish = artifacts.want(
             manifest.id,
@@ -279,7 +279,8 @@ class Host:
         """Begin a provisional artifact with these files. One that is not `cached` is to be
         published, and chunks that its `earlier` version has are not sent. It takes over what
         remnants have under its `keys`. Raises UsageError if it is too large, or DiskError."""
-        process, admit = self._process, self.admit if cached else None
+        process = self._process
+        admit = process.space.admit_cached if cached else process.space.admit_to_store
         async with process.feeds.begin(
             root, entries, cached=cached, earlier=earlier, keys=keys, admit=admit
         ) as feed:
@@ -291,7 +292,7 @@ class Host:
 
     async def keep_cache_limit(self) -> None:
         """Delete what the cache has above its limit, except what is held."""
-        await self._process.space.keep_cache_limit()
+        await self._process.space.keep_limits()
 
     async def serve_as_origin(self, manifest: Manifest) -> None:
         """Keep a complete artifact like an upload, and be its origin: it is about to get a name."""

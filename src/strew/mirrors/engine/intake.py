@@ -208,8 +208,6 @@ class Intake:
         """Download an artifact from peers, and hash it as it arrives."""
         keys = self.content.original.keys(self.content.record)
         is_kept = manifest.is_provisional and keys.is_resumable
-        if is_kept:
-            self._stack.push_async_callback(self.host.resuming.delete_if_useless, manifest.id)
         download = self.host.download(manifest, peers, leaves_remnant=is_kept)
         self.download = self._stack.enter_context(download)
         if manifest.is_provisional:

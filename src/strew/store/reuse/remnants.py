@@ -24,6 +24,7 @@ from strew.store.chunks.provisional import ProvisionalCopy
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import IndexRow
+from strew.store.reuse.incomplete import FREED_BYTES_MIN
 from strew.store.system.folders import OWNER_FOLDER, folder_of, kind_at, remove
 from strew.store.system.linking import copy_range
 from strew.store.system.posix import as_disk_errors
@@ -214,10 +215,8 @@ class Remnants:
         """The ranges of a remnant, cut at the ends of its files. Unless it is running, it is closed
         and its journal gets these, so that no file depends on one that is taken away."""
         catalogue, path = self._catalogue, parts.journal_path(row.root, row.artifact)
-        if not is_running and (download := catalogue.downloads.pop(row.artifact, None)):
-            assert isinstance(download, ProvisionalCopy)
-            download.freeze()
-            download.close()
+        if not is_running:
+            self.set_aside(row.artifact)
         files = Files(catalogue.pool, parts.part_path(row.root, row.artifact), row.is_tree)
         try:
             written = WrittenRanges.load(path, row.size_bytes).all
@@ -257,6 +256,21 @@ class Remnants:
         for start in range(0, len(entries), KEYS_AT_ONCE):
             self._index.set_keys(entries[start : start + KEYS_AT_ONCE])
 
+    def set_aside(self, artifact: ArtifactId) -> bool:
+        """Close the download of a provisional artifact, and free the space of all that its journal
+        does not name. Returns whether it `is_of_use`. The caller has locked it."""
+        download = self._catalogue.downloads.pop(artifact, None)
+        if isinstance(download, ProvisionalCopy):
+            download.stop()
+            download.freeze()
+            with (
+                contextlib.closing(download),
+                contextlib.suppress(OSError),
+            ):  # the space stays taken
+                if download.journal is not None:
+                    _free_unwritten(download)
+        return self.is_of_use(artifact)
+
     def distrust(self, artifact: ArtifactId, offset_bytes: int = 0) -> None:
         """Let no reading use the file that has the byte at this offset, nor the later ones."""
         for key, first, size_bytes in self._files_of(artifact):
@@ -285,6 +299,18 @@ class Remnants:
         for entry in self._index.keys_of(artifact):
             if entry.key.startswith(_FILE):
                 yield entry.key, *_PLACE.unpack(entry.record)
+
+
+def _free_unwritten(download: ProvisionalCopy) -> None:
+    manifest, first = download.manifest, 0
+    path = parts.journal_path(download.root, download.artifact)
+    end = WrittenRange(manifest.size_bytes, 0, b"")
+    for written in (*WrittenRanges.load(path, manifest.size_bytes).all, end):
+        if written.offset_bytes - first >= FREED_BYTES_MIN:
+            for span in manifest.spans_of(first, written.offset_bytes - first):
+                if span.length_bytes >= FREED_BYTES_MIN:
+                    download.placement.free(manifest, span)
+        first = written.end_bytes
 
 
 def _placed(keys: SourceKeys) -> Iterator[tuple[str, int, int]]:
