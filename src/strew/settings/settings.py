@@ -478,8 +478,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "store-limit",
             parse_size_or_none,
-            "disk space for cached artifacts; beyond it, the oldest are deleted that are not "
-            "followed, mounted or published here",
+            "disk space for cached artifacts; beyond it, those are deleted that were used longest "
+            "ago and are not followed, mounted or published here",
             default=UNLIMITED,
             unit="bytes",
             lowest=MIB,
@@ -492,8 +492,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "keep-free",
             parse_size_or_share,
-            "space that stays free on each disk that strew writes to, such as 20GB or 20%; "
-            "without it, only the mirrors' cache leaves room: 5%, at most 5 GiB",
+            "space that stays free on each disk that strew writes to, such as 20GB or 20%; what "
+            "nothing uses is deleted to leave a third more, or without it 5%, at most 5 GiB",
             unit="bytes or %",
             raising="downloads pause and old versions are deleted earlier",
             lowering="strew can take space that other programs need",

@@ -33,13 +33,16 @@ from strew.store.index.database import IndexRow
 from strew.store.inspection import StoreInspection
 from strew.store.system.room import KeepFree
 from strew.store.target import hidden
+from strew.store.target.leftovers import is_unused_part
+from strew.store.target.parts import part_path
 from strew.store.values import CacheUsage
 
 app = command_app(
     "gc",
     "Show what the store keeps and why, and delete what is not needed.\n\n"
-    "Removes artifacts whose files are gone. --limit deletes the oldest cached artifacts that are "
-    "no longer published, until the rest fits; what came through mirrors goes first. "
+    "Removes artifacts whose files are gone. --limit deletes the cached artifacts that are "
+    "no longer published and were used longest ago, until the rest fits; what came through mirrors "
+    "goes first. "
     "Installed and published files are never deleted. A running node or serve does this by "
     "itself: this command then only lists.\n\n"
     "Without ids, it also deletes what commands and Python programs have left, unless they still "
@@ -212,7 +215,8 @@ def _why(row: IndexRow, known: Mapping[ArtifactId, list[str]] | None, *, is_in_u
     """The reason why an artifact stays. The `known` names are None if they cannot be read."""
     names = (known or {}).get(row.artifact)
     if row.state == "partial":
-        return "downloading" if is_in_use else "incomplete"
+        is_set_aside = is_unused_part(part_path(row.root, row.artifact))
+        return "downloading" if is_in_use and not is_set_aside else "incomplete"
     if row.kind == "external":
         return f"published from {row.root}"
     if row.is_beside_target:
