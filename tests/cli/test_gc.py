@@ -41,9 +41,9 @@ def data(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def in_use(data: Path) -> Iterator[None]:
+def in_use(data: Path) -> Iterator[DiskStore]:
     store = DiskStore(data)
-    yield
+    yield store
     store.close()
 
 
@@ -97,10 +97,11 @@ def test_what_came_through_mirrors_goes_first(
     store.close()
 
 
-@pytest.mark.usefixtures("in_use")
 def test_beside_a_running_process_it_tells_and_drops_nothing(
-    data: Path, capsys: pytest.CaptureFixture[str]
+    data: Path, in_use: DiskStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    assert "incomplete" in {kept["why"] for kept in run(capsys, "--data", str(data))[1]["kept"]}
+    in_use.begin(in_use.manifest(in_use.named("begun")[0]), None)
     code, result = run(capsys, "--data", str(data))
     assert code == 0 and len(result["kept"]) == 6
     assert "downloading" in {kept["why"] for kept in result["kept"]}

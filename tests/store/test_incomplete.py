@@ -3,12 +3,16 @@
 import errno
 import os
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from strew.errors import NoRoomError, NotFoundError
 from strew.store.disk import DiskStore
+from strew.store.merge.place import Place
+from strew.store.merge.rules import MergeRules
+from strew.store.merge.store import MergingStore
 from strew.store.system.posix import deallocate, is_in_memory
 from strew.store.target import parts
 from tests.store.makers import KIB, copy_chunks, noise, overwrite, portrait, write_bytes
@@ -64,6 +68,21 @@ def test_another_version_takes_the_chunks_of_an_incomplete_one(
     if to_target and end != "running":
         assert os.listdir(into) == ["model"]
     store.close()
+
+
+@pytest.mark.parametrize("is_tree", [False, True])
+def test_a_command_takes_the_scattered_chunks_of_an_earlier_command(
+    tmp_path, origin, into, is_tree
+):
+    (_, old), (_, new) = (version(tmp_path, origin, e, is_tree=is_tree) for e in ("old", "fixed"))
+    place, scattered = Place.of(into / "model", is_tree=is_tree), range(0, old.chunk_count // 2, 2)
+    with closing(MergingStore(tmp_path / "first", place, MergeRules())) as store:
+        store.begin(old, into / "model")
+        for index in scattered:
+            store.put(old.id, index, origin.read(old.id, index))
+    with closing(MergingStore(tmp_path / "second", place, MergeRules())) as store:
+        store.begin(new, into / "model")
+        assert store.reuse(new.id, lambda index: None) == sum(map(old.length, scattered))
 
 
 def test_a_damaged_chunk_of_an_incomplete_one_is_not_taken_and_costs_it_nothing(

@@ -87,7 +87,10 @@ _LATER_TABLE = """CREATE TABLE IF NOT EXISTS mounts (
     folder BLOB PRIMARY KEY, point BLOB NOT NULL, source BLOB NOT NULL
 ) WITHOUT ROWID"""
 
+_UNPROTECTED = "used_unix_s=0 AND (state='partial' OR kind='held') AND NOT (pinned OR kept)"
+
 _LATER_INDEXES = (
+    f"CREATE INDEX IF NOT EXISTS artifacts_unprotected ON artifacts (number) WHERE {_UNPROTECTED}",
     "CREATE INDEX IF NOT EXISTS artifacts_kind ON artifacts (kind, size_bytes)",
     "CREATE INDEX IF NOT EXISTS artifacts_state ON artifacts (state) WHERE state='partial'",
     "CREATE INDEX IF NOT EXISTS artifacts_used ON artifacts (used_unix_s, kind, size_bytes)",
@@ -299,10 +302,7 @@ class Index:
     def unprotected(self) -> list[IndexRow]:
         """Incomplete artifacts, and the store's own that are neither pinned nor kept; without
         cached ones."""
-        return self._rows(
-            f"""WHERE {_NOT_CACHED} AND (state='partial' OR kind='held') AND NOT (pinned OR kept)
-            ORDER BY number"""
-        )
+        return self._rows(f"INDEXED BY artifacts_unprotected WHERE {_UNPROTECTED} ORDER BY number")
 
     def set_held(self, artifacts: Iterable[ArtifactId]) -> None:
         """Set `IndexRow.held_unix_s` to the present time."""

@@ -85,6 +85,9 @@ class MergingStore(DiskStore):
         if former is not None and former is not survey.manifest:
             on_content(former, Path(root))
         for part in self._other_parts(artifact):
+            # first by their offsets: cutting misses the chunk after each gap
+            placement = Placement(self._catalogue.pool, part, survey.manifest.is_tree)
+            filling.from_listed(survey.manifest, placement, list(copy.have.missing()))
             filling.from_content(part)
         self._remove_other_parts(artifact)
         return filling.filled_bytes
