@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 
 from strew.content.image import MANIFEST_BYTES_MAX
-from strew.store.chunks.journal import WrittenRanges
 from tests.agent.gossiping_fleet import matching
 from tests.cli.processes import until
 from tests.faults.disks import SmallDisk, fill
@@ -26,6 +25,7 @@ from tests.mirrors.pulls import client as client
 from tests.mirrors.registry import OCI, POD, digest_of, image, index
 from tests.mirrors.runtimes import Containerd, Cri, PullFailed, Runtime, Skopeo
 from tests.mirrors.sources import Source
+from tests.mirrors.test_resuming import recorded_bytes
 from tests.mirrors.test_url import CUT
 
 HALF_BYTES = 2_000_000
@@ -313,15 +313,9 @@ def test_a_layer_is_resumed_after_a_kill_of_its_reader(own: Site, tmp_path: Path
     own.fleet.tracker("tracker")
     node, app, resumed = own.node("node"), large(own), threading.Event()
     own.front.pauses[app.layer.digest] = (HALF_BYTES, resumed)
-
-    def is_half_written() -> bool:
-        journals = matching(node.data, "held/cache/.*.sums")
-        written = (WrittenRanges.load(str(path), 2 * HALF_BYTES).all for path in journals)
-        return any(ranges and ranges[-1].end_bytes > 0.9 * HALF_BYTES for ranges in written)
-
     with ThreadPoolExecutor() as pool:
         pool.submit(request, node, app.paths[-1])
-        until(is_half_written, "half of the layer")
+        until(lambda: recorded_bytes(node.data) > 0.9 * HALF_BYTES, "half of the layer")
         node.kill()
     node.start()
     own.front.reset()

@@ -28,6 +28,8 @@ from strew.mirrors.imports import imports
 from strew.mirrors.service import _Running
 from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources import retries, silence
+from strew.mirrors.sources.turns import Turns
+from strew.store.chunks.journal import WrittenRanges
 from tests.agent import gossiping_fleet
 from tests.cli.processes import until
 from tests.members import Members, Process
@@ -51,6 +53,13 @@ def hidden_in(data: Path) -> list[Path]:
     return gossiping_fleet.matching(data, "held/*/.strew-*")
 
 
+def recorded_bytes(data: Path) -> int:
+    """How much the journals in a data folder name."""
+    journals = gossiping_fleet.matching(data, "held/*/.strew-*.sums")
+    written = (WrittenRanges.load(str(path), 1 << 40).all for path in journals)
+    return sum(each.length_bytes for ranges in written for each in ranges)
+
+
 @pytest.fixture
 def source() -> Iterator[Source]:
     with Source({"/w.bin": DATA}) as source:
@@ -71,6 +80,7 @@ def test_a_push_says_why_it_waits_and_the_next_one_goes_on_after_a_kill(
         words = ("push", "hf://org/model", "model:1", "--at", at.at)
         pushing = fleet.start(*words, "--deadline", "1h")
         assert "waits for the source: 127.0.0.1 answered 500" in pushing.event("warning")["message"]
+        until(lambda: recorded_bytes(at.data) >= 9_000_000, "all that the hub gives")
         assert pushing.stop(signal.SIGINT) == 130
         at.running.kill()
         at.start()
@@ -290,6 +300,12 @@ async def test_a_mirror_begins_again_if_ranges_are_refused(node: Node, source: S
         assert await read_all(again, SIZE_BYTES) == DATA
         await again.stored()
         await node.until_clean()
+
+
+async def test_an_earlier_file_gets_its_turns_before_one_that_began_sooner() -> None:
+    turns = Turns()
+    later, earlier, next_of_earlier = (turns.next_place(rank) for rank in (1, 0, 0))
+    assert earlier < next_of_earlier < later
 
 
 async def test_only_the_wrong_file_of_a_model_is_read_again(node: Node, source: Source) -> None:

@@ -37,6 +37,7 @@ class Readable(Protocol):
         turns: Turns | None = None,
         before: Callable[[], Pieces] | None = None,
         patience: Patience = LONG,
+        rank: int = 0,
     ) -> Pieces: ...
 
     async def aclose(self) -> None: ...
@@ -67,6 +68,7 @@ class Inline(NamedTuple):
         turns: Turns | None = None,
         before: Callable[[], Pieces] | None = None,
         patience: Patience = LONG,
+        rank: int = 0,
     ) -> Pieces:
         yield self.content[offset:]
 
@@ -197,23 +199,30 @@ class Remote:
         must go through `verifier`."""
         range_bytes, turns = range_bytes_for(self.size_bytes or 0), Turns()
 
-        def rest(file: RemoteFile, first: int, before: Callable[[], Pieces] | None) -> Pieces:
+        def rest(
+            file: RemoteFile, rank: int, first: int, before: Callable[[], Pieces] | None
+        ) -> Pieces:
             return file.source.read(
-                first, range_bytes=range_bytes, turns=turns, before=before, patience=patience
+                first,
+                range_bytes=range_bytes,
+                turns=turns,
+                before=before,
+                patience=patience,
+                rank=rank,
             )
 
         def parts() -> Iterator[Segment]:
             end = 0
-            for file in self.files:
+            for rank, file in enumerate(self.files):
                 size_bytes = file.expected.size_bytes
                 start, end = end, end + (size_bytes or 0)
                 first = max(0, offset - start)
                 if size_bytes is not None and size_bytes <= first:
                     continue
                 if kept is not None and size_bytes and not first:
-                    read = partial(resumed, kept, start, size_bytes, partial(rest, file))
+                    read = partial(resumed, kept, start, size_bytes, partial(rest, file, rank))
                 else:
-                    read = partial(rest, file, first, None)
+                    read = partial(rest, file, rank, first, None)
                 yield Segment((size_bytes or 0) - first, read)
 
         return in_order(parts(), turns, range_bytes)

@@ -201,6 +201,7 @@ class Source:
         self._must_compare = False
         """An answer did not say which version it has."""
         self._refuses_ranges = False
+        self._rank = 0
 
     async def aclose(self) -> None:
         """Close the answer that was not read."""
@@ -242,11 +243,12 @@ class Source:
         turns: Turns | None = None,
         before: Callable[[], Pieces] | None = None,
         patience: Patience = LONG,
+        rank: int = 0,
     ) -> Pieces:
         """All bytes from `offset` on: with one request, or in ranges of `range_bytes`, several at
-        once in `turns`. `before` gives the bytes up to `offset`, for a source without a
-        validator."""
-        turns = turns or Turns()
+        once in `turns`, where it has this `rank`. `before` gives the bytes up to `offset`, for a
+        source without a validator."""
+        turns, self._rank = turns or Turns(), rank
         is_long = self.size_bytes is None or self.size_bytes - offset > range_bytes
         given = None if self._expected.digest else _Given(offset, before)
         try:
@@ -316,7 +318,7 @@ class Source:
         """Whether the source sends parts, and these can be joined."""
         if self._unread is None:
             request = partial(self._endpoint.get, offset, offset + FIRST_RANGE_BYTES)
-            async with turns.turn(turns.next_place()):
+            async with turns.turn(turns.next_place(self._rank)):
                 self._unread = await retried(request, patience)
         is_same = self._check(self._unread.description)
         return is_same and self._unread.span is not None and self.size_bytes is not None
@@ -342,7 +344,7 @@ class Source:
     ) -> Pieces:
         """These bytes, with as many requests as it takes. A turn includes the pause after a failed
         request, so that no other request goes to a busy source in its place."""
-        retries, place = Retries(patience), turns.next_place()
+        retries, place = Retries(patience), turns.next_place(self._rank)
         while not self._has_ended(offset, end):
             before, is_whole = offset, self._needs_all
             async with turns.turn(place) as on_objection:

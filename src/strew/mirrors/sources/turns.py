@@ -40,6 +40,9 @@ SHORT_BYTES = 256 << 10
 """A shorter part counts as this long, because its request costs more time than its bytes."""
 
 
+_PLACE_BITS = 40
+
+
 class _Rates(NamedTuple):
     """Of one round. Parts are used in bursts, so that rate can exceed the link's. The rate of
     arrival can exceed this machine's while the window fills."""
@@ -58,8 +61,7 @@ class Turns:
         self.at_once = FEW
         self.is_starting = True
         """While this is true, ranges are short, so that rounds end soon."""
-        self.next_place: Callable[[], int] = itertools.count().__next__
-        """The place in the queue for one more part, which keeps it for all its requests."""
+        self._places = itertools.count()
         self._running = self._falls = 0
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
         self._rest_rounds = REST_ROUNDS_MIN
@@ -69,6 +71,12 @@ class Turns:
     def window(self) -> int:
         """How many parts may be begun and not yet used."""
         return self.at_once + SPARE_PARTS
+
+    def next_place(self, rank: int = 0) -> int:
+        """The place in the queue for one more part, which keeps it for all its requests. Parts of a
+        file with a lower `rank` go first, or a later file that keeps failing could take all
+        turns."""
+        return (rank << _PLACE_BITS) + next(self._places)
 
     @asynccontextmanager
     async def turn(self, place: int) -> AsyncIterator[Callable[[], bool]]:
