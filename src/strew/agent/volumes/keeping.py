@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+from collections import defaultdict
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import msgspec
@@ -54,6 +56,18 @@ LISTEN_AGAIN_S = 10.0
 _log = Logger(__name__)
 
 
+@dataclass(frozen=True, slots=True)
+class VolumeUse:
+    """How many pods of this machine have mounted a version, and how many wait for it."""
+
+    reference: str
+    """As the pods asked for it. It is the artifact's id where that is no longer known."""
+    artifact: str
+    """Empty while the reference is not resolved."""
+    mounted: int
+    waiting: int
+
+
 @dataclass(slots=True, eq=False)
 class _Version:
     """An artifact that volumes have taken, or wait for."""
@@ -95,6 +109,21 @@ class Volumes:
         """A mark of the latest call for each volume. An earlier call, whose driver may have been
         killed, must not take a version after the volume was released."""
         self._changing = asyncio.Lock()
+        self._asked: dict[str, tuple[Take, str]] = {}
+        self.on_change: Callable[[], None] = lambda: None
+        """Called when the result of `use` has changed."""
+
+    def use(self) -> list[VolumeUse]:
+        """What the pods of this machine have mounted or wait for, in order of the references."""
+        pods: defaultdict[tuple[str, str], tuple[set[str], set[str]]]
+        pods = defaultdict(lambda: (set(), set()))
+        for volume, artifact in self._taken.items():
+            reference = self._asked[volume][0].reference if volume in self._asked else artifact
+            pods[reference, artifact][0].add(self._versions[artifact].pods[volume])
+        for volume, (take, wanted) in self._asked.items():
+            if volume not in self._taken:
+                pods[take.reference, wanted][1].add(take.pod)
+        return [VolumeUse(*key, *map(len, pods[key])) for key in sorted(pods)]
 
     async def load(self) -> None:
         """Hold what volumes have taken before a restart. Raises DiskError if that is unreadable."""
@@ -126,6 +155,14 @@ class Volumes:
 
     async def carry_out(self, call: Call) -> Answer:
         """Each call may be repeated. Raises StrewError, also while a version is on its way."""
+        before = self.use()
+        try:
+            return await self._carry_out(call)
+        finally:
+            if self.use() != before:
+                self.on_change()
+
+    async def _carry_out(self, call: Call) -> Answer:
         match call:
             case Take():
                 return Answer(artifact=await self._take(call))
@@ -143,8 +180,11 @@ class Volumes:
             if take.volume in self._taken:
                 return self._taken[take.volume]
             mark = self._asking[take.volume] = object()
+            self._asked.setdefault(take.volume, (take, ""))
         try:
             record = await self._resolver.resolve(take)
+            if take.volume in self._asked:
+                self._asked[take.volume] = take, record.artifact
             version = await self._arrived(record)
             async with self._changing:
                 is_wanted = self._asking.get(take.volume) is mark
@@ -220,6 +260,7 @@ class Volumes:
     async def _release(self, volume: str) -> None:
         async with self._changing:
             self._asking.pop(volume, None)
+            self._asked.pop(volume, None)
             if (artifact := self._taken.get(volume)) is None:
                 return
             version = self._versions[artifact]
