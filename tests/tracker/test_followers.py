@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
@@ -12,8 +13,15 @@ from strew.discovery.gossip.protocol import Member, MemberState
 from strew.protocol.envelope import envelope_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.records import Forgetting
-from strew.protocol.releases import Deployment, Release
-from strew.tracker.view.followers import COMES_BACK_S, FILE, Followers
+from strew.protocol.releases import Deployment, Pods, Release
+from strew.tracker.view.followers import (
+    ASKS_AGAIN_S,
+    COMES_BACK_S,
+    FILE,
+    PODS_AWAY_S,
+    REPLACED_S,
+    Followers,
+)
 from tests.discovery.announce.makers import artifact_id, record
 from tests.tracker.members import member
 
@@ -405,3 +413,46 @@ async def test_those_that_left_first_lose_their_releases_if_there_are_too_many(
     for view in (followers, Followers(tmp_path, clock, steady=clock)):
         kept = [(m.deployment.layout, len(m.deployment.releases)) for m in view.away()]
         assert kept == [("releases", 0), ("releases", 10), ("releases", 10)]
+
+
+def with_pods(number: int, mounted: int = 1, waiting: int = 0, **fields: Any) -> NodeRecord:
+    """The announce of a machine whose pods use the artifact of its number."""
+    pods = Pods(artifact=artifact_id(number), mounted=mounted, waiting=waiting)
+    return replace(record(number, seen=1, **fields), deployment=Deployment(volumes=(pods,)))
+
+
+@pytest.mark.parametrize("kind", ["follower", "ephemeral", "only pods"])
+async def test_the_pods_of_an_absent_machine_count_for_a_while(tmp_path: Path, kind: str) -> None:
+    clock = Clock()
+    followers = Followers(tmp_path, clock, steady=clock)
+    node = with_pods(1, follows=() if kind == "only pods" else ("app:*",))
+    ephemeral = {node.peer.id} if kind == "ephemeral" else set()
+    followers.set_ephemeral(ephemeral)
+    followers.on_announce(node)
+    followers.on_leave(node.peer.id, clock.now)
+    await followers.keep(last=True)
+    clock.now += 10 * PODS_AWAY_S
+    followers = Followers(tmp_path, clock, steady=clock)
+    followers.set_ephemeral(ephemeral)
+    clock.now += PODS_AWAY_S - 1.0
+    assert followers.used_by_pods() == {artifact_id(1)}
+    assert followers.away_count() == (kind == "follower")
+    clock.now += 1.0
+    assert not followers.used_by_pods()
+    assert len(followers.away()) == (kind == "follower")
+
+
+@pytest.mark.parametrize(
+    ("waiting", "seen", "for_s"), [(0, 1, REPLACED_S), (1, 1, ASKS_AGAIN_S), (0, 0, ASKS_AGAIN_S)]
+)
+def test_a_version_counts_until_the_next_pod_can_have_asked(
+    waiting: int, seen: int, for_s: float
+) -> None:
+    clock = Clock()
+    followers = Followers(None, clock, steady=clock)
+    followers.on_announce(with_pods(1, 1 - waiting, waiting))
+    followers.on_announce(record(1, seen=seen))
+    clock.now += for_s - 1.0
+    assert followers.used_by_pods() == {artifact_id(1)}
+    clock.now += 1.0
+    assert not followers.used_by_pods()

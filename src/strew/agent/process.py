@@ -25,6 +25,7 @@ from strew import clocks
 from strew.agent.artifacts.cached import CachedSwarms
 from strew.agent.artifacts.deleting import Deleter, NameHolds
 from strew.agent.artifacts.feeding import Feeds
+from strew.agent.artifacts.pod_use import OwnPods, PodsOfFleet
 from strew.agent.artifacts.repairs import Repairs
 from strew.agent.artifacts.reports import Reports
 from strew.agent.artifacts.retention import Retention
@@ -352,6 +353,10 @@ class Process:
         self.follower: Follower | None = None
         if into is not None:
             self.follower = self._follower_into(into, versions)
+        if (tracker := self.tracker) is not None:
+            versions.pods = PodsOfFleet(
+                versions, driver, tracker.fleet, tracker.clock, self.clients, self._other_trackers
+            )
         self._folder: FollowedFolder = self.follower or NoFolder()
         named = NameHolds(self.names, versions, self._folder)
         has_releases = settings.layout == "releases"
@@ -398,6 +403,10 @@ class Process:
             self.prefetches,
             self.protection,
         )
+
+    def _other_trackers(self) -> list[Address]:
+        """The trackers that this one has joined, and those that the fleet has recorded."""
+        return [*self.settings.join, *issuers_in(self.names, self.identity.node)]
 
     def _connect_links(
         self, trackers: tuple[Address, ...], rates: Rates, *, announces: bool
@@ -533,6 +542,8 @@ class Process:
         hooks = Hooks(settings, self.driver, self.metrics, store.notes)
         if settings.follow:
             self.tell(DeploymentChanged(hooks.deployment))
+        versions.pods = self._pods = OwnPods(versions, hooks.report_volumes)
+        self.metrics.pods = lambda: self._pods.counts
         places: Places = FlatPlaces(into)
         activator = None
         if settings.layout == "releases":
@@ -995,6 +1006,8 @@ class Process:
                 self.follower,
             )
             await volumes.load()
+            volumes.on_change = lambda: self._pods.update(volumes.use())
+            volumes.on_change()
             self.driver.keep("volumes", volumes.run)
 
     async def _load_readers(self) -> None:

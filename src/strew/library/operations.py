@@ -18,6 +18,7 @@ from typing import Unpack
 from strew.client.access import Access
 from strew.client.connection import Deadline, Found, Reached, connected
 from strew.client.fleet.status import reference_in, transfer_status
+from strew.client.fleet.volumes import ask_for_pods, warn_of_pods
 from strew.client.get.arrival import arrival, published
 from strew.client.get.get import Get, Wording, getting_patiently
 from strew.client.naming import own_signatory, withdraw
@@ -447,7 +448,7 @@ def remove(
 ) -> Operation[Published]:
     """Remove a version, and delete its files on all machines, as `strew rm` does.
 
-    Files stay if another version has them too.
+    Files stay if another version has them too. If pods use the version, a warning is logged.
 
     Args:
         ref: NAME:TAG of the version.
@@ -468,13 +469,18 @@ def remove(
     ref, settings = name_meant(ref, settings_of(options))
     name = parse_name(ref)
 
-    async def ask() -> Published:
+    async def ask(out: Reporter) -> Published:
         async with connected(settings) as client:
             present = await client.resolve(name)
+            pods = await ask_for_pods(client, out)
             await withdraw(client, present, settings, own_signatory(settings))
+        warn_of_pods(present, pods, out)
         return _published(present)
 
-    return Operation(lambda _out, limit: patiently(ask, settings.at, limit), None, timeout)
+    async def work(out: Reporter, limit: Deadline) -> Published:
+        return await patiently(partial(ask, out), settings.at, limit)
+
+    return Operation(work, None, timeout)
 
 
 def _published(record: Publication) -> Published:

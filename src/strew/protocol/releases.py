@@ -20,12 +20,14 @@ from typing import Annotated, Literal
 import msgspec
 from blake3 import blake3
 
+from strew.content.digest import ArtifactId
 from strew.protocol.messages import Event, PeerId
 from strew.protocol.publication import (
     ArtifactText,
     Count,
     Publication,
     ReasonText,
+    ReferenceText,
     is_withdrawn,
     rank,
 )
@@ -43,6 +45,9 @@ RELEASES_MAX = 256
 
 REPLACED_MAX = 16
 """Maximum number of late results that a node reports (Deployment.replaced), and of failures."""
+
+VOLUMES_MAX = 256
+"""Maximum number of versions whose pods a node reports. A kubelet runs 110 pods by default."""
 
 LABEL_PATTERN = r"^[a-z][a-z0-9_-]*=[a-z][a-z0-9_-]*\Z"
 
@@ -86,6 +91,18 @@ class Deleted(msgspec.Struct, frozen=True, kw_only=True):
     up_to: Count
 
 
+class Pods(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+    """How many pods have mounted a version as a volume, and how many wait for it.
+
+    `reference` is the name that they asked for, whose tag may have moved since. It is None if they
+    gave an id or no valid name. `artifact` is None if the node has not found what they ask for."""
+
+    reference: ReferenceText | None = None
+    artifact: ArtifactText | None = None
+    mounted: Count
+    waiting: Count
+
+
 class Deployment(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """How a node installs versions, and which are active there. Release 0.1.0 does not report it:
     it always installs at once.
@@ -95,7 +112,9 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     `failures` are the last versions whose hook has failed and has not succeeded since, active or
     not. They are kept apart from `replaced`, where a few of them would outvote the machines on
-    which the version has succeeded."""
+    which the version has succeeded.
+
+    `volumes` are the versions that the pods of its machine use."""
 
     layout: Annotated[str, msgspec.Meta(max_length=32)] = "flat"
     labels: Annotated[tuple[LabelText, ...], msgspec.Meta(max_length=LABELS_MAX)] = ()
@@ -103,6 +122,7 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     deleted: Annotated[tuple[Deleted, ...], msgspec.Meta(max_length=RELEASES_MAX)] = ()
     replaced: Annotated[tuple[Release, ...], msgspec.Meta(max_length=REPLACED_MAX)] = ()
     failures: Annotated[tuple[Release, ...], msgspec.Meta(max_length=REPLACED_MAX)] = ()
+    volumes: Annotated[tuple[Pods, ...], msgspec.Meta(max_length=VOLUMES_MAX)] = ()
 
     @property
     def wave(self) -> str:
@@ -125,6 +145,16 @@ class DeploymentChanged(Event, frozen=True, gc=False):
 
     deployment: Deployment
     urgent: bool = False
+
+
+def artifacts_of(volumes: Iterable[Pods]) -> set[ArtifactId]:
+    """The artifacts that these pods have mounted or wait for."""
+    return {pods.artifact for pods in volumes if pods.artifact is not None}
+
+
+def urgency_of(pods: Pods) -> tuple[bool, str, str]:
+    """Sort key: the versions with waiting pods first, then by name."""
+    return not pods.waiting, pods.reference or "", pods.artifact or ""
 
 
 def reworded(reason: str) -> str:

@@ -431,6 +431,8 @@ class Retention:
             for name, artifact in await in_thread(self._in_use):
                 self._versions.succeeded(name, artifact)
             await self._versions.update(names)
+            self._versions.look_for_pods()
+            await self._versions.update(names)
             await self._versions.remember(names, {stored.artifact for stored in listed})
             kept = self._versions.known() - self._versions.surplus()
         marked = []

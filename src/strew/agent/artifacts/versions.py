@@ -10,6 +10,7 @@ that were in use successfully. Whatever the settings are, these versions are kep
         version was ever activated or `keep` is 2 or more
     those that undoing the rollout of an activated version needs, until that has proved itself
     the last one whose hook succeeded, or that was installed where no hook is set
+    each that a pod has mounted or waits for (strew.agent.artifacts.pod_use)
 
 A version that is published or activated again counts as newest. Each NAME is judged by itself.
 Files that several NAMEs share are *surplus* if none of them keeps these, and *unwanted* in the
@@ -25,7 +26,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from operator import itemgetter
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -59,6 +60,24 @@ class Version(msgspec.Struct, frozen=True, array_like=True, order=True, omit_def
     is_good: bool = False
 
 
+class Outdated(NamedTuple):
+    """A version of a NAME that is too old, unless pods use it."""
+
+    name: str
+    artifact: ArtifactId
+    published_s: float
+
+
+class PodUse(Protocol):
+    """Knows which versions pods use. It calls `Versions.on_use_changed` if it learns more."""
+
+    def may_use(self, version: Outdated) -> bool:
+        """Whether a version has to be spared for pods."""
+
+    def look_at(self, outdated: Collection[Outdated]) -> None:
+        """Find out which of these versions pods use, at once or soon. No other is outdated."""
+
+
 class _Verdict(NamedTuple):
     """Says which versions of one NAME are kept, and which are too old."""
 
@@ -66,6 +85,13 @@ class _Verdict(NamedTuple):
     old: set[ArtifactId]
     judged: Collection[tuple[str, int]] = ()
     """The reference and the version of each record that it rests on."""
+    outdated: Collection[Outdated] = ()
+    """The versions that are too old, and those that are kept only for pods."""
+
+    def without_pods(self) -> _Verdict:
+        """The same verdict if no pod used any version."""
+        outdated = {version.artifact for version in self.outdated}
+        return _Verdict(self.kept - outdated, outdated)
 
 
 class _Tally:
@@ -117,7 +143,9 @@ class Versions:
         for name, versions in self._by_name.items():
             self._good[name] = {version.artifact for version in versions if version.is_good}
         self.on_success: Callable[[], None] = lambda: None
-        """Called when a version is first known to be good: an earlier one may be surplus now."""
+        """Called when a version is first known to be good, or pods use other versions than before:
+        an earlier one may be surplus now."""
+        self.pods: PodUse | None = None
         self._updating = asyncio.Lock()
         self._revision: int | None = None
         """The revision of the names at the last `update`."""
@@ -127,8 +155,10 @@ class Versions:
         """NAMEs to judge."""
         self._verdicts: dict[str, _Verdict] = {}
         self._of_all, self._of_followed = _Tally(), _Tally()
+        self._to_install = _Tally()
+        """Of the followed NAMEs, without regard to pods."""
         self._old_up_to: dict[str, int] = {}
-        """By NAME, the highest version that is too old."""
+        """By NAME, the highest version that is outdated."""
 
     @property
     def is_limited(self) -> bool:
@@ -141,7 +171,7 @@ class Versions:
         if rules != (self._keep, self._keep_for_s, self._followed):
             self._keep, self._keep_for_s, self._followed = rules
             self._revision = None
-            self._of_all, self._of_followed = _Tally(), _Tally()
+            self._of_all, self._of_followed, self._to_install = _Tally(), _Tally(), _Tally()
             for results in (self._due, self._verdicts, self._old_up_to):
                 results.clear()
 
@@ -171,8 +201,9 @@ class Versions:
         return self._of_all.only_old()
 
     def unwanted(self) -> set[ArtifactId]:
-        """All unwanted artifacts."""
-        return self._of_followed.only_old()
+        """The artifacts that are not to be installed: all unwanted ones, and those that only pods
+        keep. A volume gets these by itself, so the folder would have a second copy."""
+        return self._to_install.only_old()
 
     def old(self) -> list[ArtifactId]:
         """The artifacts that at least one of their NAMEs no longer keeps."""
@@ -194,6 +225,26 @@ class Versions:
             good.add(artifact)
             self._due.add(name)
             self.on_success()
+
+    def look_for_pods(self) -> None:
+        """Have the outdated versions compared with what pods use. The next `update` applies it."""
+        if self.pods is not None:
+            self.pods.look_at([v for verdict in self._verdicts.values() for v in verdict.outdated])
+            self._note_use()
+
+    def on_use_changed(self) -> None:
+        """More is known of what pods use."""
+        self._note_use()
+        self.on_success()
+
+    def _note_use(self) -> None:
+        """Find the NAMEs that spare other versions than pods use."""
+        for name, verdict in self._verdicts.items():
+            if self._unused(verdict.outdated) != verdict.old:
+                self._due.add(name)
+
+    def _unused(self, outdated: Collection[Outdated]) -> set[ArtifactId]:
+        return {v.artifact for v in outdated if self.pods is None or not self.pods.may_use(v)}
 
     # --- which are kept --------------------------------------------------------------------------
 
@@ -240,16 +291,22 @@ class Versions:
                 kept.add(version.artifact)
             newer_s = named_s(version.published_s, version.version, now_s)
         judged = {(record.reference, record.version) for record in present}
-        verdict = _Verdict(kept, {version.artifact for version in versions} - kept, judged)
+        outdated = [
+            Outdated(name, v.artifact, v.published_s) for v in versions if v.artifact not in kept
+        ]
+        old = self._unused(outdated)
+        kept.update(version.artifact for version in outdated if version.artifact not in old)
+        verdict = _Verdict(kept, old, judged, outdated)
         self._old_up_to.pop(name, None)
-        if verdict.old:
-            self._old_up_to[name] = max(v.version for v in versions if v.artifact in verdict.old)
+        if (plain := verdict.without_pods()).old:
+            self._old_up_to[name] = max(v.version for v in versions if v.artifact in plain.old)
         before = self._verdicts.pop(name, _Verdict(set(), set()))
         if versions:
             self._verdicts[name] = verdict
         self._of_all.exchange(before, verdict)
         if follows(self._followed, f"{name}:{CURRENT}"):
             self._of_followed.exchange(before, verdict)
+            self._to_install.exchange(before.without_pods(), plain)
 
     def _for_rollbacks(
         self, name: str, names: NameIndex, *, is_activated: bool

@@ -52,6 +52,7 @@ from strew.protocol.releases import (
     Deleted,
     Deployment,
     DeploymentChanged,
+    Pods,
     Release,
     ReleaseState,
     reworded,
@@ -385,6 +386,13 @@ class Hooks:
         """Report the versions that this machine's settings do not keep."""
         if deleted != self.deployment.deleted:
             self.deployment = msgspec.structs.replace(self.deployment, deleted=deleted)
+            self._driver.tell(DeploymentChanged(self.deployment))
+            self._hurry()
+
+    def report_volumes(self, volumes: tuple[Pods, ...]) -> None:
+        """Report the versions that the pods of this machine use."""
+        if volumes != self.deployment.volumes:
+            self.deployment = msgspec.structs.replace(self.deployment, volumes=volumes)
             self._driver.tell(DeploymentChanged(self.deployment))
             self._hurry()
 

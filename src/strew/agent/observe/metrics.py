@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Never, get_args
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
@@ -25,7 +25,7 @@ from strew import __version__
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.observe.image_pulls import ImagePulls
-from strew.agent.observe.release_metrics import ActiveVersions
+from strew.agent.observe.release_metrics import ActiveVersions, MountedVersions
 from strew.agent.observe.sampling import Sampler
 from strew.content.digest import ArtifactId
 from strew.discovery.gossip.protocol import Message
@@ -37,7 +37,7 @@ from strew.net.limits import Buckets
 from strew.net.port import Port
 from strew.net.sealing import DatagramFault
 from strew.protocol.messages import Ban, Banned
-from strew.protocol.releases import Release
+from strew.protocol.releases import Pods, Release
 from strew.security.trust.policy import RefusalKind
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
@@ -140,6 +140,9 @@ class AgentMetrics:
         self.installed: Callable[[], Iterable[Release]] = tuple
         """Gives the version in each place of a node that follows names."""
         registry.register(ActiveVersions(lambda: self.installed()))
+        self.pods: Callable[[], Sequence[Pods]] = tuple
+        """Gives the pods of a node's machine, by version."""
+        registry.register(MountedVersions(lambda: self.pods()))
         ProcessCollector(registry=registry)
 
     def _transfers(self, registry: CollectorRegistry) -> None:

@@ -16,10 +16,12 @@ from strew.agent.driver import Driver
 from strew.api.formats.releases import ReleaseWave, is_stopped, waves_of
 from strew.api.formats.rows import AlikeRows, NameRecords, alike_rows_of, records_by_name
 from strew.api.formats.values import NodeReport
+from strew.api.formats.volumes import pods_of
 from strew.api.handlers.fleet import may_read_all_tags
+from strew.api.server.gate import limit_of_caller
 from strew.api.server.turns import Turns
 from strew.protocol.publication import Publication
-from strew.protocol.releases import Release
+from strew.protocol.releases import VOLUMES_MAX, Pods, Release
 from strew.telemetry.steps import Steps
 
 NAMES_MAX: Final = 256
@@ -57,6 +59,31 @@ class ActiveVersions(Collector):
             if may_read_all_tags(release.name):
                 active.add_metric([release.name, release.tag, release.artifact], 1)
         yield active
+
+
+class MountedVersions(Collector):
+    """The pods of this machine; `counts` gives them by version, the most urgent first."""
+
+    def __init__(self, counts: Callable[[], Sequence[Pods]]) -> None:
+        self._counts = counts
+
+    def collect(self) -> Iterator[Metric]:
+        """The present numbers."""
+        about = "Pods of this machine that have mounted a version or wait for it"
+        yield _pods_metric("strew_volume_pods", about, self._counts())
+
+
+def _pods_metric(metric: str, about: str, counts: Sequence[Pods]) -> Metric:
+    """Two samples for each of the first VOLUMES_MAX versions, if the caller may read it."""
+    family = GaugeMetricFamily(metric, about, labels=["name", "version", "artifact", "state"])
+    limit = limit_of_caller()
+    for pods in counts[:VOLUMES_MAX]:
+        name, _, tag = (pods.reference or "").rpartition(":")
+        artifact = pods.artifact or ""
+        if may_read_all_tags(name) if name else limit is None or limit.has_artifact(artifact):
+            family.add_metric([name, tag, artifact, "mounted"], pods.mounted)
+            family.add_metric([name, tag, artifact, "waiting"], pods.waiting)
+    return family
 
 
 class NameCounts(NamedTuple):
@@ -106,6 +133,7 @@ class FleetReleases(Collector):
         self._names = names
         self._machines = machines
         self._counts: list[NameCounts] = []
+        self._pods: list[Pods] = []
         self._counting: asyncio.Task[None] | None = None
         self._due_s = 0.0
 
@@ -121,6 +149,7 @@ class FleetReleases(Collector):
         machines = await self._machines()
         began_s = clocks.monotonic_s()
         self._counts = await Turns().take(counts_of(self._names(), machines))
+        self._pods = [version.total for version in pods_of(machines)]
         spent_s = clocks.monotonic_s() - began_s
         self._due_s = began_s + spent_s / COUNTING_SHARE if spent_s > CHEAP_S else 0.0
 
@@ -149,6 +178,8 @@ class FleetReleases(Collector):
                 machines.add_metric([counts.name, state], count)
             stopped.add_metric([counts.name], counts.is_stopped)
         yield from (info, machines, stopped)
+        about = "Pods of all machines that have mounted a version or wait for it"
+        yield _pods_metric("strew_tracker_volume_pods", about, self._pods)
 
 
 def _version(release: Release) -> int:

@@ -80,16 +80,16 @@ class Fleet(Protocol):
         asked."""
 
     async def followers_of_names(self, clients: Clients | None) -> list[NodeReport]:
-        """The machines that have rows: those that follow names, here or away, each with its last
-        report. With `clients`, those that do not announce it are asked."""
+        """The machines that have rows: those that follow names or have pods, here or away, each
+        with its last report. With `clients`, those that do not announce it are asked."""
 
     async def ask_reasons(self, artifact: ArtifactId, clients: Clients) -> bool:
         """Ask some members that have failed with a container image why, for the next report.
         Returns whether there were any that had not been asked."""
 
     def away(self, *, returning: bool = False) -> list[NodeReport]:
-        """The machines that follow names and are away. With `returning`, also those that have not
-        reconnected to a tracker that has just started."""
+        """The machines that follow names or had pods, and are away. With `returning`, also those
+        that have not reconnected to a tracker that has just started."""
 
     def returning_s(self, reference: str) -> float:
         """For how long followers of a name may still reconnect to a tracker that has just

@@ -6,6 +6,7 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from strew.api.client.client import NodeClient
+from strew.api.formats.volumes import FleetPods
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ClientFlags,
@@ -17,6 +18,7 @@ from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.client.connection import connected
 from strew.client.fleet.status import names_of_image
+from strew.client.fleet.volumes import ask_for_pods, volume_facts, warn_of_pods
 from strew.client.fleet.waiting import for_restart
 from strew.client.machine.key_lookup import key_unless_token
 from strew.client.naming import own_signatory, withdraw
@@ -36,7 +38,8 @@ app = command_app(
     "rm",
     "Unpublish versions, and delete their files on all machines.\n\n"
     "Files stay if another version has the same artifact, or if they were edited. Machines that "
-    "are offline follow when they return. A removed version can be published again.",
+    "are offline follow when they return. A removed version can be published again. If pods use "
+    "a version, the command warns and still removes it; running pods keep their files.",
 )
 
 
@@ -62,6 +65,8 @@ async def rm(
     signatory = own_signatory(settings)
     withdrawals: list[Publication] = []
     failures: list[StrewError] = []
+    pods: list[FleetPods] | None = None
+    affected: list[FleetPods] = []
     async with interruptible(), connected(settings, waits=for_restart(out)) as process:
         for image in images:
             try:
@@ -73,12 +78,15 @@ async def rm(
         for name in wanted:  # which grows by the other names of images
             try:
                 present = await _present(process, name, again=signatory is not None)
+                if pods is None:  # first: a limited token cannot read an artifact without a name
+                    pods = await ask_for_pods(process, out)
                 withdrawals.append(await withdraw(process, present, settings, signatory))
             except StrewError as error:
                 failures.append(error)
                 continue
             out.event("taken-back", reference=str(name), artifact=present.artifact)
             out.line(str(name))
+            affected += warn_of_pods(present, pods, out)
             try:
                 others = await _other_names(process, present)
             except StrewError as error:
@@ -97,7 +105,8 @@ async def rm(
     out.result(
         names=[
             {"reference": record.reference, "artifact": record.artifact} for record in withdrawals
-        ]
+        ],
+        **volume_facts(affected),
     )
     return 0
 

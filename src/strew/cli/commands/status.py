@@ -34,6 +34,7 @@ from strew.cli.views.transfer import (
     urgent_first,
     word_of,
 )
+from strew.cli.views.volumes import volume_lines
 from strew.client.connection import connected
 from strew.client.fleet.addresses import address_of, name_of
 from strew.client.fleet.sites import Site, limit_lines, sites_of
@@ -54,7 +55,7 @@ app = command_app(
     "status",
     "Show the progress of each node for an artifact; slow nodes are last, with the cause. "
     "Without an artifact, list the releases, failures first, the nodes, what ends within "
-    "30 days, and the transfers.",
+    "30 days, the versions that pods use, and the transfers.",
 )
 
 WATCH_EVERY_S = 1.0
@@ -142,6 +143,7 @@ def _overview(fleet: FleetStatus) -> list[str]:
     lines += _not_sharing(fleet.nodes)
     lines += _in_clear(fleet)
     lines += _identities(fleet) + _lifetimes(fleet)
+    lines += volume_lines(fleet.pods)
     if sites := sites_of(nodes):
         lines += ["", *_sites(sites), *limit_lines(sites)]
     if fleet.transfers:

@@ -12,6 +12,7 @@ from strew.api.formats.lifetimes import LifetimesReport
 from strew.api.formats.releases import ReleaseReport
 from strew.api.formats.rows import ReleaseRow
 from strew.api.formats.values import NodeReport, StateReport, SwarmNode, SwarmReport
+from strew.api.formats.volumes import FleetPods, pods_of
 from strew.client.connection import Found, connected, resolve
 from strew.client.fleet.addresses import with_addresses
 from strew.client.fleet.away import away_facts, away_from
@@ -24,6 +25,7 @@ from strew.client.fleet.of_name import (
     with_failed_hooks,
 )
 from strew.client.fleet.sites import ASKED_MAX, Site, ask_for_sites, sites_of, with_sites
+from strew.client.fleet.volumes import volume_facts
 from strew.content.image import Image, parse_image
 from strew.content.reference import Link, Name, Reference, parse_name, parse_reference
 from strew.discovery.announce.patterns import name_of
@@ -84,6 +86,7 @@ class FleetStatus(msgspec.Struct, frozen=True):
     nodes_in_clear: list[NodeReport] = []
     silent: list[NodeReport] = []
     """The members of a locked fleet that gossip, but neither announce here nor answer."""
+    pods: list[FleetPods] = []
 
     @property
     def lifetimes(self) -> LifetimesReport:
@@ -105,6 +108,7 @@ class FleetStatus(msgspec.Struct, frozen=True):
             "expiries": msgspec.to_builtins(list(self.lifetimes.expiries)),
             "quotas": msgspec.to_builtins(list(self.lifetimes.quotas)),
             "silent_nodes": [node.id for node in self.silent],
+            **volume_facts(self.pods),
         }
 
 
@@ -265,8 +269,9 @@ async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
     with suppress(NotFoundError, ProtocolError, UsageError, DeniedError):
         protection = await client.state()
     silent: set[PeerId] = set()
-    if protection is not None and not trackerless and (asked := await _asked(client, nodes)):
-        nodes = [replace(node, machine=node.machine or asked.get(node.id)) for node in nodes]
+    asked = await _asked(client, nodes) if protection is not None and not trackerless else {}
+    if protection is not None and asked:
+        nodes = [replace(n, machine=n.machine or asked.get(n.id, n).machine) for n in nodes]
         if protection.state == "locked":
             silent = {n.id for n in nodes if n.id in asked and not (n.machine or n.lease_s)}
     nodes = with_addresses(nodes, client.address, away)
@@ -276,15 +281,17 @@ async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
     else:
         in_clear = [node for node in nodes if node.machine and node.machine.plain_payload]
     unheard = [node for node in nodes if node.id in silent]
-    return FleetStatus(nodes, away, transfers, releases, protection, in_clear, unheard)
+    reports = (replace(n, deployment=asked[n.id].deployment) if n.id in asked else n for n in nodes)
+    pods = pods_of([*away, *reports])
+    return FleetStatus(nodes, away, transfers, releases, protection, in_clear, unheard, pods)
 
 
-async def _asked(client: NodeClient, nodes: list[NodeReport]) -> dict[PeerId, MachineFacts | None]:
-    """Have the process ask the nodes that do not announce to it for the facts of their machines,
-    which gossip does not carry. Returns those of all nodes, or none if they were not asked."""
+async def _asked(client: NodeClient, nodes: list[NodeReport]) -> dict[PeerId, NodeReport]:
+    """Have the process ask the nodes that do not announce to it for their machines and pods,
+    which gossip does not carry. Returns all reports, or none if the nodes were not asked."""
     if len(nodes) <= ASKED_MAX and _lack_sites(nodes):
         with suppress(StrewError):  # a token that may not ask
-            return {node.id: node.machine for node in await client.nodes(deployments=True)}
+            return {node.id: node for node in await client.nodes(deployments=True)}
     return {}
 
 

@@ -151,6 +151,8 @@ class Limit(msgspec.Struct, frozen=True):
             names = (f"{value['name']}:{value['tag']}",)
         elif "up_to" in value:  # strew.protocol.releases.Deleted
             names = (f"{value['name']}:{CURRENT}",)
+        elif "mounted" in value and not has_artifact(value.get("artifact", "")):
+            return _GONE  # strew.protocol.releases.Pods, which have asked for an id
         if names and not any(map(self._has_text, names)):
             return _GONE
         return self._cut_fields(value, has_artifact)

@@ -8,7 +8,7 @@ gossip only if it has no lease, or is silent about a publication.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from itertools import starmap
 from typing import Final, NamedTuple, Protocol
 
@@ -243,19 +243,23 @@ class FleetView:
         member = self.member(peer)
         return self._with_site(self._member_report(member, self._clock())) if member else None
 
-    async def deployments(self, clients: Clients) -> list[NodeReport]:
+    async def deployments(
+        self, clients: Clients, *, known: Container[PeerId] = ()
+    ) -> list[NodeReport]:
+        """As Fleet.deployments. The nodes that are `known` are not asked."""
         nodes: dict[PeerId, NodeReport] = {}
         pace = LoopTurns()
         for node in self.nodes():
             nodes[node.id] = node
             await pace.step()
         self.update_followers()
-        unheard = [node for node in nodes.values() if self._must_be_asked(node.id)]
+        unheard = [n for n in nodes.values() if n.id not in known and self.is_unheard(n.id)]
         answers = await with_snapshots(unheard, clients, self._silent_s)
         for node, _ in answers:
             nodes[node.id] = node
             if node.deployment is not None:
                 self._deployments[node.id] = msgspec.structs.replace(node.deployment, releases=())
+            if node.deployment is not None or node.machine is not None:  # else it has not answered
                 self.followers.set_deployment(node.id, node.deployment)
             if node.machine is not None:
                 self.followers.set_host_name(node.id, node.machine.name)
@@ -266,7 +270,11 @@ class FleetView:
             await pace.step()
         return list(map(self._with_site, nodes.values()))
 
-    def _must_be_asked(self, peer: PeerId) -> bool:
+    def has_unheard(self) -> bool:
+        """Whether any living member `is_unheard`."""
+        return any(self.is_unheard(member.id) for member in self.members())
+
+    def is_unheard(self, peer: PeerId) -> bool:
         """Whether no announce says what a node runs now. One that has missed its announce, and
         lives by gossip, may have moved to another tracker: its lease here goes on."""
         record = self._state.node(peer)
@@ -276,7 +284,8 @@ class FleetView:
 
     async def followers_of_names(self, clients: Clients | None) -> list[NodeReport]:
         living = await self.deployments(clients) if clients is not None else self.nodes()
-        found = {node.id: self.followers.completed(node) for node in living if node.follows}
+        completed = map(self.followers.completed, living)
+        found = {node.id: node for node in completed if node.follows or node.deployment}
         # a machine may have left while others were asked
         found |= {node.id: node for node in self.away(returning=True)}
         return list(found.values())

@@ -1,10 +1,13 @@
-"""The machines that follow names: those that are here, and those that are away.
+"""The machines that follow names or have pods with volumes, here or away.
 
 Which machines should have a version is answered from here for all commands, the dashboard and the
 metrics. A machine is here while it announces to a tracker or is a living member by gossip. After
 that it is away, until it returns, is evicted or forgotten (strew.protocol.forgotten), or has been
 away for the time of the setting `away-for`. All are saved, so that a restart forgets nobody. An
 ephemeral machine is never away: it is not expected back.
+
+The pods of a machine that is away count for PODS_AWAY_S. A machine that follows no name, or is
+ephemeral, is remembered only for its pods, and no longer than they count.
 
 After a restart of a tracker its nodes announce within half a minute. Until they do, or gossip knows
 them, they are neither here nor away, and clients that wait for all followers must know that. Nobody
@@ -21,15 +24,17 @@ import msgspec
 
 from strew import clocks
 from strew.api.formats.values import NodeReport
+from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follower_of, follows
 from strew.discovery.announce.protocol import MachineFacts
 from strew.discovery.announce.records import NodeRecord
 from strew.discovery.gossip.protocol import Member
+from strew.limits.bounded import BoundedMap
 from strew.protocol.forgotten import is_forgotten
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.records import Forgetting
-from strew.protocol.releases import Deployment
+from strew.protocol.releases import Deployment, Pods, artifacts_of
 from strew.store.system.saved import NeededFile
 from strew.tasks import in_thread
 
@@ -55,6 +60,21 @@ RELEASES_KEPT_MAX: Final = 50_000
 forgotten first for machines that are here and will report it again, then for those that left
 first."""
 
+PODS_AWAY_S: Final = 900.0
+"""How long the pods of a machine that is away still count. Kubernetes replaces them after about six
+minutes, and the new pods need their versions. Higher: a dead machine keeps versions for longer."""
+
+REPLACED_S: Final = 15.0
+"""How long a version counts as used after a machine's last pod with it: another pod may replace
+that one. Higher: the version is removed later."""
+
+ASKS_AGAIN_S: Final = 150.0
+"""The same if a pod has waited for the version, or the node has just started. A node forgets its
+waiting pods when it restarts, and the kubelet pauses for up to two minutes between its calls."""
+
+JUST_USED_MAX: Final = 10_000
+"""Versions that count for REPLACED_S or ASKS_AGAIN_S: as many as a tracker has artifacts."""
+
 FORGET_AFTER_S: Final = 3600.0
 """No machine is forgotten in the first hour of a process: the clock may have been wrong at boot."""
 
@@ -76,6 +96,11 @@ class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
     deployment: Deployment | None = None
     incarnation: int = 0
     outlived: int = 0
+
+    @property
+    def volumes(self) -> tuple[Pods, ...]:
+        """The versions that its pods use."""
+        return self.deployment.volumes if self.deployment is not None else ()
 
 
 Saved = dict[PeerId, KnownFollower | tuple[str, ...]]
@@ -120,6 +145,8 @@ class Followers:
         """Members that are known to have left or died, as long as gossip remembers them."""
         self._returning: dict[PeerId, KnownFollower] = {}
         """Machines that were here before this process was started, and may still come back."""
+        self._just_used: BoundedMap[ArtifactId, float] = BoundedMap(JUST_USED_MAX)
+        """Until when the versions count that machines have ceased to report."""
         self._changes = 0
         """Counts the changes of machines that are here or away."""
         self._saved_changes = 0
@@ -147,7 +174,7 @@ class Followers:
         peer, machine = record.peer, record.machine
         is_known = peer.id in self._announcing or any(peer.id in known for known in self._known())
         self._lost |= record.seen > 0 and not is_known
-        if record.follows and peer.id not in self._announcing:
+        if peer.id not in self._announcing:
             self._came.add(peer.id)
         self._announcing.add(peer.id)
         if peer.id in self._replaced:  # two machines behind one NAT
@@ -155,7 +182,8 @@ class Followers:
             self._changed()
         name = machine.name if machine is not None else ""
         follower = KnownFollower(peer.host, peer.port, record.follows, peer.zone, name)
-        self._set_here(peer.id, _with_deployment(follower, record.deployment))
+        follower = _with_deployment(follower, record.deployment)
+        self._set_here(peer.id, follower, has_started=not record.seen)
         self._is_first &= not record.follows
 
     def on_leave(self, peer: PeerId, heard_s: float) -> None:
@@ -203,10 +231,12 @@ class Followers:
         if follower is not None and name:
             self._set_here(peer, msgspec.structs.replace(follower, name=name))
 
-    def set_deployment(self, peer: PeerId, deployment: Deployment) -> None:
+    def set_deployment(self, peer: PeerId, deployment: Deployment | None) -> None:
         """A member was asked what is installed on it, which gossip does not carry, or a node has
         reported that as it left."""
-        follower = self._here.get(peer)
+        follower, member = self._here.get(peer), self._members.get(peer)
+        if follower is None and member is not None and not member.follows:
+            follower = KnownFollower(member.host, member.port, (), member.zone)
         if follower is not None:
             self._set_here(peer, _with_deployment(follower, deployment))
 
@@ -229,8 +259,10 @@ class Followers:
     def set_ephemeral(self, peers: Container[str]) -> None:
         """Set the ids of the ephemeral machines, and drop those of them that are away."""
         self.ephemeral = peers
-        for peer in [peer for peer in self._away if peer in peers]:
+        for peer in [peer for peer in self._away if peer in peers and self._away[peer].follows]:
+            follower = self._away[peer]
             self._remove(peer, self._away)
+            self._remember_pods(peer, follower)
 
     def drop_forgotten(self, names: NameIndex) -> None:
         """Drop the machines that are not here, and were forgotten since they came last."""
@@ -283,12 +315,17 @@ class Followers:
         follower = KnownFollower(member.host, member.port, member.follows, member.zone, name)
         self._set_here(member.id, _with_deployment(follower, deployment))
 
-    def _set_here(self, peer: PeerId, follower: KnownFollower) -> None:
+    def _set_here(
+        self, peer: PeerId, follower: KnownFollower, *, has_started: bool = False
+    ) -> None:
         last = self._follower(peer) or follower
         self._returning.pop(peer, None)
-        if not follower.follows:
+        if last.volumes != follower.volumes:
+            self._note_ended(last.volumes, follower.volumes, has_started=has_started)
+        if not (follower.follows or follower.volumes):
             if peer in self._here:
                 self._vacate(peer, self._here.pop(peer))
+                self._changed()
             self._drop_away(peer)
             return
         before = self._here.get(peer)
@@ -332,8 +369,11 @@ class Followers:
 
     def _depart(self, peer: PeerId, follower: KnownFollower) -> None:
         """A machine is away now, unless it is back with another id or is ephemeral."""
-        if peer in self._replaced or peer in self.ephemeral:
+        if peer in self._replaced:
             self.on_replaced(peer)
+        elif peer in self.ephemeral:
+            self.on_replaced(peer)
+            self._remember_pods(peer, follower)
         else:
             self._set_away(peer, follower)
         self._vacate(peer, follower)
@@ -365,6 +405,50 @@ class Followers:
         self.moves += 1
         self._counts.clear()
 
+    # --- pods -------------------------------------------------------------------------------------
+
+    def used_by_pods(self) -> set[ArtifactId]:
+        """The artifacts that pods have mounted or wait for, or did so a moment ago."""
+        self._forget_old()
+        self._forget_pods()
+        now = self._steady()
+        used = {artifact for artifact, until_s in self._just_used.items() if now < until_s}
+        volumes = (pods for known in self._known() for f in known.values() for pods in f.volumes)
+        return used | artifacts_of(volumes)
+
+    def _note_ended(
+        self, before: Iterable[Pods], after: Iterable[Pods], *, has_started: bool
+    ) -> None:
+        """Go on counting the versions that a machine no longer reports, for a while. A node that
+        `has_started` announces before it has read its volumes."""
+        now, reported = self._steady(), artifacts_of(after)
+        for pods in before:
+            if pods.artifact is not None and pods.artifact not in reported:
+                until_s = now + (ASKS_AGAIN_S if has_started or pods.waiting else REPLACED_S)
+                earlier_s = self._just_used.get(pods.artifact, until_s)
+                self._just_used[pods.artifact] = max(earlier_s, until_s)
+
+    def _remember_pods(self, peer: PeerId, follower: KnownFollower) -> None:
+        """Remember an ephemeral machine for its pods alone: its node may only be restarting."""
+        if follower.volumes:
+            self._set_away(peer, msgspec.structs.replace(follower, follows=()))
+
+    def _forget_pods(self) -> None:
+        """Drop the pods of the machines that have been away for too long. They have that time anew
+        after a start of this process, which may have been off together with them."""
+        now, limit_s = self._clock(), min(PODS_AWAY_S, self._away_for_s)
+        if self._steady() - self._started_s < limit_s:
+            return
+        for peer, follower in [entry for entry in self._away.items() if entry[1].volumes]:
+            if abs(now - follower.heard_s) < limit_s:
+                continue
+            if follower.follows and follower.deployment is not None:
+                without = msgspec.structs.replace(follower.deployment, volumes=())
+                self._away[peer] = _with_deployment(follower, without)
+                self._changes += 1  # the counts stay valid
+            else:
+                self._drop_away(peer)
+
     # --- machines that are away -------------------------------------------------------------------
 
     def away(self, *, returning: bool = False) -> list[NodeReport]:
@@ -379,7 +463,7 @@ class Followers:
         """How many machines that follow one of these names are away; without names, any."""
         self._forget_old()
         if references is None or not self._away:
-            return len(self._away)
+            return sum(bool(known.follows) for known in self._away.values())
         names = tuple(references)
         if names not in self._counts:
             is_follower = follower_of(names)
@@ -421,6 +505,7 @@ class Followers:
         """Save all machines every KEPT_EVERY_S and at the end, if something has changed."""
         now = self._steady()
         self._forget_old()
+        self._forget_pods()
         known = len(self._here) + len(self._away)
         is_due = now - self._kept_s >= max(KEPT_EVERY_S, KEPT_S_PER_MACHINE * known)
         if self._changes == self._saved_changes or not (last or is_due):
@@ -440,7 +525,9 @@ class Followers:
                 count = _release_count(deployment)
                 room -= count
                 if room < 0 and count:
-                    bare = Deployment(layout=deployment.layout, labels=deployment.labels)
+                    bare = Deployment(
+                        layout=deployment.layout, labels=deployment.labels, volumes=follower.volumes
+                    )
                     saved[peer] = follower = _with_deployment(follower, bare)
                     if peer in self._away:
                         self._away[peer] = follower
