@@ -24,6 +24,11 @@ EVERY_COMMAND = "..."
 
 _AWAY = "result.away[].address result.away[].name result.away[].node result.away[].silent_s"
 
+_VOLUMES = """result.volumes[].artifact result.volumes[].mounted result.volumes[].reference
+  result.volumes[].waiting result.volumes[].machines[].address result.volumes[].machines[].away_s
+  result.volumes[].machines[].mounted result.volumes[].machines[].name
+  result.volumes[].machines[].node result.volumes[].machines[].waiting"""
+
 RARE = listing.read(f"""\
 strew activate --json: pause.seconds pause.wave {_AWAY}
   result.waves[].failed[].address result.waves[].failed[].node result.waves[].failed[].why
@@ -35,11 +40,13 @@ strew node --json: failed.artifact failed.code failed.hint failed.message failed
   leaving.chunks
 strew push --json: result.missing[].address result.missing[].cause result.missing[].name
   result.missing[].node result.missing[].remedy result.missing[].state result.missing[].why {_AWAY}
+strew rm --json: {_VOLUMES}
 strew rollback --json: result.failed[].address result.failed[].node result.failed[].why {_AWAY}
 strew serve --json: failed.artifact failed.code failed.hint failed.message failed.reference
   leaving.chunks
+strew status --json: {_VOLUMES}
 """)
-"""Fields that appear only after a failure or a pause, which that fleet does not have."""
+"""Fields that appear only after a failure or a pause, or with pods, which that fleet does not have."""
 
 Fields = dict[tuple[str, str], set[str]]
 """The names of the fields, by command and by the path of their object, such as `result.nodes[]`."""

@@ -417,7 +417,7 @@ async def test_those_that_left_first_lose_their_releases_if_there_are_too_many(
 
 def with_pods(number: int, mounted: int = 1, waiting: int = 0, **fields: Any) -> NodeRecord:
     """The announce of a machine whose pods use the artifact of its number."""
-    pods = Pods(artifact=artifact_id(number), mounted=mounted, waiting=waiting)
+    pods = Pods(artifact=artifact_id(str(number)), mounted=mounted, waiting=waiting)
     return replace(record(number, seen=1, **fields), deployment=Deployment(volumes=(pods,)))
 
 
@@ -435,7 +435,7 @@ async def test_the_pods_of_an_absent_machine_count_for_a_while(tmp_path: Path, k
     followers = Followers(tmp_path, clock, steady=clock)
     followers.set_ephemeral(ephemeral)
     clock.now += PODS_AWAY_S - 1.0
-    assert followers.used_by_pods() == {artifact_id(1)}
+    assert followers.used_by_pods() == {artifact_id("1")}
     assert followers.away_count() == (kind == "follower")
     clock.now += 1.0
     assert not followers.used_by_pods()
@@ -453,6 +453,6 @@ def test_a_version_counts_until_the_next_pod_can_have_asked(
     followers.on_announce(with_pods(1, 1 - waiting, waiting))
     followers.on_announce(record(1, seen=seen))
     clock.now += for_s - 1.0
-    assert followers.used_by_pods() == {artifact_id(1)}
+    assert followers.used_by_pods() == {artifact_id("1")}
     clock.now += 1.0
     assert not followers.used_by_pods()

@@ -15,6 +15,7 @@ from structlog.testing import capture_logs
 from strew.content.reference import Name
 from strew.errors import DatabaseAwayError
 from strew.protocol.envelope import is_history
+from strew.protocol.releases import Deployment, Pods
 from strew.security.access.tokens import Grant
 from strew.security.vault import Vault
 from strew.tracker.recordings import recording_files
@@ -116,6 +117,21 @@ async def test_each_tracker_knows_who_follows_and_what_becomes_of_it(
         assert nodes[peer_id(2)].complete == 1 and nodes[peer_id(2)].lease_s == 0.0
         await b.client.announce(announce(2, leaving=True))
         await until(lambda: a.tracker.state.node(peer_id(2)) is None)
+
+
+async def test_each_tracker_knows_what_pods_use_also_while_their_machine_is_away(
+    database_url: str, tmp_path: Path
+) -> None:
+    async with (
+        sharing(database_url, tmp_path / "a") as a,
+        sharing(database_url, tmp_path / "b") as b,
+    ):
+        used = Deployment(volumes=(Pods(artifact=APP.id, mounted=1, waiting=0),))
+        await b.client.announce(announce(2, deployment=used))
+        await until(lambda: a.tracker.followers.used_by_pods() == {APP.id})
+        await b.client.announce(announce(2, deployment=used, leaving=True))
+        await until(lambda: a.tracker.state.node(peer_id(2)) is None)
+        assert [node.deployment for node in await a.client.away()] == [used]
 
 
 async def test_what_a_tracker_writes_late_takes_no_node_from_another(

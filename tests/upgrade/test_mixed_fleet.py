@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from strew.client.push.notice import LARGE_BYTES
+from tests.agent.test_pod_use import take
 from tests.cli.processes import run, until
 from tests.members import Members, Process, make_file
 from tests.packing.contents import program, rebuilt
@@ -172,3 +173,19 @@ def test_released_nodes_take_a_withdrawal_that_names_a_successor(
         for node in nodes:
             assert node.shows(file) and not list(node.into.glob("replaced*"))
             assert "Traceback" not in node.running.errors
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", ["old", "second", "third", "fourth", "last"])
+def test_a_released_tracker_takes_the_reports_of_a_node_with_pods(tmp_path, request, release):
+    with Members(tmp_path) as members:
+        tracker = members.tracker("tracker", wrapped=request.getfixturevalue(release))
+        node = members.member("node", by=[tracker.at])
+        assert not take(node, "pod", "app:1")
+        assert node.node()["deployment"]["volumes"]
+        push(members, TODAY, make_file(tmp_path / "pushed/app.bin", 1000), "app:1", tracker)
+        until(lambda: take(node, "pod", "app:1"), "the volume")
+        until(lambda: sum(row["complete"] for row in tracker.api.json("nodes")) == 2, "a report")
+        assert not node.node()["announcer"]["failures"]
+        removed = members.call("rm", "app:1", "--at", tracker.at)
+        assert removed.code == 0 and "cannot tell" not in removed.out

@@ -136,10 +136,11 @@ class PodsOfFleet:
         trackers = set(self._trackers())
         if not trackers and not self._fleet.has_unheard():
             self._unused = known - spared
-        elif self._asking is None or self._asking.done():
-            if doubtful - self._asked or self._driver.now() - self._asked_s >= ASK_AGAIN_S:
-                self._asked, self._asked_s = doubtful, self._driver.now()
-                self._asking = self._driver.spawn(self._ask(doubtful, trackers))
+            return
+        is_due = doubtful - self._asked or self._driver.now() - self._asked_s >= ASK_AGAIN_S
+        if is_due and (self._asking is None or self._asking.done()):
+            self._asked, self._asked_s = doubtful, self._driver.now()
+            self._asking = self._driver.spawn(self._ask(doubtful, trackers))
 
     def _is_reported(self, version: Outdated) -> bool:
         """Whether nodes have had the time to report a version. They also mount what they know while

@@ -20,7 +20,7 @@ def volume_lines(pods: Sequence[FleetPods]) -> list[str]:
     rows = [
         (
             total.reference or "-",
-            short_id(total.artifact) if total.artifact else "not found",
+            short_id(total.artifact) if total.artifact else "-",
             str(total.mounted),
             str(total.waiting),
             machines_text([node for node, _ in sorted(machines, key=lambda m: -m[1].waiting)]),
