@@ -10,10 +10,11 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
+from strew.store.chunks import patches
 from strew.store.disk import DiskStore
 from strew.store.target import parts
 from tests.memory_store import MemoryStore
-from tests.store.makers import KIB, copy_chunks, fetch, portrait, write_file
+from tests.store.makers import KIB, MIB, copy_chunks, fetch, overwrite, portrait, write_file
 from tests.store.test_kill import check_recovery, fatal_call_at
 
 COUNT = 120
@@ -152,6 +153,100 @@ def test_versions_in_the_store_share_files(
     assert sum(old[path] == new[path] for path in new) == len(new) - 1
     store.drop(first.id)
     assert store.verify(second.id) == []
+
+
+@pytest.fixture
+def model(tmp_path: Path) -> Path:
+    """A large file whose first and last chunks also have bytes of small files."""
+    (root := tmp_path / "model").mkdir()
+    write_file(root / "config", 10)
+    write_file(root / "weights", 2 * MIB)
+    write_file(root / "words", 10)
+    return root
+
+
+@pytest.mark.parametrize("config_bytes", [10, 11, 5000])
+@pytest.mark.parametrize("is_installed", [False, True])
+def test_a_large_file_between_changed_ones_is_shared_and_needs_no_room(
+    store: DiskStore,
+    origin: MemoryStore,
+    model: Path,
+    into: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    config_bytes: int,
+    is_installed: bool,
+) -> None:
+    target = into / "model" if is_installed else None
+    old = inodes(fetch(store, origin, origin.ingest(model), target))
+    write_file(model / "config", config_bytes, seed=2)
+    write_file(model / "words", 10, seed=2)
+    second = origin.ingest(model, name="model" if is_installed else "renamed")
+    monkeypatch.setattr(parts, "free_bytes_at", lambda path: 300 * KIB)
+    root = fetch(store, origin, second, target)
+    assert inodes(root)["weights"] == old["weights"]
+    assert portrait(root) == portrait(model) and store.verify(second.id) == []
+
+
+def test_the_most_similar_version_is_shared_even_if_it_is_not_the_last(
+    store: DiskStore, origin: MemoryStore, model: Path
+) -> None:
+    found = []
+    for number, seed in enumerate((1, 2, 1)):
+        write_file(model / "config", 10, number)
+        write_file(model / "weights", 2 * MIB, seed)
+        found.append(inodes(fetch(store, origin, origin.ingest(model), None))["weights"])
+    assert found[0] == found[2] != found[1]
+
+
+@pytest.mark.parametrize("way", ["patched", "restarted", "copied at once"])
+@pytest.mark.parametrize("offset_bytes", [0, MIB, 2 * MIB - 7])
+def test_a_file_that_differs_in_a_few_bytes_does_not_change_the_old_one(
+    origin: MemoryStore,
+    model: Path,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    offset_bytes: int,
+    way: str,
+) -> None:
+    store, before = DiskStore(tmp_path / "store"), portrait(model)
+    old = fetch(store, origin, origin.ingest(model), None)
+    overwrite(model / "weights", offset_bytes, b"changed")
+    second = origin.ingest(model)
+    if way == "copied at once":
+        monkeypatch.setattr(patches, "BYTES_MAX", 0)
+    store.begin(second, None)
+    copy_chunks(origin, store, second)
+    is_waiting = way != "copied at once" and offset_bytes != MIB
+    assert (old / "weights").stat().st_nlink == 1 + is_waiting, "receiving copies no large file"
+    for index in range(second.chunk_count):
+        assert store.read(second.id, index) == origin.read(second.id, index)
+    if way == "restarted":
+        store.close()
+        store = DiskStore(tmp_path / "store")
+    assert portrait(fetch(store, origin, second, None)) == portrait(model)
+    assert portrait(old) == before and store.verify(second.id) == []
+    store.close()
+
+
+def test_versions_that_arrive_together_share_their_equal_files_when_they_are_linked(
+    store: DiskStore, origin: MemoryStore, model: Path, tmp_path: Path
+) -> None:
+    versions = []
+    for number in range(3):
+        write_file(model / "config", 10 + number)
+        overwrite(model / "weights", 0, b"other" if number == 2 else b"equal")
+        versions.append((origin.ingest(model), portrait(model)))
+        store.begin(versions[-1][0], None)
+    for manifest, _ in versions:
+        copy_chunks(origin, store, manifest)
+        store.finish(manifest.id)
+    folders = [tmp_path / str(number) for number in range(3)]
+    for folder, (manifest, expected) in zip(folders, versions, strict=True):
+        folder.mkdir()
+        assert store.link(manifest.id, folder)
+        assert portrait(folder) | {"": expected[""]} == expected
+    first, second, third = (inodes(folder)["weights"] for folder in folders)
+    assert first == second != third
 
 
 def test_no_file_of_others_is_written_to_after_a_restart(

@@ -46,6 +46,7 @@ from strew.store.ranges import Ranges
 from strew.store.reuse.borrowing import Repayment
 from strew.store.reuse.conversion import Conversion, converting
 from strew.store.reuse.copying import OnContent, reuse
+from strew.store.reuse.sharing import alike_copies, intact_copy, share_equal_files
 from strew.store.system import reserve, temporary
 from strew.store.system.folders import folder_of, kind_at, remove
 from strew.store.system.posix import as_disk_errors, disk_error, free_bytes_at
@@ -621,14 +622,20 @@ class DiskStore:
         nobody has written to it since."""
         return self._catalogue.places(artifact)[0].intact_file(entry_index)
 
-    def link(self, artifact: ArtifactId, folder: Path) -> bool:
-        """Make hard links to an artifact's file, or to the files of its folder, in an empty folder
-        on the same mount. Returns False, and may leave some links, unless all of it is here and
-        intact. A cached artifact does not count, because it is not flushed. Raises DiskError if a
-        link cannot be made."""
+    def link(self, artifact: ArtifactId, folder: Path) -> str:
+        """Give a folder on the same mount hard links to an artifact's file, or to the files of its
+        folder, and delete all else in it. A folder in the store first shares its equal files with
+        others.
+
+        Returns the fingerprint of the folder. That is empty, and some links may be left, unless all
+        of the artifact is here and intact. A cached one does not count, because it is not flushed.
+        Raises DiskError if a link cannot be made."""
         with self._changing(artifact, "link"):
             copy = self._catalogue.known(artifact)
-            return copy is not None and not copy.is_cached and link_verified(copy, str(folder))
+            if copy is None or copy.is_cached:
+                return ""
+            share_equal_files(self._catalogue, copy)
+            return link_verified(copy, str(folder))
 
     def hide(self, artifact: ArtifactId) -> bool:
         """Take an installed version from its target with one rename. It is among `replaced` then.
@@ -818,7 +825,7 @@ class DiskStore:
             catalogue.manifest_files.add(manifest, durable=durable)
         linker = self._linker_for(manifest, root, kind)
         with contextlib.nullcontext() if linker is None else contextlib.closing(linker):
-            is_old_in_place = linker is not None and linker.is_old_in_place()
+            is_old_in_place = kind != "held" and linker is not None and linker.is_old_in_place()
             if not is_old_in_place and self._adopt(manifest, root, kind):
                 return None
             if conversion is not None and (moved := conversion.move(root, kind, linker)):
@@ -839,26 +846,22 @@ class DiskStore:
                 return catalogue.open_part(manifest, root, kind, linker)
 
     def _linker_for(self, manifest: Manifest, root: str, kind: Kind) -> FileLinker | None:
-        """Share files with the version that is replaced, or with the last of that name in the
-        store."""
-        if not manifest.is_tree or manifest.is_provisional or self._catalogue.is_in_cache(root):
+        """Share files with the version that is replaced, or in the store with the most similar
+        one."""
+        catalogue = self._catalogue
+        if not manifest.is_tree or manifest.is_provisional or catalogue.is_in_cache(root):
             return None
-        index = self._catalogue.index
-        rows = [
-            row
-            for row in (index.named(manifest.name) if kind == "held" else index.rooted_at(root))
-            if row.artifact != manifest.id and row.state == "complete" and row.kind == kind
-            if row.is_tree and row.name == manifest.name
-        ]
-        if not rows or (kind == "installed" and rows[-1].stays):
-            return None
-        old = self._catalogue.copy_at(rows[-1])
-        if (
-            old is None
-            or old.state is not CopyState.COMPLETE
-            or not old.have.complete
-            or old.unsure
-        ):
+        if kind == "held":
+            old = next(alike_copies(catalogue, manifest), None)
+        else:
+            rows = [
+                row
+                for row in catalogue.index.rooted_at(root)
+                if row.artifact != manifest.id and row.state == "complete" and row.kind == kind
+                if row.is_tree and row.name == manifest.name
+            ]
+            old = intact_copy(catalogue, rows[-1]) if rows and not rows[-1].stays else None
+        if old is None:
             return None
         try:
             return FileLinker(old, manifest)

@@ -16,7 +16,9 @@ from functools import partial
 from strew.content.listing import Entry, Span
 from strew.content.manifest import MODE_MASK, Manifest
 from strew.errors import NotFoundError
+from strew.store.chunks import patches
 from strew.store.chunks.loans import Loans
+from strew.store.chunks.patches import Patch
 from strew.store.system.folders import (
     OPEN_FOLDER,
     OPEN_SAFELY,
@@ -24,6 +26,7 @@ from strew.store.system.folders import (
     folder_of,
     give_open_mode,
     open_below,
+    remove_in,
 )
 from strew.store.system.linking import copy_range, have_same_content
 from strew.store.system.pool import FilePool, OpenFile
@@ -56,6 +59,7 @@ class Files:
         "_pool",
         "is_tree",
         "loans",
+        "patched",
         "root",
         "shared",
     )
@@ -72,6 +76,8 @@ class Files:
         self.is_tree = is_tree
         self.shared: array[int] | None = None
         """Signatures of the files that it shares with another version, see `Linker`."""
+        self.patched: dict[int, tuple[Patch, ...]] = {}
+        """The shared files that differ from this version, with their differences."""
         self.loans: Loans | None = None
         """Chunks that are read from other files."""
 
@@ -169,6 +175,7 @@ class Files:
             for number, (entry_index, inside_bytes, length_bytes) in enumerate(spans):
                 piece = buffer[position : position + length_bytes]
                 position += length_bytes
+                differences = self.patched.get(entry_index)  # first: a copy may end them meanwhile
                 is_inside = 0 < number < len(spans) - 1 and entry_index not in (first, last)
                 if is_inside and not self._follows_links:  # no other chunk needs this file
                     folder, _, name = manifest.entries[entry_index].path.rpartition("/")
@@ -182,6 +189,8 @@ class Files:
                     is_whole = self.read_released(file, inside_bytes, piece)
                 if not is_whole:
                     return False
+                if differences is not None:
+                    patches.apply(differences, piece, inside_bytes)
         return True
 
     def acquire_parent(self, path: str) -> OpenFile:
@@ -292,7 +301,7 @@ class Placement(Files):
     """Files that strew may also write to. Open descriptors stay valid when the root is renamed, see
     `moving`."""
 
-    __slots__ = ("awaited", "promise", "room")
+    __slots__ = ("_patched_bytes", "_unsharing", "awaited", "promise", "room")
 
     def __init__(self, pool: FilePool, root: str, is_tree: bool) -> None:
         super().__init__(pool, root, is_tree)
@@ -302,6 +311,8 @@ class Placement(Files):
         """What admits its writes."""
         self.promise: Promise | None = None
         """The space that its files were admitted with, and have not allocated yet."""
+        self._unsharing = threading.RLock()
+        self._patched_bytes = 0
 
     @contextlib.contextmanager
     def admitting(
@@ -389,7 +400,7 @@ class Placement(Files):
     ) -> None:
         entry_index, inside_bytes, length_bytes = span
         if self.is_shared(entry_index):
-            if self._has(manifest, entry_index, piece, inside_bytes):
+            if self._patch(manifest, entry_index, piece, inside_bytes):
                 return
             self.copy_shared(manifest, entry_index)
         if self.awaited is not None and self.awaited[entry_index]:
@@ -444,50 +455,58 @@ class Placement(Files):
         """Inodes of all shared files, in order."""
         return array("Q", sorted(filter(None, (self.shared or ())[1::SIGNATURE_WORDS])))
 
-    def _has(
+    def _patch(
         self, manifest: Manifest, entry_index: int, piece: memoryview, inside_bytes: int
     ) -> bool:
-        """Whether a shared file has this content already."""
-        with self.opened(manifest, entry_index) as fd:
-            return os.pread(fd, len(piece), inside_bytes) == piece
+        """Compare a piece with a shared file, and keep what differs in memory. Returns False if the
+        piece must be written to a copy of the file instead."""
+        with self._unsharing:
+            if not self.is_shared(entry_index):
+                return False
+            with self.opened(manifest, entry_index) as fd:
+                present = os.pread(fd, len(piece), inside_bytes)
+            earlier = self.patched.get(entry_index, ())
+            if not earlier and present == piece:
+                return True
+            is_large = manifest.entries[entry_index].data_bytes >= patches.FILE_BYTES_MIN
+            if not is_large or len(present) < len(piece):
+                return False
+            patched = memoryview(bytearray(present))
+            patches.apply(earlier, patched, inside_bytes)
+            more = patches.differences(patched, piece, inside_bytes)
+            self._patched_bytes += sum(len(block) for _, block in more)
+            if self._patched_bytes > patches.BYTES_MAX:
+                return False
+            self.patched[entry_index] = earlier + tuple(more)
+            return True
 
     def copy_shared(self, manifest: Manifest, entry_index: int) -> None:
-        """Replace a shared file by a copy. One that was edited still counts as shared, so that
-        `installing.verify` finds it."""
+        """Replace a shared file by a copy that has its patches. One that was edited still counts as
+        shared, so that `installing.verify` finds it."""
         entry = manifest.entries[entry_index]
-        folder, _, name = entry.path.rpartition("/")
         if not self.is_shared(entry_index):
             return
-        # `_moving`: nobody may miss the file meanwhile
-        with self.room.taking(self.folder, entry.data_bytes), self._moving:
+        with (
+            self.room.taking(self.folder, entry.data_bytes),
+            self._unsharing,
+            self.folder_of(copy_name(manifest)) as (root_fd, new_name),
+            self.folder_of(entry.path) as (folder_fd, name),
+        ):
             if self.shared is None or not self.is_shared(entry_index):
                 return
             old = self._open(entry.path, _READ)
-            parent = self._acquire_folder(folder)
             try:
-                os.unlink(name, dir_fd=parent.fd)
-                try:
-                    new = os.open(name, _WRITE | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent.fd)
-                    try:
-                        give_open_mode(new, entry.mode & MODE_MASK | 0o600)
-                        os.ftruncate(new, entry.size_bytes)
-                        for offset, length in entry.extents or ((0, entry.size_bytes),):
-                            copy_range(old, new, offset, length)
-                    finally:
-                        os.close(new)
-                except OSError:  # such as a full disk: the next attempt needs the whole file
-                    with contextlib.suppress(OSError):
-                        os.unlink(name, dir_fd=parent.fd)
-                    with contextlib.suppress(OSError):
-                        os.link(f"/proc/self/fd/{old}", name, dst_dir_fd=parent.fd)
-                    raise
-                if is_signed(self.shared, entry_index, os.fstat(old)):
-                    unsign(self.shared, entry_index)
+                _copy_file(old, entry, self.patched.get(entry_index, ()), root_fd, new_name)
+                is_unedited = is_signed(self.shared, entry_index, os.fstat(old))
+                os.rename(new_name, name, src_dir_fd=root_fd, dst_dir_fd=folder_fd)
             finally:
-                self._pool.release(parent)
                 os.close(old)
+                remove_in(root_fd, new_name)
             for writing in (False, True):
                 self._pool.forget(self._owner, (entry_index, writing))
+            self.patched.pop(entry_index, None)
+            if is_unedited:
+                unsign(self.shared, entry_index)
 
     def is_shared(self, entry_index: int) -> bool:
         """Whether another version has the same file, so that nothing may be written to it."""
@@ -514,6 +533,27 @@ class _Parents:
         if self._folder is not None:
             self._placement.release(self._folder)
             self._folder = None
+
+
+def copy_name(manifest: Manifest) -> str:
+    """The name in a `.part` under which a shared file is copied. No entry can have it, because it
+    contains a part of the manifest's digest."""
+    return f".strew-{manifest.id[-32:]}"
+
+
+def _copy_file(
+    old: int, entry: Entry, differences: tuple[Patch, ...], folder_fd: int, name: str
+) -> None:
+    new = os.open(name, _CREATE, 0o600, dir_fd=folder_fd)
+    try:
+        give_open_mode(new, entry.mode & MODE_MASK | 0o600)
+        os.ftruncate(new, entry.size_bytes)
+        for offset, length in entry.extents or ((0, entry.size_bytes),):
+            copy_range(old, new, offset, length)
+        for offset, block in differences:
+            write_all(new, memoryview(block), offset)
+    finally:
+        os.close(new)
 
 
 def signature_of(status: os.stat_result) -> tuple[int, int, int]:

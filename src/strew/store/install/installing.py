@@ -72,6 +72,8 @@ def verify(copy: LocalCopy, *, keeps_owners: bool = False) -> None:
     with _as_disk_errors(copy, "write"):
         if copy.is_hidden:
             parts.require_same_part(copy)
+        if placement.patched:
+            shape.unshare(placement, manifest, list(placement.patched))
         with folder_of(placement.root) as (folder_fd, name):
             earlier_mark = Mark.read(folder_fd, name, target_name)
             if copy.is_hidden and manifest.is_tree and earlier_mark is not None:

@@ -5,6 +5,9 @@ For many small files that takes much less time than creating them. It is done on
 version will be deleted, or lies in the store, where nobody edits files. Nothing is written to a
 shared file. If one is edited before the new version is in place, that gets a file of its own
 (`installing.verify`).
+
+A chunk can span files, so the manifests may not tell whether the ends of a file are unchanged. Such
+a file is shared too, and its ends are compared with what arrives (`Placement.write`).
 """
 
 import os
@@ -15,9 +18,10 @@ from typing import Protocol
 
 from strew.content.bitfield import Bitfield
 from strew.content.comparison import Comparison
-from strew.content.digest import ArtifactId
+from strew.content.digest import ArtifactId, digest_of
 from strew.content.listing import Entry
 from strew.content.manifest import MODE_MASK, Manifest
+from strew.errors import NotFoundError
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.placement import SIGNATURE_WORDS, sign
 from strew.store.system.folders import OpenFolders
@@ -65,6 +69,8 @@ class FileLinker(Linker):
         self._compared = Comparison(self._old, new)
         self._changes = Changes(mark_at(old.root), old)
         self._manifest = new
+        self._likely = self._find_likely(old) if self._changes else set()
+        """Large files that differ at most at their ends."""
         self._missing = array("I")
         """Files with data that are not shared."""
         self.signatures = array("Q", bytes(8 * SIGNATURE_WORDS * len(new.entries)))
@@ -72,11 +78,24 @@ class FileLinker(Linker):
         self._folders = OpenFolders(self._root_fd)
         self._user = os.geteuid()
 
+    def _find_likely(self, old: LocalCopy) -> set[int]:
+        """Compare the large files of which the manifests do not say that they are unchanged, and
+        add their equal chunks to the comparison."""
+        likely, new = set(), self._manifest
+        for index, known in enumerate(self._compared.files):
+            if known >= 0 or new.entries[index].size_bytes <= COMPARED_BYTES_MAX:
+                continue
+            if inner := equal_inner_chunks(old, -known - 1, new, index):
+                likely.add(index)
+                self._compared.chunks.update(inner)
+        return likely
+
     def link(self, index: int, entry: Entry, folder_fd: int, *, replaces: bool = False) -> bool:
         known = abs(self._compared.files[index]) - 1
         is_same = self._compared.files[index] > 0
+        is_compared = index in self._likely or entry.size_bytes <= COMPARED_BYTES_MAX
         if (
-            (is_same or (known >= 0 and not replaces and entry.size_bytes <= COMPARED_BYTES_MAX))
+            (is_same or (known >= 0 and not replaces and is_compared))
             and entry.owner is None
             and not entry.attributes
         ):
@@ -88,7 +107,9 @@ class FileLinker(Linker):
                     self._changes.is_known_intact(known, entry.size_bytes, status)
                     and stat.S_IMODE(status.st_mode) == entry.mode & MODE_MASK
                     and status.st_uid == self._user
-                    and (_replace if replaces else link_same)(old_fd, name, folder_fd, status)
+                    and (replace_by_link if replaces else link_same)(
+                        old_fd, name, folder_fd, status
+                    )
                 ):
                     sign(self.signatures, index, status)
                     return True
@@ -99,7 +120,7 @@ class FileLinker(Linker):
         return False
 
     def expects(self, index: int) -> bool:
-        return bool(self._changes) and self._compared.files[index] > 0
+        return bool(self._changes) and (self._compared.files[index] > 0 or index in self._likely)
 
     @property
     def size_bytes(self) -> int:
@@ -131,6 +152,34 @@ class FileLinker(Linker):
         os.close(self._root_fd)
 
 
+def equal_inner_chunks(old: LocalCopy, known: int, new: Manifest, index: int) -> range | None:
+    """The chunks of a new version that lie wholly in its file `index`, if the file `known` of an
+    old copy has them all at the same places; None if it has not. Only those are read that the old
+    version has cut differently."""
+    manifest = old.manifest
+    start, chunks = new.file_offset(index), new.chunks_of_file(index)
+    if not chunks:
+        return chunks
+    end, shift = start + new.entries[index].data_bytes, manifest.file_offset(known) - start
+    inner = range(
+        chunks.start + (new.offset(chunks.start) < start),
+        chunks.stop - (new.offset(chunks.stop) > end),
+    )
+    for chunk in inner:
+        offset, length = new.offset(chunk) + shift, new.lengths[chunk]
+        there = manifest.chunks_of(offset, 1).start
+        try:
+            if (manifest.offset(there), manifest.lengths[there]) == (offset, length):
+                digest = manifest.digest(there)
+            else:
+                digest = digest_of(old.files.read_range(manifest, offset, length))
+        except NotFoundError:
+            return None
+        if digest != new.digest(chunk):
+            return None
+    return inner
+
+
 def chunks_without(chunks: Bitfield, manifest: Manifest, files: Iterable[int]) -> Bitfield:
     """Those of the chunks that have no data of these files."""
     missing = Bitfield(chunks.size)
@@ -138,7 +187,7 @@ def chunks_without(chunks: Bitfield, manifest: Manifest, files: Iterable[int]) -
     return Bitfield(chunks.size, chunks.bits & ~missing.bits)
 
 
-def _replace(old_fd: int, name: str, folder_fd: int, status: os.stat_result) -> bool:
+def replace_by_link(old_fd: int, name: str, folder_fd: int, status: os.stat_result) -> bool:
     """Replace a file by a link in one step, because it may be read meanwhile."""
     os.link(name, _NEW_NAME, src_dir_fd=old_fd, dst_dir_fd=folder_fd, follow_symlinks=False)
     try:

@@ -16,7 +16,7 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, InUseError, UsageError
 from strew.store.chunks.claims import ClaimList
 from strew.store.chunks.copy import LocalCopy
-from strew.store.chunks.placement import Placement
+from strew.store.chunks.placement import Placement, copy_name
 from strew.store.system.folders import (
     OPEN_SAFELY,
     OWNER_FOLDER,
@@ -89,6 +89,7 @@ def open_part(
         return linker is None or not linker.expects(index) or bool(awaited and awaited[index])
 
     fresh = True
+    size_bytes = manifest.size_bytes - (linker.size_bytes if linker is not None else 0)
     try:
         with folder_of(path) as (folder_fd, name), contextlib.ExitStack() as on_error:
             claims = claims_name(root, manifest.id)
@@ -98,8 +99,7 @@ def open_part(
             )
             with placement.admitting(manifest, is_written, is_new=fresh):
                 if fresh:
-                    shared_bytes = linker.size_bytes if linker is not None else 0
-                    _require_room(root, manifest.size_bytes - shared_bytes)
+                    _require_room(root, size_bytes)
                 loaded = _open_in(folder_fd, name, claims, manifest, linker, awaited, is_cached)
                 on_error.callback(loaded[1].close)
             on_error.pop_all()
@@ -120,7 +120,7 @@ def open_part(
         if is_disk_full(error):
             if fresh:
                 remove_part(root, manifest.id)
-            need_bytes = manifest.size_bytes + room.keep_free_bytes(placement.folder)
+            need_bytes = size_bytes + room.keep_free_bytes(placement.folder)
             raise no_room_error(root, need_bytes, _free_bytes(root), error) from None
         raise disk_error(error, "prepare", path) from None
     return Part(placement, *loaded)
@@ -237,6 +237,8 @@ def _open_in(
             return True
 
         with opened_folder(folder_fd, name) as root_fd:
+            if resumed:
+                remove_in(root_fd, copy_name(manifest))
             shape.create_files(root_fd, manifest, has_file, is_resumed=resumed)
     return inode, *(loaded or (ClaimList.create(folder_fd, claims, inode, count), bytes(count)))
 
