@@ -3,9 +3,11 @@
 import asyncio
 import os
 import socket
+import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
@@ -13,10 +15,13 @@ import pytest
 from strew.agent.volumes import folder, keeping
 from strew.agent.volumes.calls import SOCKET_NAME_FILE, Answer, Call, ListPods, Release, Take
 from strew.agent.volumes.folder import files_of
+from strew.agent.volumes.keeping import Volumes, VolumeUse
+from strew.content.digest import ArtifactId
 from strew.csi import mounts
 from strew.csi.driver import Driver
 from strew.errors import DiskError
 from strew.security.trust.keys import SigningKey
+from strew.store.disk import DiskStore
 from tests.cli.processes import until
 from tests.members import Members, Process, make_file
 
@@ -112,7 +117,125 @@ def test_a_download_shows_its_progress_and_ends_when_nobody_asks(fleet: Members)
     assert take(node, "a", "model:1").problem == "downloading model:1: 0 B of 1.91 MiB"
     time.sleep(UNWANTED_S + 10)
     assert not node.node()["swarms"]
-    assert not os.listdir(node.data / "volumes") and not copies(node.data)
+    assert not os.listdir(node.data / "volumes") and ask(node, ListPods()) == Answer()
+
+
+def test_a_download_ends_with_the_last_volume_that_waits_for_it(fleet: Members) -> None:
+    node = member(fleet, "node", "--rate-down", "1k")
+    push(fleet, "model:1", 1, 2_000_000)
+    for volume in "ab":
+        assert "downloading" in take(node, volume, "model:1").problem
+    assert ask(node, ListPods()) == Answer(waiting={"a": "pod", "b": "pod"})
+    ask(node, Release("a"))
+    time.sleep(3)
+    assert node.node()["swarms"]
+    ask(node, Release("b"))
+    until(lambda: not node.node()["swarms"], "the end of the download", 3)
+    assert not os.listdir(node.data / "volumes")
+
+
+def test_the_use_of_versions_is_reported_and_outlasts_a_restart(
+    fleet: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reported: list[list[VolumeUse]] = []
+    load = Volumes.load
+
+    async def watch(volumes: Volumes) -> None:
+        volumes.on_change = lambda: reported.append(volumes.use())
+        await load(volumes)
+
+    monkeypatch.setattr(Volumes, "load", watch)
+    node = member(fleet, "node")
+    push(fleet, "model:1", 1)
+    weights(node, "a", "model:1")
+    artifact = ask(node, Take("b", "other", "model:1", ("*",), target="mount")).artifact
+    take(node, "c", "model:2")
+    take(node, "d", "secret:1")
+    mounted = VolumeUse("model:1", artifact, 2, 0)
+    assert reported[0] == [VolumeUse("model:1", artifact, 0, 1)]
+    assert reported[-1] == [mounted, VolumeUse("model:2", "", 0, 1)]
+    time.sleep(UNWANTED_S + 15)
+    assert reported[-1] == [mounted]
+
+    node.kill()
+    (record,) = node.data.glob("volumes/*/a@pod")  # as 567ffc8b left its folders
+    record.write_bytes(b"")
+    record.with_name("fingerprint").unlink()
+    node.start()
+    assert reported[-1] == [
+        VolumeUse(artifact, artifact, 1, 0),
+        VolumeUse("model:1", artifact, 1, 0),
+    ]
+    assert ask(node, ListPods()) == Answer(pods={"a": "pod", "b": "other"}, targets={"b": "mount"})
+    assert take(node, "a", "model:1").artifact == artifact
+
+
+def test_deleting_the_links_of_a_version_stops_no_other(
+    fleet: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    may_end, remove = threading.Event(), folder.remove_artifact
+
+    def slowly(store: DiskStore, artifact: ArtifactId) -> None:
+        while not may_end.is_set():
+            time.sleep(1)
+        remove(store, artifact)
+
+    node = member(fleet, "node")
+    contents = [push(fleet, f"model:{tag}", tag) for tag in (1, 2)]
+    weights(node, "a", "model:1")
+    monkeypatch.setattr(folder, "remove_artifact", slowly)
+    try:
+        assert ask(node, Release("a")) == Answer()
+        assert weights(node, "b", "model:2").read_bytes() == contents[1]
+        assert "being prepared" in take(node, "c", "model:1").problem
+    finally:
+        may_end.set()
+    assert weights(node, "c", "model:1").read_bytes() == contents[0]
+
+
+def test_versions_share_a_file_and_each_mount_notices_its_changes(fleet: Members) -> None:
+    node = member(fleet, "node")
+    for tag, name in (("1", "model"), ("2", "renamed")):
+        source = make_file(fleet.folder / name / "weights", 2_000_000, 1)
+        source.with_name("config").write_text(tag * int(tag))
+        fleet.publish(source.parent, f"model:{tag}", fleet.machines["serve"])
+    content, shared = source.read_bytes(), weights(node, "2", "model:2")
+    weights(node, "1", "model:1")
+    files = [it.stat() for it in node.data.glob("*/*/*/*") if it.is_file()]
+    assert sum({it.st_ino: it.st_blocks * 512 for it in files}.values()) <= 1.05 * len(content)
+
+    def overwrite() -> None:
+        with shared.open("r+b") as file:
+            file.write(b"wrong")
+        os.utime(shared, (1, 1))
+
+    def replace() -> None:
+        shared.unlink()
+        shared.write_bytes(content[::-1])
+        shared.with_name("added").touch()
+
+    changes = (overwrite, lambda: os.truncate(shared, len(content) + 1), replace, shared.unlink)
+    for number, change in enumerate(changes):
+        change()
+        for tag in "12" if number % 2 else "21":
+            path = weights(node, f"{tag}-{number}", f"model:{tag}")
+            assert path.read_bytes() == content
+            assert sorted(os.listdir(path.parent)) == ["config", "weights"]
+    overwrite()
+    assert weights(node, "2", "model:2").read_bytes() == content, "also when it is mounted again"
+    assert copies(node.data) == 1
+
+
+def test_an_edit_of_a_followed_version_is_kept_and_given_to_no_pod(fleet: Members) -> None:
+    node = member(fleet, "node", "--follow", "model:*")
+    content = push(fleet, "model:1", 1)
+    path, followed = weights(node, "a", "model:1"), node.into / "model/weights"
+    followed.rename(aside := fleet.folder / "aside")
+    assert weights(node, "b", "model:1").read_bytes() == content, "the links are intact"
+    aside.rename(followed)
+    followed.write_bytes(b"mine")
+    until(lambda: "was edited" in take(node, "c", "model:1").problem, "the refusal")
+    assert followed.read_bytes() == path.read_bytes() == b"mine"
 
 
 def test_what_is_in_use_is_not_deleted_for_its_room(fleet: Members) -> None:
@@ -179,11 +302,23 @@ def test_a_file_with_a_new_time_is_given_to_a_new_volume(fleet: Members) -> None
     assert weights(node, "b", "model:1").read_bytes() == content
 
 
-def test_a_full_disk_is_the_reason(fleet: Members) -> None:
+def test_a_full_disk_is_the_reason_also_during_a_retry(
+    fleet: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
     node = member(fleet, "node", "--keep-free", "1000T")
     push(fleet, "model:1", 1)
-    answer = take(node, "a", "model:1")
-    assert answer.code == "disk" and "model:1 is paused: not enough space" in answer.problem
+    first, begin, retries = take(node, "a", "model:1"), DiskStore.begin, []
+    assert first.code == "disk" and "model:1 is paused: not enough space" in first.problem
+    assert "node.settings.keep-free" in first.hint
+
+    def slowly(*args: Any, **kwargs: Any) -> Any:
+        retries.append(args)
+        time.sleep(3)
+        return begin(*args, **kwargs)
+
+    monkeypatch.setattr(DiskStore, "begin", slowly)
+    while len(retries) < 2:
+        assert "is paused: not enough space" in take(node, "a", "model:1").problem
 
 
 def test_an_edited_file_is_not_given_to_a_new_volume(fleet: Members) -> None:

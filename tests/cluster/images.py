@@ -56,7 +56,7 @@ def idle_image(folder: Path, busybox: Path, content: bytes = b"") -> Path:
     root = folder / "root"
     (root / "bin").mkdir(parents=True)
     shutil.copy(busybox, root / "bin")
-    for name in ("cat", "sh", "sleep", "sha256sum"):
+    for name in ("cat", "sh", "sleep", "sha256sum", "stat"):
         (root / "bin" / name).symlink_to("busybox")
     (root / "content").write_bytes(content)
     command = ["sh", "-c", "trap exit TERM; sleep 86400 & wait"]

@@ -43,6 +43,11 @@ def delete_pods(cluster: Cluster, *names: str) -> None:
     cluster.kubectl("delete", "-n", APPLICATIONS, "pod", *names, TIMEOUT)
 
 
+def links_of(cluster: Cluster, pod: str, path: str) -> int:
+    """How many hard links a pod sees for a file."""
+    return int(cluster.kubectl("exec", "-n", APPLICATIONS, pod, "--", "stat", "-c", "%h", path))
+
+
 def await_event(cluster: Cluster, pod: str, text: str) -> None:
     """Wait until `kubectl describe` shows a text."""
     eventually(lambda: text in cluster.kubectl("describe", "-n", APPLICATIONS, "pod", pod), text)

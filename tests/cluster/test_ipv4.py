@@ -7,6 +7,7 @@ import os
 import random
 import re
 import shutil
+import time
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,15 @@ from tests.cluster.cluster import IDLE_IMAGE, IPV4, REGISTRY, Cluster, eventuall
 from tests.cluster.guide import follow_guide
 from tests.cluster.hosts import Host
 from tests.cluster.images import checkout, strew_image
-from tests.cluster.pods import VOLUMES, await_event, await_pods, delete_pods, mounting_s, start_pod
+from tests.cluster.pods import (
+    VOLUMES,
+    await_event,
+    await_pods,
+    delete_pods,
+    links_of,
+    mounting_s,
+    start_pod,
+)
 from tests.cluster.release import (
     APPLICATIONS,
     IMAGE_TAG,
@@ -249,6 +258,75 @@ def test_a_push_does_not_make_the_kubelet_evict_pods(cluster: Cluster, release: 
     assert not cluster.get("events", "-A", "--field-selector=reason=Evicted")["items"]
 
 
+EVICTS_WITHIN_S = 25.0
+"""The kubelet looks at its disk every ten seconds, and its figures may be as old."""
+
+
+def test_unused_versions_go_before_the_kubelet_evicts_pods(
+    cluster: Cluster, release: Release, tmp_path: Path
+) -> None:
+    """Two versions without pods have a tenth of the disk. Other files then take so much of it that
+    13 % would be left, at the pace of a quick image pull."""
+    machine, running = cluster.machines[1], ["first", "second", "third"]
+    release.install(VOLUMES)
+    filler = machine.path("/var/lib/filler")
+    percent_bytes = shutil.disk_usage(filler.parent).total // 100
+    for seed, tag in enumerate(("old", "older")):
+        file = make_file(tmp_path / tag / "weights", 5 * percent_bytes, seed)
+        release.push_from_outside(file.parent, f"model:{tag}")
+        start_pod(cluster, tag, machine, f"model:{tag}")
+    release.push("model:v7", V7)
+    for pod in running:
+        start_pod(cluster, pod, machine, "model:v7")
+    await_pods(cluster, "old", "older", *running)
+    assert links_of(cluster, "old", "/model/weights") == 1
+    delete_pods(cluster, "old", "older")
+    assert len(list(machine.path("/var/lib/strew/data/held").glob("*/*/weights"))) == 2
+
+    free_bytes = shutil.disk_usage(filler.parent).free
+    try:
+        with filler.open("wb") as file_of_others:
+            for left in range(22, 12, -1):
+                os.posix_fallocate(file_of_others.fileno(), 0, free_bytes - left * percent_bytes)
+                time.sleep(1)
+        time.sleep(EVICTS_WITHIN_S)
+        evicted = cluster.get("events", "-n", APPLICATIONS, "--field-selector=reason=Evicted")
+        assert not {event["involvedObject"]["name"] for event in evicted["items"]}
+        assert not cluster.get("node", machine.name)["spec"].get("taints")
+        assert shutil.disk_usage(filler.parent).free > 15 * percent_bytes
+    finally:
+        filler.unlink()
+    for pod in running:
+        assert release.pod_has(pod, "/model/model", V7)
+
+
+def test_a_node_whose_driver_cannot_mount_is_not_ready(cluster: Cluster, release: Release) -> None:
+    """The chart has a folder that the kubelet of m2 does not use."""
+    first, second = cluster.machines
+    first.run("ln", "--symbolic", "kubelet", "/var/lib/other")
+    second.run("mkdir", "--parents", "/var/lib/other/pods", "/var/lib/other/plugins_registry")
+    try:
+        release.install(VOLUMES)
+        release.push("model:v7", V7)
+        values = {"volumes": {"kubeletDir": "/var/lib/other"}, "node": {"maxUnavailable": "100%"}}
+        release.upgrade(values, waits=False)
+        events = ("get", "events", "--field-selector=reason=Unhealthy")
+        eventually(lambda: "no kubelet has found" in release.kubectl(*events), "a failed probe")
+
+        def ready_machines() -> list[str]:
+            nodes = [pod for name, pod in release.pods().items() if name != SERVE]
+            states = {it["spec"]["nodeName"]: it["status"]["containerStatuses"] for it in nodes}
+            return [name for name, of in states.items() if all(it["ready"] for it in of)]
+
+        eventually(lambda: ready_machines() == [first.name], "only m1 to be Ready")
+        start_pod(cluster, "linked", first, "model:v7")
+        assert release.pod_has("linked", "/model/model", V7)
+        delete_pods(cluster, "linked")
+    finally:
+        for machine in cluster.machines:
+            machine.run("rm", "--recursive", "/var/lib/other")
+
+
 def test_eight_pods_share_one_copy_and_need_no_tracker(
     cluster: Cluster, release: Release, tmp_path: Path
 ) -> None:
@@ -276,7 +354,8 @@ def test_eight_pods_share_one_copy_and_need_no_tracker(
     start_pod(cluster, "both", machine, "model:1", "small:1")
     assert release.pod_has("both", "/small/39/19999", (tmp_path / "small/39/19999").read_bytes())
     delete_pods(cluster, "both", *eight)
-    assert not os.listdir(machine.path("/var/lib/strew/data/volumes"))
+    volumes = machine.path("/var/lib/strew/data/volumes")
+    eventually(lambda: not os.listdir(volumes), "the deletion of the links")
 
     release.kubectl("scale", "statefulset/strew-serve", "--replicas=0")
     eventually(lambda: SERVE not in release.pods(), "the end of the tracker")
@@ -295,7 +374,7 @@ def test_eight_pods_share_one_copy_and_need_no_tracker(
 
 def test_a_pod_shows_why_it_waits_and_keeps_its_files(cluster: Cluster, release: Release) -> None:
     machine = cluster.machines[1]
-    release.install(VOLUMES | {"node": {"settings": {"rate-down": "200k"}}})
+    release.install(VOLUMES | {"node": {"settings": {"rate-down": "200k", "keep-free": "20%"}}})
     start_pod(cluster, "denied", machine, "secret:1")
     start_pod(cluster, "server", machine, "model:v7")
     await_event(cluster, "denied", "this namespace may not read secret:1")
@@ -303,6 +382,7 @@ def test_a_pod_shows_why_it_waits_and_keeps_its_files(cluster: Cluster, release:
     release.push("model:v7", V7)
     await_event(cluster, "server", "iB of 4.77 MiB")
     assert release.pod_has("server", "/model/model", V7)
+    assert links_of(cluster, "server", "/model/model") == 1
 
     release.push("model:v7", V8)
     release.strew("rm", "model:v7")
@@ -314,6 +394,7 @@ def test_a_pod_shows_why_it_waits_and_keeps_its_files(cluster: Cluster, release:
             os.posix_fallocate(file.fileno(), 0, disk.free - disk.total * 19 // 100)
         start_pod(cluster, "next", machine, "model:v8")
         await_event(cluster, "next", "model:v8 is paused: not enough space")
+        await_event(cluster, "next", "node.settings.keep-free")
         release.upgrade({"node": {"settings": {"rate-down": "1G"}}})
     finally:
         filler.unlink()

@@ -46,6 +46,8 @@ class Kubelet:
     def __init__(self, fleet: Members, node: Process, folder: Path, pid: int) -> None:
         self._fleet, self._node, self._pid = fleet, node, pid
         self.folder = folder
+        self.known_as = folder
+        """The path of the folder in the kubelet's calls."""
         self.start_driver()
 
     def start_driver(self) -> None:
@@ -63,8 +65,16 @@ class Kubelet:
         with grpc.insecure_channel(f"unix:{self._socket}", alone) as channel:
             return bytes(channel.unary_unary(method)(request, timeout=within_s))
 
+    def register(self) -> None:
+        self.call("/pluginregistration.Registration/NotifyRegistrationStatus", field(1, True))
+
+    def readiness(self) -> str:
+        """What the driver has written for its probe."""
+        file = self.folder.with_name("strew.readiness")
+        return file.read_text().strip() if file.exists() else ""
+
     def target(self, pod: str) -> str:
-        return f"{self.folder}/pods/{pod}/volumes/mount"
+        return f"{self.known_as}/pods/{pod}/volumes/mount"
 
     def attributes(self, pod: str, reference: str, namespace: str = "shop") -> dict[str, str]:
         own = {"pod.uid": pod, "pod.namespace": namespace, "ephemeral": "true"}

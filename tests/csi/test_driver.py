@@ -59,6 +59,9 @@ def test_pods_share_one_copy_that_all_read_and_none_changes(
             os.statvfs(kubelet.files(pod)).f_flag & 7 == os.ST_RDONLY | os.ST_NOSUID | os.ST_NODEV
         )
     assert [weights_of(kubelet, pod) for pod in "abc"] == ["open", "private", "private"]
+    shown = [(kubelet.files(pod) / "shards/weights").stat() for pod in "abc"]
+    assert [it.st_nlink for it in shown] == [1, 1, 1]
+    assert kubelet.files("b").stat().st_dev == kubelet.files("c").stat().st_dev, "one overlay"
     on_disk = {(it.stat().st_ino, it.stat().st_mode & 0o777) for it in node.data.rglob("weights")}
     assert sorted(mode for _, mode in on_disk) == [0o600, 0o644]
     with pytest.raises(grpc.RpcError, match="may not read model:1"):
@@ -77,12 +80,34 @@ def test_pods_share_one_copy_that_all_read_and_none_changes(
     node.kill()  # a pod ends without its node, and its version is released later
     for pod in "abcde":
         kubelet.unpublish(pod)
-        shutil.rmtree(kubelet.folder / "pods" / pod)
+        if pod != "a":  # a Job's pod keeps its folder
+            shutil.rmtree(kubelet.folder / "pods" / pod)
     assert not kubelet.mounted()
     node.start()
     assert kubelet.driver.stop() == 0
     kubelet.start_driver()
     until(lambda: not os.listdir(node.data / "volumes"), "the release of all versions")
+
+
+def test_a_driver_is_ready_when_the_kubelet_has_it_and_mounts_behind_a_link(
+    fleet: Members, kubelet: Kubelet
+) -> None:
+    assert kubelet.readiness() != "ready"
+    kubelet.register()
+    until(lambda: kubelet.readiness() == "ready", "readiness")
+
+    kubelet.known_as = kubelet.folder.with_name("link")
+    kubelet.known_as.symlink_to("kubelet")
+    (file := fleet.folder / "single").write_text("right")
+    fleet.publish(file, "model:1", fleet.machines["serve"])
+    kubelet.publish("a", "model:1")
+    (stored,) = fleet.machines["node"].data.glob("held/*/single")
+    stored.write_text("wrong and longer")
+    kubelet.publish("b", "model:1")
+    assert kubelet.run("b", "cat single; stat -c %h single", user=1000).stdout == "right1\n"
+    for pod in "ab":
+        kubelet.unpublish(pod)
+    assert not kubelet.mounted()
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(n, marks=pytest.mark.long) for n in (2, 3, 4))])

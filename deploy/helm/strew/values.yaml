@@ -72,9 +72,10 @@ node:
   # What all machines fetch, as soon as it is published. [] is nothing.
   # The default is everything; with volumes.enabled it is nothing.
   follow: null
-  # The chart sets {keep-free: 20%}: with less than 15 % of its disk free, the kubelet evicts pods.
+  # The chart sets {keep-free: 15%}: a download leaves that free, and versions without pods are deleted
+  # below 20 %. The kubelet deletes unused images and evicts pods below 15 %.
   settings: {}
-  # On each machine. Pods mount <path>/files to read what was published.
+  # On each machine. Pods mount <path>/files to read what was published. A disk of its own is best.
   path: /var/lib/strew
   # Where SELinux is enforced (OpenShift, RHEL), a pod may write to that path only with {type: spc_t}.
   seLinuxOptions: {}

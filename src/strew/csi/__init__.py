@@ -3,4 +3,5 @@ its machine has. It serves only inline volumes, so it has no controller. gRPC is
 
 The kubelet calls the `server` with `messages`. The `driver` asks the node (strew.agent.volumes),
 and makes the `mounts`. It keeps nothing itself, and a mounted volume needs neither process.
+`readiness` tells Kubernetes whether it can mount.
 """

@@ -37,12 +37,14 @@ _log = Logger(__name__)
 
 class Services:
     """The methods of a driver that pods know as `name`, on the machine that Kubernetes knows as
-    `machine`. `refused` is set if the kubelet does not register it."""
+    `machine`. `registered` is set when the kubelet has registered it, and `refused` if it does
+    not."""
 
     def __init__(self, driver: Driver, name: str, machine: str) -> None:
         self._driver = driver
         self._name = name
         self._machine = machine
+        self.registered = asyncio.Event()
         self.refused: asyncio.Future[StrewError] = asyncio.get_running_loop().create_future()
 
     def handlers(self) -> list[Any]:
@@ -73,6 +75,7 @@ class Services:
     async def _registered(self, status: Any) -> None:
         if status.plugin_registered:
             _log.info("registered with the kubelet", name=self._name)
+            self.registered.set()
         elif not self.refused.done():
             refusal = ConfigurationError(f"the kubelet refuses the driver: {status.error}")
             self.refused.set_result(refusal)

@@ -125,7 +125,8 @@ class Participation:
         self.reason = ""
         unavailable = self.swarm.unavailable if self.is_starved(now) else 0
         if unavailable and not self._awaits_origin():
-            self.reason = f"waiting for chunks that no connected peer has: {ranges_of(unavailable)}"
+            chunks = "chunk" if unavailable.bit_count() == 1 else "chunks"
+            self.reason = f"no connected peer has the {chunks} numbered {ranges_of(unavailable)}"
 
     def _awaits_origin(self) -> bool:
         """Whether chunks that no peer has are normal, because the content is still entering the

@@ -17,10 +17,6 @@
 {{- $_ := merge $settings (dict "oci-private" (.private | default "skip")) }}
 {{- end }}
 {{- end }}
-{{- /* The kubelet evicts pods below 15 % on the disk of images, and below 10 % on its own. */}}
-{{- if not (hasKey $settings "keep-free") }}
-{{- $_ := set $settings "keep-free" "20%" }}
-{{- end }}
 {{- range $key, $value := $settings }}
 {{ $key }} = {{ toJson $value }}
 {{- end }}
@@ -28,6 +24,10 @@
 
 {{- define "strew.serveSettings" -}}
 {{- $settings := deepCopy (.Values.serve.settings | default dict) }}
+{{- /* The tracker cannot delete what is published, so it keeps clear of the 15 % below which the kubelet evicts pods. */}}
+{{- if not (hasKey $settings "keep-free") }}
+{{- $_ := set $settings "keep-free" "20%" }}
+{{- end }}
 {{- $service := printf "%s-serve" (include "strew.name" .) }}
 {{- $host := include "strew.serveHost" . }}
 {{- $full := printf "%s.%s" $host (.Values.clusterDomain | default "cluster.local") }}
@@ -39,6 +39,13 @@
 
 {{- define "strew.nodeSettings" -}}
 {{- $settings := deepCopy (.Values.node.settings | default dict) }}
+{{- /*
+A node deletes its cache below four thirds of this, which is 20 %. Below 15 % the kubelet deletes unused
+images, and then evicts pods. With more, a download could wait where neither makes room.
+*/}}
+{{- if not (hasKey $settings "keep-free") }}
+{{- $_ := set $settings "keep-free" "15%" }}
+{{- end }}
 {{- $join := list }}
 {{- range include "strew.trackerHosts" . | splitList " " }}
 {{- $join = append $join (printf "%s:%v" . $.Values.serve.port) }}

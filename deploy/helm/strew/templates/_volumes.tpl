@@ -20,6 +20,19 @@ It gets no key: it asks the node of its pod, at a socket that the data folder na
     - {{ printf "--allow=%s=%s" $namespace . | quote }}
     {{- end }}
     {{- end }}
+  # The driver tries a mount every ten seconds, and writes the result. Kubernetes shows it as an event.
+  readinessProbe:
+    exec:
+      command:
+        - /bin/sh
+        - -c
+        - |
+          test -n "$(find "$0" -mmin -1 2> /dev/null)" || { echo "the driver is starting, or hangs"; exit 1; }
+          cat "$0"
+          test "$(cat "$0")" = ready
+        - /tmp/{{ include "strew.name" . }}.readiness
+    periodSeconds: 5
+    timeoutSeconds: 5
   terminationMessagePolicy: FallbackToLogsOnError
   securityContext:
     privileged: true

@@ -33,16 +33,18 @@ class Take(msgspec.Struct, frozen=True, tag=True):
     reference: str
     allowed: tuple[str, ...]
     is_repeated: bool = False
+    target: str = ""
+    """Where it is mounted, below the folder of its pod. The node only keeps it for `ListPods`."""
 
 
 class Release(msgspec.Struct, frozen=True, tag=True):
-    """A volume is no longer mounted. An unknown one is ignored."""
+    """A volume is no longer mounted, or waited for. An unknown one is ignored."""
 
     volume: Id
 
 
 class ListPods(msgspec.Struct, frozen=True, tag=True):
-    """Ask which volumes hold a version."""
+    """Ask which volumes hold a version, or wait for one."""
 
 
 Call = Take | Release | ListPods
@@ -54,7 +56,11 @@ class Answer(msgspec.Struct, frozen=True):
     artifact: str = ""
     """What a volume has taken. Its files are in `folder.files_of`."""
     pods: dict[str, str] = {}
-    """The pod of each volume."""
+    """The pod of each volume that has taken a version."""
+    targets: dict[str, str] = {}
+    """The target of each of these, where it is known."""
+    waiting: dict[str, str] = {}
+    """The pod of each volume that waits."""
     code: str = ""
     problem: str = ""
     hint: str = ""

@@ -11,8 +11,8 @@ from strew.cli.inputs.flags import ConfigFlags, DataFlags, Text, Texts, flag, ow
 from strew.cli.signals import EXIT_BY_SIGNAL, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
-from strew.csi import mounts
 from strew.csi.driver import Driver
+from strew.csi.readiness import Readiness, require_machine
 from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import ConfigurationError, UsageError, quoted
 from strew.tasks import in_thread, running
@@ -65,10 +65,16 @@ async def csi(
             "'strew csi' needs grpcio and protobuf, which are not installed",
             hint="use strew's image, or install strew by pip with the extra csi",
         ) from None
-    await in_thread(_require_machine, folder)
+    await in_thread(require_machine, folder)
     services, path = Services(mounter, name, socket.gethostname()), _socket_in(folder, name)
+    readiness = Readiness(name, folder, found.settings.data_folder, services.registered)
+    keepers = {
+        "sweep": mounter.keep_sweeping,
+        "user namespaces": mounter.keep_user_namespaces,
+        "readiness": readiness.keep,
+    }
     with stop_signal() as stopped:
-        async with serving(services, path), running({"sweep": mounter.keep_sweeping}):
+        async with serving(services, path), running(keepers):
             out.event("listening", socket=str(path))
             await asyncio.wait((stopped, services.refused), return_when=asyncio.FIRST_COMPLETED)
     if not stopped.done():
@@ -90,16 +96,3 @@ def _allowed(rules: list[str]) -> dict[str, tuple[str, ...]]:
 
 def _socket_in(kubelet: Path, name: str) -> Path:
     return kubelet / "plugins_registry" / f"{name}.sock"
-
-
-def _require_machine(kubelet: Path) -> None:
-    """Raises ConfigurationError unless this process can mount for that kubelet."""
-    if not all((kubelet / name).is_dir() for name in ("pods", "plugins_registry")):
-        raise ConfigurationError(f"{kubelet} is not a kubelet's folder", hint="give --kubelet")
-    try:
-        mounts.require_right_to_mount()
-    except OSError as error:
-        raise ConfigurationError(
-            f"this process cannot mount: {error.strerror}",
-            hint="run it as root, in a privileged container with a writable /tmp",
-        ) from None

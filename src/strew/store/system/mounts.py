@@ -9,12 +9,13 @@ _ESCAPED = re.compile(rb"\\([0-7]{3})")
 
 class Mount(NamedTuple):
     """A line of mountinfo. `root`: the part of the file system that is mounted at `point`. `device`
-    is that of the file system."""
+    is that of the file system. Mounts below one that `is_shared` reach other namespaces."""
 
     root: str
     point: str
     source: str
     device: str = ""
+    is_shared: bool = False
 
 
 def mounts(process: str = "self") -> list[Mount]:
@@ -32,7 +33,9 @@ def mounts_in(mountinfo: bytes) -> list[Mount]:
     for line in filter(None, mountinfo.split(b"\n")):
         words = line.split(b" ")
         source = words[words.index(b"-") + 2] if b"-" in words else b""
-        found.append(Mount(*map(_text, (words[3], words[4], source, words[2]))))
+        root, point, device = _text(words[3]), _text(words[4]), _text(words[2])
+        is_shared = any(word.startswith(b"shared:") for word in words[6:-3])
+        found.append(Mount(root, point, _text(source), device, is_shared))
     return found
 
 
