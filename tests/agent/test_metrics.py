@@ -28,6 +28,8 @@ from strew.store.values import StoredArtifact
 from strew.telemetry import rows
 from tests.agent.gossiping_fleet import push, serving, write
 from tests.agent.test_fetches import settings_in
+from tests.agent.test_pod_use import take
+from tests.cli.processes import until
 from tests.discovery.announce.makers import announce
 from tests.machines import Fleet
 from tests.members import make_file
@@ -56,6 +58,8 @@ class Artifacts:
 
 
 VERSION = {"version": {"1"}, "artifact": Artifacts()}
+
+PODS: dict[str, Container[str]] = {"name": {"app"}, "state": {"mounted", "waiting"}, **VERSION}
 
 QUOTAS = {"tokens", "nodes", "artifacts", "versions", "revocations"}
 
@@ -111,6 +115,8 @@ TABLE = {
         tracker_only=True,
     ),
     "strew_rollout_stopped": Family("gauge", {"name": {"app"}}, tracker_only=True),
+    "strew_volume_pods": Family("gauge", PODS),
+    "strew_tracker_volume_pods": Family("gauge", PODS, tracker_only=True),
     "strew_tracker_nodes": Family("gauge", tracker_only=True),
     "strew_tracker_nodes_missing": Family("gauge", tracker_only=True),
     "strew_tracker_nodes_away": Family("gauge", tracker_only=True),
@@ -148,6 +154,8 @@ def after_a_transfer(folder: Path) -> Scrapes:
         fleet.knows("node")
         manifest = fleet.push(make_file(folder / "source/file", SIZE_BYTES), "app:1")
         node.done(manifest.id, within_s=90.0)
+        until(lambda: take(node, "pod", "app:1"), "the volume")
+        until(lambda: b'state="mounted"' in fleet.api.bytes("/metrics"), "the report of the pod")
         return Scrapes(*(api.bytes("/metrics").decode() for api in (fleet.api, node.api)))
 
 
@@ -178,6 +186,9 @@ def test_a_process_tells_what_the_table_names_and_nothing_else(
 @pytest.mark.parametrize("whose", Scrapes._fields)
 def test_labels_have_values_of_known_sets_all_from_the_start(scrapes: Scrapes, whose: str) -> None:
     for name, family in own(getattr(scrapes, whose)).items():
+        if (whose, name) == ("serve", "strew_volume_pods"):
+            assert not family.samples, "no pod mounts from a tracker"
+            continue
         allowed = TABLE[name].labels
         for sample in family.samples:
             assert set(sample.labels) - {"le"} == set(allowed), name

@@ -21,6 +21,7 @@ from strew.tracker.view import followers
 from tests.agent.test_volumes import ask
 from tests.cli.processes import Done, call, environment, until
 from tests.discovery.announce.makers import artifact_id
+from tests.machines import Machine
 from tests.members import Members, Process, make_file
 
 CHECKS_S = 70.0
@@ -41,7 +42,7 @@ def push(fleet: Members, at: Process, reference: str, seed: int, size_bytes: int
     return fleet.publish(file.parent, reference, at)
 
 
-def take(node: Process, pod: str, reference: str) -> str:
+def take(node: Machine, pod: str, reference: str) -> str:
     return ask(node, Take(pod, pod, reference, ("*",))).artifact
 
 

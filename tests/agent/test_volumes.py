@@ -23,6 +23,7 @@ from strew.errors import DiskError
 from strew.security.trust.keys import SigningKey
 from strew.store.disk import DiskStore
 from tests.cli.processes import until
+from tests.machines import Machine
 from tests.members import Members, Process, make_file
 
 pytestmark = pytest.mark.virtual
@@ -48,7 +49,7 @@ def push(fleet: Members, reference: str, seed: int, size_bytes: int = 100_000) -
     return file.read_bytes()
 
 
-def ask(node: Process, call: Call) -> Answer:
+def ask(node: Machine, call: Call) -> Answer:
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(b"\0" + (node.data / SOCKET_NAME_FILE).read_bytes())
         connection.sendall(msgspec.json.encode(call) + b"\n")

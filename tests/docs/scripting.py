@@ -46,7 +46,7 @@ strew serve --json: failed.artifact failed.code failed.hint failed.message faile
   leaving.chunks
 strew status --json: {_VOLUMES}
 """)
-"""Fields that appear only after a failure or a pause, or with pods, which that fleet does not have."""
+"""Fields that appear only with pods, a failure or a pause, which that fleet does not have."""
 
 Fields = dict[tuple[str, str], set[str]]
 """The names of the fields, by command and by the path of their object, such as `result.nodes[]`."""
