@@ -21,6 +21,7 @@ from strew.content.reference import parse_address
 from strew.security.access.tokens import DAY_S
 from strew.security.vault import Vault
 from tests.agent.test_metrics import TABLE
+from tests.agent.test_pod_use import take
 from tests.cli.processes import until
 from tests.deploy.scraping import DEPLOY, Prometheus
 from tests.faults.disks import SmallDisk, fill
@@ -162,6 +163,7 @@ def harm(fleet: Fleet, disk: SmallDisk, artifact: str, prometheus: Prometheus) -
     reader = only | {"sources": [["127.0.0.1", machines["n2"].port]]}
     machines["reader"].api.post("transfers", reader)
     machines["n1"].kill()
+    assert not take(machines["reader"], "pod", "missing:1")  # for the dashboard
 
 
 def freeze(harmed: Harmed, alert: str, name: str, for_s: float) -> None:
