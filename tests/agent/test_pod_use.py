@@ -2,6 +2,7 @@
 show it."""
 
 import logging
+import signal
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -115,9 +116,13 @@ def test_restarts_lose_no_use_and_a_dead_machine_spares_nothing_for_ever(fleet: 
     time.sleep(6)
     assert serve.running.stop() == 0
     mount(node, "b", "model:1")
-    time.sleep(60)
+    node.signal(signal.SIGSTOP)  # as if it were in a pause between its attempts
     serve.start()
     push(fleet, serve, "model:2", 2)
+    serve.kill()
+    serve.start()
+    time.sleep(15)
+    node.signal(signal.SIGCONT)
     time.sleep(CHECKS_S)
     assert names(serve) == ["model:1", "model:2"], "it was mounted while the tracker was away"
 
