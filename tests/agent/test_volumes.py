@@ -13,15 +13,24 @@ import msgspec
 import pytest
 
 from strew.agent.volumes import folder, keeping
-from strew.agent.volumes.calls import SOCKET_NAME_FILE, Answer, Call, ListPods, Release, Take
+from strew.agent.volumes.calls import (
+    SOCKET_NAME_FILE,
+    Answer,
+    Call,
+    ListPods,
+    Release,
+    Take,
+    ask_node,
+)
 from strew.agent.volumes.folder import files_of
 from strew.agent.volumes.keeping import Volumes, VolumeUse
 from strew.content.digest import ArtifactId
 from strew.csi import mounts
-from strew.csi.driver import Driver
+from strew.csi.driver import SWEEP_EVERY_S, Driver
 from strew.errors import DiskError
 from strew.security.trust.keys import SigningKey
 from strew.store.disk import DiskStore
+from strew.tasks import running
 from tests.cli.processes import until
 from tests.machines import Machine
 from tests.members import Members, Process, make_file
@@ -63,6 +72,12 @@ def take(node: Process, volume: str, reference: str) -> Answer:
 def weights(node: Process, volume: str, reference: str) -> Path:
     artifact = until(lambda: take(node, volume, reference).artifact, reference)
     return files_of(node.data, artifact) / "weights"
+
+
+def driver_of(fleet: Members, node: Process, monkeypatch: pytest.MonkeyPatch) -> Driver:
+    connect = asyncio.open_unix_connection  # virtual sockets know their names only as bytes
+    monkeypatch.setattr(asyncio, "open_unix_connection", lambda name: connect(name.encode()))
+    return Driver(node.data, fleet.folder, {"shop": ("model:*",)})
 
 
 def copies(*folders: Path) -> int:
@@ -121,7 +136,9 @@ def test_a_download_shows_its_progress_and_ends_when_nobody_asks(fleet: Members)
     assert not os.listdir(node.data / "volumes") and ask(node, ListPods()) == Answer()
 
 
-def test_a_download_ends_with_the_last_volume_that_waits_for_it(fleet: Members) -> None:
+def test_a_download_ends_with_the_last_volume_that_waits_for_it(
+    fleet: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
     node = member(fleet, "node", "--rate-down", "1k")
     push(fleet, "model:1", 1, 2_000_000)
     for volume in "ab":
@@ -133,6 +150,19 @@ def test_a_download_ends_with_the_last_volume_that_waits_for_it(fleet: Members) 
     ask(node, Release("b"))
     until(lambda: not node.node()["swarms"], "the end of the download", 3)
     assert not os.listdir(node.data / "volumes")
+
+    take(node, "c", "model:1")
+    (fleet.folder / "pods/pod").mkdir(parents=True)
+
+    async def vanish() -> None:
+        async with running({"sweep": driver_of(fleet, node, monkeypatch).keep_sweeping}):
+            await asyncio.sleep(1)
+            assert (await ask_node(node.data, ListPods())).waiting
+            os.rmdir(fleet.folder / "pods/pod")
+            await asyncio.sleep(SWEEP_EVERY_S + 1)
+
+    asyncio.run(vanish())
+    assert not node.node()["swarms"], "although the kubelet has not said that the pod is gone"
 
 
 def test_the_use_of_versions_is_reported_and_outlasts_a_restart(
@@ -262,9 +292,7 @@ def test_a_node_that_starts_during_a_call_asks_the_trackers(
     node.kill()
     fleet.machines["serve"].kill()
     monkeypatch.setattr(mounts, "mount_readable", lambda source, target: None)
-    connect = asyncio.open_unix_connection  # virtual sockets know their names only as bytes
-    monkeypatch.setattr(asyncio, "open_unix_connection", lambda name: connect(name.encode()))
-    driver = Driver(node.data, fleet.folder, {"shop": ("model:*",)})
+    driver = driver_of(fleet, node, monkeypatch)
     pod = {"pod.uid": "pod", "pod.namespace": "shop", "ephemeral": "true"}
     attributes = {"reference": "model:1"} | {f"csi.storage.k8s.io/{k}": v for k, v in pod.items()}
 

@@ -182,6 +182,7 @@ def test_a_large_file_between_changed_ones_is_shared_and_needs_no_room(
     write_file(model / "words", 10, seed=2)
     second = origin.ingest(model, name="model" if is_installed else "renamed")
     monkeypatch.setattr(parts, "free_bytes_at", lambda path: 300 * KIB)
+    assert (store.shared_bytes(second) > 0.85 * second.size_bytes) != is_installed
     root = fetch(store, origin, second, target)
     assert inodes(root)["weights"] == old["weights"]
     assert portrait(root) == portrait(model) and store.verify(second.id) == []
