@@ -120,6 +120,7 @@ def test_restarts_lose_no_use_and_a_dead_machine_spares_nothing_for_ever(fleet: 
     serve.start()
     push(fleet, serve, "model:2", 2)
     serve.kill()
+    time.sleep(5)  # longer than keep-for
     serve.start()
     time.sleep(15)
     node.signal(signal.SIGCONT)
