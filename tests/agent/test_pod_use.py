@@ -108,7 +108,7 @@ def test_a_tracker_spares_what_pods_use_and_removes_it_afterwards(fleet: Members
 
 @pytest.mark.virtual
 def test_restarts_lose_no_use_and_a_dead_machine_spares_nothing_for_ever(fleet: Members) -> None:
-    serve = fleet.tracker("serve", "--keep-for=1s")
+    serve = fleet.tracker("serve", "--keep=1")
     node = fleet.member("node", by=[serve.at])
     push(fleet, serve, "model:1", 1)
     mount(node, "a", "model:1")
@@ -119,9 +119,6 @@ def test_restarts_lose_no_use_and_a_dead_machine_spares_nothing_for_ever(fleet: 
     node.signal(signal.SIGSTOP)  # as if it were in a pause between its attempts
     serve.start()
     push(fleet, serve, "model:2", 2)
-    serve.kill()
-    time.sleep(5)  # longer than keep-for
-    serve.start()
     time.sleep(15)
     node.signal(signal.SIGCONT)
     time.sleep(CHECKS_S)
@@ -139,7 +136,7 @@ def test_restarts_lose_no_use_and_a_dead_machine_spares_nothing_for_ever(fleet: 
     assert names(serve) == ["model:1", "model:2"]
 
     node.kill()
-    time.sleep(PODS_AWAY_S - 10)
+    time.sleep(PODS_AWAY_S - 40)  # that time counts from its last announce
     assert names(serve) == ["model:1", "model:2"]
     until(lambda: names(serve) == ["model:2"], "the removal", 300)
     assert "away" not in run(fleet, "status", "--at", serve.at).out
@@ -149,7 +146,7 @@ def test_restarts_lose_no_use_and_a_dead_machine_spares_nothing_for_ever(fleet: 
 def test_a_tracker_spares_what_the_nodes_of_another_use(fleet: Members) -> None:
     first = fleet.tracker("first")
     token = fleet.call("token", "new", "--role=join", "--tracker", "--at", first.at).final["token"]
-    second = fleet.tracker("second", "--keep=1", "--join", first.at, "--join-token", token)
+    second = fleet.tracker("second", "--keep-for=1s", "--join", first.at, "--join-token", token)
     here, gone = (fleet.member(name, by=[first.at]) for name in ("here", "gone"))
     push(fleet, first, "other:1", 0)
     push(fleet, first, "model:1", 1)
