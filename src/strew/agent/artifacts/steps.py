@@ -159,7 +159,9 @@ class Steps:
             if is_new and lead.place is Inside.CACHE:
                 await admission.enter_async_context(self._space.admitted(manifest.size_bytes))
             elif is_new:
-                await self._space.admit_to_store(manifest.size_bytes)
+                await self._space.admit_to_store(
+                    manifest.size_bytes, lambda: self._store.shared_bytes(manifest)
+                )
             have = await in_thread(_open_copy, self._store, manifest, lead, provisional)
         if converting is not None:
             converting.end_conversion()
