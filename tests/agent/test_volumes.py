@@ -169,13 +169,14 @@ def test_the_use_of_versions_is_reported_and_outlasts_a_restart(
     fleet: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reported: list[list[VolumeUse]] = []
-    load = Volumes.load
+    run = Volumes.run
 
     async def watch(volumes: Volumes) -> None:
         volumes.on_change = lambda: reported.append(volumes.use())
-        await load(volumes)
+        volumes.on_change()
+        await run(volumes)
 
-    monkeypatch.setattr(Volumes, "load", watch)
+    monkeypatch.setattr(Volumes, "run", watch)
     node = member(fleet, "node")
     push(fleet, "model:1", 1)
     weights(node, "a", "model:1")
@@ -183,7 +184,7 @@ def test_the_use_of_versions_is_reported_and_outlasts_a_restart(
     take(node, "c", "model:2")
     take(node, "d", "secret:1")
     mounted = VolumeUse("model:1", artifact, 2, 0)
-    assert reported[0] == [VolumeUse("model:1", artifact, 0, 1)]
+    assert reported[:2] == [[], [VolumeUse("model:1", artifact, 0, 1)]]
     assert reported[-1] == [mounted, VolumeUse("model:2", "", 0, 1)]
     time.sleep(UNWANTED_S + 15)
     assert reported[-1] == [mounted]

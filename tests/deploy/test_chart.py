@@ -248,7 +248,7 @@ def test_the_values_of_the_last_chart_get_the_new_defaults(tmp_path: Path) -> No
         assert old["spec"]["containers"] == new["spec"]["containers"]
 
 
-def test_more_stays_free_than_the_kubelet_needs_unless_the_user_says_so() -> None:
+def test_what_the_kubelet_needs_stays_free_unless_the_user_says_so() -> None:
     text = rendered({"serve": {"settings": {"keep-free": 0}}})["ConfigMap", "strew"]["data"]
     settings = tomllib.loads(text["config.toml"])
     assert (settings["serve"]["keep-free"], settings["node"]["keep-free"]) == (0, "15%")
