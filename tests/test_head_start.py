@@ -78,16 +78,18 @@ def test_all_arrives_long_before_the_hashing_ends_in_a_locked_fleet(fleet):
     assert fleet.push()["took_s"] < 63.0
 
 
-def test_a_push_that_was_killed_goes_on_with_what_has_arrived(fleet):
+@pytest.mark.parametrize("pause_s", [0, 60])
+def test_a_push_that_was_killed_goes_on_with_what_has_arrived(fleet, pause_s):
     pushing = fleet.laptop.start("push", "big", "app:1")
     time.sleep(HASHING_S - 1)
     pushing.kill()
+    time.sleep(pause_s)
     fleet.file.write_bytes(b"edited" + DATA[6:])
     assert fleet.push()["took_s"] < HASHING_S + 0.8 * SIZE / RATE
     assert fleet.copies() == [1, 1, 1]
 
 
-def test_a_file_that_is_cut_off_meanwhile_leaves_nothing_behind(fleet):
+def test_a_file_that_is_cut_off_meanwhile_leaves_only_what_has_arrived(fleet):
     pushing = fleet.laptop.start("push", "big", "app:1")
     time.sleep(3)
     assert fleet.copies() == [1, 1, 1]
@@ -95,3 +97,4 @@ def test_a_file_that_is_cut_off_meanwhile_leaves_nothing_behind(fleet):
     assert pushing.wait(60) and fleet.laptop.said("changed")
     time.sleep(50)
     assert fleet.copies() == [0, 0, 0] and fleet.file.read_bytes() == b"short"
+    assert all(path.name.startswith(".") for node in fleet.nodes for path in node.into.iterdir())

@@ -226,20 +226,55 @@ async def test_followers_download_what_is_read_by_a_notice_and_convert_it_by_the
         assert sum(stats.by_source) < len(DATA) * 1.1
 
 
-async def test_followers_delete_at_once_what_was_read_in_vain(tmp_path: Path) -> None:
-    into = tmp_path / "node/into"
-    async with serving(tmp_path / "origin") as origin, follower(tmp_path / "node", origin) as node:
+@pytest.mark.parametrize("layout", ["flat", "releases"])
+@pytest.mark.parametrize("is_changed", [False, True])
+async def test_followers_keep_what_a_reading_has_brought_for_the_next_one(
+    tmp_path: Path, layout: str, is_changed: bool
+) -> None:
+    into, name, most_bytes = tmp_path / "node/into", Name("app", "1"), len(DATA) * 7 // 8
+
+    async def most(offset_bytes: int) -> AsyncGenerator[bytes, None]:
+        yield DATA[:most_bytes]
+        await asyncio.Event().wait()
+
+    async with (
+        serving(tmp_path / "origin") as origin,
+        follower(tmp_path / "node", origin, layout=layout) as node,
+    ):
         client = node.clients.at(Address(*origin.address))
-        async with origin.feeds.begin(ROOT, cached=False) as feed:
-            filling = asyncio.ensure_future(feed.fill(Source().read))
-            await client.give_notice(Name("app", "1"), NoticeRequest(feed.manifest.id))
-            await until(lambda: node.swarms.traffic(feed.manifest.id).get("have_chunks"))
-            assert hidden(into)
+        async with origin.feeds.begin(ROOT, cached=False) as first:
+            filling = asyncio.ensure_future(first.fill(most))
+            await client.give_notice(name, NoticeRequest(first.manifest.id))
+            count = len(first.manifest.chunks_of(0, most_bytes)) - 1
+            await until(lambda: node.swarms.traffic(first.manifest.id).get("have_chunks") == count)
             filling.cancel()
-        await until(lambda: not (node.store.artifacts() or hidden(into)))
+        await until(lambda: not node.artifacts.running)
+        source = Source(data := DATA[::-1] if is_changed else DATA)
+        async with origin.feeds.begin(ROOT, cached=False) as feed:
+            filling = asyncio.ensure_future(feed.fill(source.read))
+            notice = origin.trusting.signatory.sign_notice(
+                str(name), feed.manifest, next_version(0, time.time() + 1), time.time()
+            )
+            await client.give_notice(name, NoticeRequest(feed.manifest.id, notice))
+            await until(lambda: feed.manifest.id in node.follower.early._begun)
+            await until(lambda: not node.artifacts.running)
+            assert node.store.ids() == {first.manifest.id}
+            source.goes_on.set()
+            await filling
+            final = await feed.finish()
+        await final.finished
+        await publish(client, name, final.artifact, final.transfer.manifest.raw, None)
+        await until(lambda: final.artifact in node.artifacts.transfers)
+        transfer = node.artifacts.transfers[final.artifact]
+        assert (content(await transfer.finished), hidden(into)) == (data, [])
+        assert is_changed or transfer.fetched_bytes <= len(DATA) // 5
 
 
 async def test_a_second_reading_for_a_name_replaces_the_first_at_followers(tmp_path: Path) -> None:
+    async def little(offset_bytes: int) -> AsyncGenerator[bytes, None]:
+        yield DATA[: len(DATA) // 3]
+        await asyncio.Event().wait()
+
     async with (
         serving(tmp_path / "origin") as origin,
         follower(tmp_path / "node", origin) as node,
@@ -248,7 +283,7 @@ async def test_a_second_reading_for_a_name_replaces_the_first_at_followers(tmp_p
         client = node.clients.at(Address(*origin.address))
         for age_s in (10, 0):
             feed = await readings.enter_async_context(origin.feeds.begin(ROOT, cached=False))
-            readings.callback(asyncio.ensure_future(feed.fill(Source().read)).cancel)
+            readings.callback(asyncio.ensure_future(feed.fill(little)).cancel)
             now_s = time.time() - age_s
             notice = origin.trusting.signatory.sign_notice(
                 "app:1", feed.manifest, next_version(0, now_s), now_s

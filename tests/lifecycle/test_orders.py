@@ -87,15 +87,13 @@ def test_a_second_publisher_goes_on_where_the_first_one_left():
     ("kind", "place"), [(HoldKind.UPLOAD, Inside.STORE), (HoldKind.CACHE, Inside.CACHE)]
 )
 @pytest.mark.parametrize("is_provisional", [False, True])
-def test_a_download_keeps_its_chunks_after_a_timeout_if_they_have_digests(
-    kind, place, is_provisional
-):
+def test_a_download_keeps_its_chunks_after_a_timeout(kind, place, is_provisional):
     world = World(is_provisional=is_provisional)
     wish = world.take(kind, place)
     world.run_until(LifeState.FILLING)
     world.wait(life.IDLE_S + 1)
     world.settle_down()
-    assert (world.ended, world.partial is None) == ({wish: "failed"}, is_provisional)
+    assert (world.ended, world.partial) == ({wish: "failed"}, place)
 
 
 @pytest.mark.parametrize("is_abandoned", [False, True])

@@ -377,15 +377,23 @@ class TestConversion:
         assert store.finish(final.id).read_bytes() == CONTENT
         assert (store.ids(), os.listdir(into)) == ({final.id}, ["file"])
 
-    def test_the_next_process_deletes_it(self, tmp_path: Path, into: Path) -> None:
+    def test_the_next_process_gives_it_to_its_final_artifact_or_deletes_it(
+        self, tmp_path: Path, final: Manifest, into: Path
+    ) -> None:
         store = DiskStore(tmp_path / "store")
         for target, cached in ((into / "file", False), (None, False), (None, True)):
             early = of_file(sealer := Sealer())
             store.begin(early, target, cached=cached)
             fill(store, sealer, early)
+        store.begin(of_file(Sealer()), None)
         store.close()
         store = DiskStore(tmp_path / "store")
-        assert (store.ids(), store.cache.usage().count) == (set(), 0)
+        assert (len(store.ids()), store.cache.usage().count) == (2, 0)
+        for target in (into / "file", None):
+            assert store.begin(final, target).complete
+            assert store.finish(final.id).read_bytes() == CONTENT
+            store.uninstall(final.id)
+        assert not store.ids()
         store.close()
         left = [path for name in ("held", "manifests") for path in (store.folder / name).rglob("*")]
         assert ([path.name for path in left], os.listdir(into)) == (["cache"], [])

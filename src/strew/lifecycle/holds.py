@@ -38,22 +38,19 @@ class WishRules(NamedTuple):
 
     pauses: bool
     """It waits while the disk is full or failing. Other wishes fail then."""
-    resumes: bool
-    """If it fails, the chunks of a provisional artifact stay for another attempt. Those of other
-    artifacts always do."""
     stays: bool
     """The hold remains after the download, until its holder releases it."""
 
 
 WISHES: Final = {
-    HoldKind.NAME: WishRules(pauses=True, resumes=True, stays=False),
-    HoldKind.PATH: WishRules(pauses=True, resumes=True, stays=False),
-    HoldKind.UPLOAD: WishRules(pauses=True, resumes=True, stays=False),
-    HoldKind.REPAIR: WishRules(pauses=True, resumes=True, stays=False),
-    HoldKind.REQUEST: WishRules(pauses=True, resumes=True, stays=False),
-    HoldKind.READING: WishRules(pauses=False, resumes=False, stays=True),
-    HoldKind.CACHE: WishRules(pauses=False, resumes=False, stays=True),
-    HoldKind.NOTICE: WishRules(pauses=False, resumes=True, stays=False),
+    HoldKind.NAME: WishRules(pauses=True, stays=False),
+    HoldKind.PATH: WishRules(pauses=True, stays=False),
+    HoldKind.UPLOAD: WishRules(pauses=True, stays=False),
+    HoldKind.REPAIR: WishRules(pauses=True, stays=False),
+    HoldKind.REQUEST: WishRules(pauses=True, stays=False),
+    HoldKind.READING: WishRules(pauses=False, stays=True),
+    HoldKind.CACHE: WishRules(pauses=False, stays=True),
+    HoldKind.NOTICE: WishRules(pauses=False, stays=False),
 }
 """The kinds of hold that start a download. The others only protect what is here."""
 
@@ -86,8 +83,6 @@ class Hold:
     has_manifest: bool = False
     converts: bool = False
     """It brings the files of a provisional artifact, which the download is to take over."""
-    leaves_remnant: bool = False
-    """Its provisional download is set aside when it ends, for the next reading of the source."""
 
     @property
     def rank(self) -> int:

@@ -126,7 +126,6 @@ class Life:
         """The incomplete data is to be deleted as soon as nothing holds it."""
         self._is_stopped = False
         """It is to be set aside then, unless it is deleted."""
-        self._leaves_remnant = False
         self._changed_s = -math.inf
         """When the copy in the store last changed. What was read from the store before is stale."""
         self._due_s = 0.0
@@ -203,7 +202,6 @@ class Life:
         if hold.kind in WISHES:
             self.wishes[hold] = self._now
             self._is_abandoned = self._is_stopped = False
-            self._leaves_remnant |= hold.leaves_remnant
             if hold.has_manifest:
                 self._end_search()
 
@@ -365,9 +363,7 @@ class Life:
             assert self._download is not None
             is_lost = is_read and self._download.is_provisional  # its key is never used again
             self._is_void |= is_lost and not is_converted
-            resumes = not is_lost and any(WISHES[wish.kind].resumes for wish in wishes)
-            self._is_stopped = self._leaves_remnant or not self._download.is_provisional
-            self._is_abandoned = not self._is_stopped and (error is None or not resumes)
+            self._is_stopped = True
             self._interrupt()
             self._end_transfer(outcome, error)
         self._end_wishes(wishes, outcome, error)

@@ -52,7 +52,7 @@ class HoldTaken(Struct, frozen=True):
 
 
 class HoldReleased(Struct, frozen=True):
-    """A hold has ended. With `is_void`, peers that download by the notice delete their data too."""
+    """A hold has ended. With `is_void`, peers that download by the notice end too."""
 
     hold: Hold
     is_void: bool = False

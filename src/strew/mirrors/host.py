@@ -225,19 +225,11 @@ class Host:
         """Keep whatever the store has of an artifact from now on. It need not have any of it."""
         return Hold(self._process, await self._process.artifacts.secure(artifact))
 
-    def download(
-        self, manifest: Manifest, peers: Iterable[Peer], *, leaves_remnant: bool = False
-    ) -> Download:
-        """Download an artifact from these peers into the cache, or join its running download. If it
-        `leaves_remnant`, what `Download.record` has recorded stays after its end."""
+    def download(self, manifest: Manifest, peers: Iterable[Peer]) -> Download:
+        """Download an artifact from these peers into the cache, or join its running download. What
+        `Download.record` has recorded stays after its end."""
         artifacts = self._process.artifacts
-        wish = artifacts.want(
-            manifest.id,
-            HoldKind.CACHE,
-            Inside.CACHE,
-            manifest=manifest,
-            leaves_remnant=leaves_remnant,
-        )
+        wish = artifacts.want(manifest.id, HoldKind.CACHE, Inside.CACHE, manifest=manifest)
         artifacts.name_peers(wish.transfer, peers)
         return Download(self._process, wish)
 

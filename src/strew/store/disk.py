@@ -530,15 +530,22 @@ class DiskStore:
     def set_aside(self, artifact: ArtifactId) -> None:
         """Stop a download, and free the space of the chunks that it lacks. The others stay for any
         later download. Without such chunks, or if the artifact is complete at another place, this
-        is `abandon`. A provisional artifact stays only as a remnant."""
+        is `abandon`. In the cache, a provisional artifact stays only as a remnant."""
         with self._changing(artifact, "stop the download of"):
             row = self._catalogue.row(artifact)
-            if row.state == "partial" and self.manifest(artifact).is_provisional:
+            if row.state == "partial" and self.remnants.decides_on(row):
                 is_kept = self.remnants.set_aside(artifact)
             else:
                 is_kept = row.state == "partial" and incomplete.set_aside(self._catalogue, row)
         if not is_kept:
             self.abandon(artifact)
+
+    def mostly_here(self, manifest: Manifest) -> ArtifactId | None:
+        """Another provisional artifact with the same files as this one, and half of its chunks."""
+        for row, other in incomplete.provisional_for(self._catalogue, manifest):
+            if 2 * parts.claimed_count(row.root, row.artifact) >= other.chunk_count:
+                return row.artifact
+        return None
 
     def named(self, name: str) -> list[ArtifactId]:
         """The artifacts with this file name, newest first."""
@@ -910,6 +917,8 @@ class DiskStore:
                 conversion.release_space()
             if manifest.is_provisional:  # first: no later download would find its `.part`
                 catalogue.save_download(manifest, kind, root)
+            else:
+                incomplete.take_over_provisional(catalogue, manifest, root, kind)
             try:
                 return catalogue.open_part(manifest, root, kind, linker)
             except NoRoomError as error:

@@ -24,8 +24,8 @@ class StoredArtifact(msgspec.Struct, frozen=True):
 
     `pinned`: this machine is its origin; `kept`: protected for other reasons. `gc` deletes neither.
     `added_unix_s`: when it was published here, or its download started. `cached`: it lies in the
-    cache. `provisional`: see `Manifest.provisional`. `replaced`: the next version has taken its
-    place, and it lies beside that until it is deleted."""
+    cache. `replaced`: the next version has taken its place, and it lies beside that until it is
+    deleted."""
 
     artifact: ArtifactId
     name: str
@@ -40,7 +40,6 @@ class StoredArtifact(msgspec.Struct, frozen=True):
     added_unix_s: float
     kept: bool = False
     cached: bool = False
-    provisional: bool = False
     replaced: bool = False
 
 

@@ -103,9 +103,7 @@ class Feeds:
                     taken_bytes = await self.resuming.inherit(manifest, keys, cached=cached)
                     if taken_bytes is not None and admit is not None:
                         await admit(max(0, manifest.size_bytes - taken_bytes))
-                wish = self._artifacts.want(
-                    manifest.id, HoldKind.READING, place, manifest=manifest, leaves_remnant=True
-                )
+                wish = self._artifacts.want(manifest.id, HoldKind.READING, place, manifest=manifest)
             stack.enter_context(wish)
             yield await self._open(wish, sealer, earlier, keys)
 

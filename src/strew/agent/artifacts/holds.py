@@ -36,7 +36,7 @@ class HoldHandle:
 
     def release(self, *, is_void: bool = False) -> None:
         """End the hold; later calls do nothing. If it was the last wish, the download is cancelled,
-        and its chunks stay. With `is_void`, peers that download by its notice delete theirs."""
+        and its chunks stay. With `is_void`, peers that download by its notice end too."""
         self._tell(self.artifact, HoldReleased(self.hold, is_void))
 
 

@@ -367,8 +367,6 @@ class Retention:
             return "a later version is installed"
         if own and not later and idle_s >= UNFINISHED_S:
             return "none of its names is followed"
-        if stored.provisional and idle_s >= UNNAMED_S:
-            return "it was not resumed"
         is_old = clocks.unix_s() - stored.added_unix_s >= ABANDONED_S
         return "it was not resumed" if is_old and idle_s >= UNFINISHED_S else ""
 

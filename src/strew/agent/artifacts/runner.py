@@ -208,7 +208,6 @@ class Artifacts:
         holder: HostPort | None = None,
         notice: Notice | None = None,
         converts: Wish | None = None,
-        leaves_remnant: bool = False,
     ) -> Wish:
         """Have an artifact downloaded to a place. If it is being downloaded already, the wish joins
         that download and adds its `sources`.
@@ -231,7 +230,6 @@ class Artifacts:
             notice,
             has_manifest=bool(manifest),
             converts=converts is not None,
-            leaves_remnant=leaves_remnant,
         )
         wish = owned.wishes[hold] = Wish(artifact, hold, self.tell, place, manifest, holder)
         if converts is not None:

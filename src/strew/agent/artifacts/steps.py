@@ -148,6 +148,8 @@ class Steps:
         assert manifest is not None
         if lead is None:
             raise UsageError("the wish for this download has ended")
+        if manifest.is_provisional and begin.lead.kind is HoldKind.NOTICE:
+            await self._require_first_reading(manifest)
         provisional = await self._end_provisional(owned, converting) if converting else None
         # a cancelled download could still put an older version in this place, and has its space
         await self._artifacts.until_left(begin.lead.rank)
@@ -174,6 +176,13 @@ class Steps:
         if have.complete or manifest.is_provisional or provisional is not None:
             self._reports.has_chunks(transfer, have)
         return Prepared(have.complete)
+
+    async def _require_first_reading(self, manifest: Manifest) -> None:
+        """Raise UsageError if most of the files of an early download have come with an earlier
+        provisional artifact. Only the final one can tell whether those are the same bytes."""
+        if (earlier := await in_thread(self._store.mostly_here, manifest)) is not None:
+            self._artifacts.revoke(earlier, [HoldKind.NOTICE])
+            raise UsageError("most of it has come before: the rest is fetched when it is hashed")
 
     async def _end_provisional(self, owned: Owned, wish: Wish) -> ArtifactId | None:
         """End the download whose files a wish brings. Returns its artifact, if they are of use."""

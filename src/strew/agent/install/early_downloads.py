@@ -160,7 +160,7 @@ class EarlyDownloads:
 
     def make_way(self, place: Followed) -> Wish | None:
         """A download to a place begins: end the early downloads of other artifacts for the same
-        place. A provisional one under the same name is returned instead, to be converted."""
+        place. A running provisional one of the same name is returned instead, to be converted."""
         record, provisional = place.publication, None
         for artifact, early in self._begun.items():
             if artifact == record.artifact or not early.has_data:
@@ -168,20 +168,19 @@ class EarlyDownloads:
             notice = early.place.publication
             facts = (record.reference, record.name, record.size_bytes)
             is_alike = facts == (notice.reference, notice.name, notice.size_bytes)
-            if is_alike and early.wish.transfer.is_provisional and provisional is None:
+            transfer = early.wish.transfer
+            if is_alike and transfer.is_provisional and transfer.is_running and provisional is None:
                 provisional, early.has_data = early.wish, False
-            elif _is_same(early.place, place) and early.wish.transfer.is_provisional:
-                self._drop(early)
             elif _is_same(early.place, place):
                 early.wish.release()
         return provisional
 
     def on_voided(self, artifact: ArtifactId) -> None:
-        """The reader of a provisional artifact has failed: delete it, and tell the neighbours. If
-        that is a lie, this machine gets all of it when the name comes."""
+        """The reader of a provisional artifact has failed: end its download, and tell the
+        neighbours. If that is a lie, this machine gets the rest when the name comes."""
         early = self._begun.get(artifact)
         if early is not None and early.wish.transfer.is_provisional:
-            self._drop(early, is_void=True)
+            early.wish.release(is_void=True)
 
     def trust_changed(self) -> None:
         """Delete what was downloaded by notices that are no longer trusted."""
@@ -196,11 +195,11 @@ class EarlyDownloads:
             if not follows(patterns, early.place.publication.reference):
                 self._drop(early)
 
-    def _drop(self, early: _Early, *, is_void: bool = False) -> None:
+    def _drop(self, early: _Early) -> None:
         if early.has_data:
             early.has_data = False
-            early.wish.release(is_void=is_void)
-            self._artifacts.abandon(early.wish.artifact)  # if it has ended before
+            early.wish.release()
+            self._artifacts.abandon(early.wish.artifact)
 
 
 def _is_here(publisher: str, invited: Invited) -> bool:

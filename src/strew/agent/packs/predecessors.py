@@ -86,7 +86,7 @@ def stored_base(store: DiskStore, artifact: ArtifactId) -> Base | None:
     """An artifact as a base, if it is complete in the store. To be called in a thread."""
     try:
         stored = store.find(artifact)
-        if stored is None or stored.state != "complete" or stored.provisional:
+        if stored is None or stored.state != "complete":
             return None
         return Base(store.manifest(artifact), partial(store.read_unverified, artifact))
     except StrewError:

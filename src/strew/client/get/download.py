@@ -180,7 +180,9 @@ async def _close(store: DiskStore, data: Path | None, at: Place | None) -> None:
 
     def abandon_useless() -> None:
         for stored in store.artifacts():
-            if stored.state == "partial" and (stored.provisional or not stored.have_chunks):
+            if stored.state == "partial" and (
+                not stored.have_chunks or store.manifest(stored.artifact).is_provisional
+            ):
                 store.abandon(stored.artifact)
 
     with suppress(StrewError):

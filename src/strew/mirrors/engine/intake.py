@@ -208,7 +208,7 @@ class Intake:
         """Download an artifact from peers, and hash it as it arrives."""
         keys = self.content.original.keys(self.content.record)
         is_kept = manifest.is_provisional and keys.is_resumable
-        download = self.host.download(manifest, peers, leaves_remnant=is_kept)
+        download = self.host.download(manifest, peers)
         self.download = self._stack.enter_context(download)
         if manifest.is_provisional:
             self.content.provisional = download

@@ -522,7 +522,6 @@ class Catalogue:
             added_unix_s=row.added_unix_s,
             kept=row.kept,
             cached=row.is_cached,
-            provisional=isinstance(copy, ProvisionalCopy),
             replaced=row.is_replaced,
         )
 

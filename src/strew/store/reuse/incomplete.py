@@ -2,7 +2,10 @@
 
 A download that nobody waits for any more is *set aside*: it gives back the space of the chunks that
 it lacks, and keeps the others. Each later download reads them, whether it is of the same artifact
-or of another. One that has no room beside such a download takes over its files."""
+or of another. One that has no room beside such a download takes over its files.
+
+The chunks of a provisional download have no digests to be found by. Its final artifact takes over
+its files, and hashes what they have."""
 
 import contextlib
 import os
@@ -21,7 +24,15 @@ from strew.store.chunks.states import CopyState
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import IndexRow
-from strew.store.system.folders import folder_of, inherited, opened_folder, remove, remove_in, walk
+from strew.store.system.folders import (
+    folder_of,
+    inherited,
+    kind_at,
+    opened_folder,
+    remove,
+    remove_in,
+    walk,
+)
 from strew.store.target import parts
 from strew.store.values import Kind
 
@@ -123,12 +134,43 @@ def take_over(catalogue: Catalogue, manifest: Manifest, root: str, kind: Kind) -
         with catalogue.idle(row.artifact) as is_idle:
             if not is_idle or not (kept := _kept_chunks(catalogue, row, manifest)):
                 continue
-            if kind == "held":
-                collection.make_own_folder(root)
-            if _move(catalogue, row, manifest, root, kept):
-                catalogue.forget(row)
+            if _move(catalogue, row, manifest, root, kind, kept):
                 return True
     return False
+
+
+def provisional_for(catalogue: Catalogue, manifest: Manifest) -> list[tuple[IndexRow, Manifest]]:
+    """The other provisional artifacts with the files of a manifest, the fullest first. The remnants
+    of readings are left out, because they wait for their sources."""
+    found = []
+    for row in catalogue.index.unfinished():
+        is_alike = (row.name, row.size_bytes) == (manifest.name, manifest.size_bytes)
+        if not is_alike or row.is_cached or row.artifact == manifest.id:
+            continue
+        with contextlib.suppress(StrewError):  # it is of no use then
+            other = catalogue.manifest_files.get(row.artifact)
+            is_remnant = kind_at(parts.journal_path(row.root, row.artifact))
+            if other.is_provisional and not is_remnant and other.has_files_of(manifest):
+                found.append((row, other))
+    return sorted(found, key=lambda one: -parts.claimed_count(one[0].root, one[0].artifact))
+
+
+def take_over_provisional(catalogue: Catalogue, final: Manifest, root: str, kind: Kind) -> None:
+    """Like `take_over`, for a provisional download that was set aside and has the same files."""
+    if catalogue.is_in_cache(root) or catalogue.index.get(final.id) is not None:
+        return
+    for row, old in provisional_for(catalogue, final):
+        with catalogue.idle(row.artifact) as is_idle:
+            if not (is_idle and _is_plain(final) and parts.is_claimed(row.root, old)):
+                continue
+            have = set(_claimed(row.root, old))
+            kept = [
+                index
+                for index in range(final.chunk_count)
+                if have.issuperset(old.chunks_of(final.offset(index), final.lengths[index]))
+            ]
+            if kept and _move(catalogue, row, final, root, kind, kept):
+                return
 
 
 def _kept_chunks(catalogue: Catalogue, row: IndexRow, new: Manifest) -> list[int]:
@@ -163,9 +205,14 @@ def _place_of(manifest: Manifest, index: int) -> tuple[bytes, str, int]:
     return manifest.digest(index), path, span[1]
 
 
-def _move(catalogue: Catalogue, old: IndexRow, new: Manifest, root: str, kept: list[int]) -> bool:
-    """Rename a `.part`; False if it is on another disk, or would be created with other rights. Its
-    list of chunks is written last, because a folder without one is begun anew."""
+def _move(
+    catalogue: Catalogue, old: IndexRow, new: Manifest, root: str, kind: Kind, kept: list[int]
+) -> bool:
+    """Give the `.part` of an artifact to a new one, which will hash the `kept` chunks. Returns
+    False if it is on another disk, or would be created with other rights. The list of chunks is
+    written last, because a folder without one is begun anew."""
+    if kind == "held":
+        collection.make_own_folder(root)
     with (
         folder_of(parts.part_path(old.root, old.artifact)) as (from_fd, old_name),
         folder_of(parts.part_path(root, new.id)) as (to_fd, name),
@@ -173,7 +220,7 @@ def _move(catalogue: Catalogue, old: IndexRow, new: Manifest, root: str, kept: l
         is_same_disk = os.fstat(from_fd).st_dev == os.fstat(to_fd).st_dev
         if not is_same_disk or inherited(from_fd) != inherited(to_fd):
             return False
-        catalogue.save_download(new, old.kind, root)
+        catalogue.save_download(new, kind, root)
         os.rename(old_name, name, src_dir_fd=from_fd, dst_dir_fd=to_fd)
         if new.is_tree:
             with opened_folder(to_fd, name) as root_fd:
@@ -183,6 +230,7 @@ def _move(catalogue: Catalogue, old: IndexRow, new: Manifest, root: str, kept: l
         with contextlib.closing(claims):
             for index in kept:
                 claims.claim(index)
+    catalogue.forget(old)
     return True
 
 

@@ -108,16 +108,27 @@ class Remnants:
     its methods raise DiskError if the disk or the index fails."""
 
     def __init__(self, catalogue: Catalogue) -> None:
-        """Delete the provisional artifacts of an earlier process that no reading can use."""
+        """Delete the provisional artifacts of an earlier process that no reading can use, unless a
+        final artifact can."""
         self._catalogue = catalogue
         self._index = catalogue.index
         for row in self._index.unfinished():
             with contextlib.suppress(OSError, StrewError):  # then it ends as any other partial one
+                if self.decides_on(row):
+                    is_kept = self.is_of_use(row.artifact)
+                else:
+                    is_kept = bool(parts.claimed_count(row.root, row.artifact))
                 is_provisional = catalogue.manifest_files.get(row.artifact).is_provisional
-                if is_provisional and not (
-                    catalogue.is_unmounted(row) or self.is_of_use(row.artifact)
-                ):
+                if is_provisional and not (is_kept or catalogue.is_unmounted(row)):
                     catalogue.forget(row)
+
+    def decides_on(self, row: IndexRow) -> bool:
+        """Whether an incomplete artifact stays only if it `is_of_use`: it is provisional, and is a
+        reader's or lies in the cache. Another one waits for its final artifact (`incomplete`)."""
+        if not self._catalogue.manifest_files.get(row.artifact).is_provisional:
+            return False
+        has_journal = kind_at(parts.journal_path(row.root, row.artifact))
+        return bool(row.is_cached or has_journal or self._index.keys_of(row.artifact))
 
     def find(self, keys: SourceKeys) -> dict[ArtifactId, Remnant]:
         """The provisional artifacts that have this address, or any of these files."""
