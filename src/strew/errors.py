@@ -239,12 +239,22 @@ class DiskError(OperatorError):
 
 
 class NoRoomError(DiskError):
-    """A disk or quota is full. `need_bytes` must be free at `folder` to continue."""
+    """A disk or quota is full. `need_bytes` must be free at `folder` to continue. If it
+    `lacks_bytes`, the free bytes of the disk explain it; otherwise a quota or the inodes do."""
 
-    def __init__(self, message: str, *, hint: str = "", need_bytes: int, folder: str) -> None:
+    def __init__(
+        self,
+        message: str,
+        *,
+        hint: str = "",
+        need_bytes: int,
+        folder: str,
+        lacks_bytes: bool = True,
+    ) -> None:
         super().__init__(message, hint=hint)
         self.need_bytes = need_bytes
         self.folder = folder
+        self.lacks_bytes = lacks_bytes
 
 
 class InUseError(DiskError):

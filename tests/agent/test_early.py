@@ -421,11 +421,11 @@ async def test_a_name_takes_the_place_of_an_early_download(
 
 
 class SmallStore(DiskStore):
-    """Its disk has room for one download at a time."""
+    """Its quota has room for one download at a time."""
 
     def begin(self, manifest: Manifest, target: Path | None, **more: Any) -> Bitfield:
         if any(s.state == "partial" and s.artifact != manifest.id for s in self.artifacts()):
-            error: NoRoomError = no_room_error(str(target), manifest.size_bytes, 0)
+            error: NoRoomError = no_room_error(str(target), manifest.size_bytes, 1 << 40)
             raise error
         return super().begin(manifest, target, **more)
 

@@ -79,13 +79,13 @@ class Disk:
             elif name == "kept":
                 store.set_kept(manifest.id, True)
 
-    async def make_room(self, units, kind=HoldKind.UPLOAD, place=Inside.STORE, folder=None):
+    async def make_room(self, units, kind=HoldKind.UPLOAD, place=Inside.STORE, folder=None, **more):
         async def unpin():
             for name in self.unnamed:
                 self.node.store.unpin(self.artifacts[name])
 
         folder = str(folder or self.node.store.folder)
-        error = NoRoomError("the disk is full", need_bytes=units * UNIT, folder=folder)
+        error = NoRoomError("the disk is full", need_bytes=units * UNIT, folder=folder, **more)
         return await self.node.space.make_room(Hold(kind, place), error, unpin)
 
 
@@ -272,17 +272,24 @@ async def test_what_a_running_download_may_reuse_goes_last(disk_with):
         assert await disk.make_room(2) and disk.left() == []
 
 
-async def test_a_download_that_was_left_at_a_target_goes_for_its_disk_or_for_a_quota(disk_with):
+async def test_a_download_that_was_left_at_a_target_goes_for_its_disk(disk_with):
     async with disk_with("partial", "pinned") as disk:
         for name in ("left", "left too"):
             manifest = disk.manifest(name)
             disk.node.store.begin(manifest, disk.folder / name)
             put_all(disk.node.store, manifest, disk.data)
-        assert await disk.make_room(1) and disk.left() == ["partial", "pinned", "left too"]
         disk.set_free(-9)
-        for _ in range(2):
+        for _ in range(3):
             await disk.node.space.check()
         assert disk.left() == ["pinned"] and not list(disk.folder.glob(".strew-*"))
+
+
+async def test_a_quota_or_a_lack_of_inodes_is_helped_a_little_at_a_time(disk_with, monkeypatch):
+    monkeypatch.setattr(space, "STATE_BYTES", UNIT)
+    async with disk_with(*PROTECTED, "cached", "stored") as disk:
+        for left in (["stored"], []):
+            assert await disk.make_room(1, lacks_bytes=False) and disk.left() == PROTECTED + left
+        assert not await disk.make_room(1, lacks_bytes=False)
 
 
 async def test_what_has_just_lost_its_name_is_unpinned_for_a_release(disk_with):

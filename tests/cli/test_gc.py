@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from strew.agent.volumes.folder import files_of
 from strew.cli.commands.gc import _why
 from strew.cli.main import main
 from strew.store.disk import DiskStore
@@ -50,6 +51,15 @@ def in_use(data: Path) -> Iterator[DiskStore]:
 def run(capsys: pytest.CaptureFixture[str], *words: str) -> tuple[int, dict[str, Any]]:
     code = main(["gc", *words, "--json"])
     return code, json.loads(capsys.readouterr().out.splitlines()[-1])
+
+
+def test_a_version_that_a_pod_has_mounted_stays(data: Path, capsys) -> None:
+    (free,) = (row.artifact for row in StoreInspection(data).rows if row.name == "free")
+    (record := files_of(data, free).with_name("volume@pod")).parent.mkdir(parents=True)
+    record.touch()
+    _, result = run(capsys, "--data", str(data), "--limit", "0")
+    assert {kept["name"]: kept["why"] for kept in result["kept"]}["free"] == "mounted by a pod"
+    assert StoreInspection(data).complete(free)
 
 
 def test_all_is_told_with_its_reason(data: Path, capsys: pytest.CaptureFixture[str]) -> None:

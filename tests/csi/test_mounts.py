@@ -77,6 +77,7 @@ async def with_user_namespaces(here: Path) -> None:
 
 async def with_changing_faults(here: Path) -> None:
     shell("mkdir pods plugins_registry data; mount --bind pods pods; mount --make-shared pods")
+    (here / "socket").touch()
     file, registered = here / "strew.readiness", asyncio.Event()
 
     async def says(text: str) -> None:
@@ -84,13 +85,18 @@ async def with_changing_faults(here: Path) -> None:
 
     readiness.CHECK_EVERY_S = 0.01
     async with running(
-        {"check": readiness.Readiness("strew", here, here / "data", registered).keep}
+        {
+            "check": readiness.Readiness(
+                "strew", here, here / "socket", here / "data", registered
+            ).keep
+        }
     ):
         await says("no kubelet has found the driver")
         registered.set()
         for fault, remedy, reason in (
             ("mount --make-private pods", "mount --make-shared pods", "mounts in"),
             ("mount -o remount,bind,ro pods", "mount -o remount,bind,rw pods", f"{here}/pods is"),
+            ("rm socket", "touch socket", "the driver's socket"),
             ("rmdir data", "mkdir data", "cannot read the data folder"),
         ):
             await says("ready")

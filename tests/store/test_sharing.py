@@ -4,12 +4,13 @@ import errno
 import os
 import random
 import shutil
+from collections import Counter
 from pathlib import Path
 
 import pytest
 
 from strew.content.manifest import Manifest
-from strew.errors import DiskError
+from strew.errors import DiskError, UsageError
 from strew.store.chunks import patches
 from strew.store.disk import DiskStore
 from strew.store.target import parts
@@ -200,6 +201,58 @@ def test_the_most_similar_version_is_shared_even_if_it_is_not_the_last(
 
 
 @pytest.mark.parametrize("way", ["patched", "restarted", "copied at once"])
+def rot(path: Path) -> None:
+    """Damage a file as a disk does, without a new time."""
+    status = path.stat()
+    overwrite(path, status.st_size // 2, b"rot")
+    os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
+@pytest.mark.parametrize("way", ["reused", "not reused", "shared afterwards"])
+def test_damage_of_a_stored_version_does_not_reach_the_next(
+    store: DiskStore, origin: MemoryStore, tree: Path, tmp_path: Path, way: str
+) -> None:
+    first = next_version(origin, tree)
+    store.begin(first, None)
+    copy_chunks(origin, store, first)
+    second = next_version(origin, tree, "1/030")
+    if way == "shared afterwards":
+        fetch(store, origin, second, None)
+    rot(store.finish(first.id) / "large")
+    if way == "not reused":
+        with pytest.raises(UsageError, match="missing"):
+            fetch(store, origin, second, None)
+    elif way == "reused":
+        store.begin(second, None)
+        store.reuse(second.id, lambda index: None)
+    fetch(store, origin, second, None)
+    (volume := tmp_path / "volume").mkdir()
+    assert store.link(second.id, volume)
+    assert (volume / "large").read_bytes() == (tree / "large").read_bytes()
+
+
+def test_a_shared_file_counts_as_freed_with_the_last_version_that_has_it(
+    store: DiskStore, origin: MemoryStore, tree: Path
+) -> None:
+    for changed in ("1/030", "3/077"):
+        fetch(store, origin, next_version(origin, tree, changed), None)
+    going: Counter[int] = Counter()
+    first, last = (store.taken_bytes(one, going) for one in store.candidates(cached=False))
+    assert first < 100 * KIB and last >= (500 + 4 * COUNT) * KIB
+
+
+def test_a_file_that_another_process_has_repaired_can_be_linked_again(
+    store: DiskStore, origin: MemoryStore, tree: Path, into: Path, tmp_path: Path
+) -> None:
+    manifest = next_version(origin, tree)
+    app = fetch(store, origin, manifest, into / "app")
+    (volume := tmp_path / "volume").mkdir()
+    for number, data in enumerate((b"edited" * 9000, (tree / "large").read_bytes())):
+        overwrite(app / "large", 0, data)
+        os.utime(app / "large", (number, number))
+        assert bool(store.link(manifest.id, volume)) == bool(number)
+
+
 @pytest.mark.parametrize("offset_bytes", [0, MIB, 2 * MIB - 7])
 def test_a_file_that_differs_in_a_few_bytes_does_not_change_the_old_one(
     origin: MemoryStore,

@@ -42,13 +42,14 @@ def require_machine(kubelet: Path) -> None:
 
 class Readiness:
     """Keeps the file of the driver `name` current. `registered` is set when a kubelet has found the
-    driver's socket, which shows that `kubelet` is its folder."""
+    driver's `socket`, which shows that `kubelet` is its folder."""
 
     def __init__(
-        self, name: str, kubelet: Path, data_folder: Path, registered: asyncio.Event
+        self, name: str, kubelet: Path, socket: Path, data_folder: Path, registered: asyncio.Event
     ) -> None:
         self._file = Path(tempfile.gettempdir(), f"{name}.readiness")
         self._kubelet = kubelet
+        self._socket = socket
         self._data_folder = data_folder
         self._registered = registered
 
@@ -93,6 +94,10 @@ class Readiness:
         if not os.access(self._data_folder, os.R_OK):
             raise ConfigurationError(
                 f"cannot read the data folder {self._data_folder}", hint="restart this pod"
+            )
+        if not self._socket.exists():
+            raise ConfigurationError(
+                f"the driver's socket {self._socket} was deleted", hint="restart this pod"
             )
         if not is_registered:
             raise ConfigurationError(

@@ -16,6 +16,7 @@ import errno
 import fcntl
 import os
 import shutil
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from pathlib import Path
@@ -60,7 +61,7 @@ from strew.store.system.private import (
     remedy_for,
     shut_out_others,
 )
-from strew.store.system.room import KeepFree, Room
+from strew.store.system.room import KeepFree, Room, freed_bytes
 from strew.store.target import hidden, parts, repair, shape, swap, user_files
 from strew.store.target.changes import Changes
 from strew.store.target.hard_links import FileLinker
@@ -686,7 +687,16 @@ class DiskStore:
             if copy is None or copy.is_cached:
                 return ""
             share_equal_files(self._catalogue, copy)
-            return link_verified(copy, str(folder))
+            try:
+                return link_verified(copy, str(folder))
+            except OSError as error:
+                if error.errno != errno.EXDEV:
+                    raise
+                raise DiskError(
+                    f"cannot link {copy.root!r} into a volume: it is not on the same mount as "
+                    f"{str(self.folder)!r}",
+                    hint="put both on one disk, or do not follow a name that pods mount",
+                ) from None
 
     def hide(self, artifact: ArtifactId) -> bool:
         """Take an installed version from its target with one rename. It is among `replaced` then.
@@ -801,13 +811,17 @@ class DiskStore:
                 facts = row.name, size_bytes, row.state, row.kind, cached, row.last_used_unix_s
                 yield Candidate(row.artifact, *facts, folder)
 
-    def taken_bytes(self, candidate: Candidate) -> int:
-        """The most space that the deletion of an artifact frees. A complete one may share files
-        with others."""
-        if candidate.state == "complete":
-            return candidate.size_bytes
+    def taken_bytes(self, candidate: Candidate, going: Counter[int]) -> int | None:
+        """The space that the deletion of an artifact frees; None if its files cannot be read. A
+        file that several artifacts share counts for the last of them: `going` has the links to
+        each inode that earlier calls have counted."""
         row = self._catalogue.index.get(candidate.artifact)
-        return parts.taken_bytes(row.root, row.artifact) if row is not None else 0
+        if row is None:
+            return None
+        if row.state == "partial":
+            return freed_bytes(parts.part_path(row.root, row.artifact), going)
+        is_folder = row.is_tree and not row.is_cached
+        return freed_bytes(row.root, going) if is_folder else candidate.size_bytes
 
     def record_use(self, artifacts: Collection[ArtifactId]) -> None:
         """The holds on these artifacts have just ended, so they are deleted after the others."""
@@ -922,11 +936,11 @@ class DiskStore:
             try:
                 return catalogue.open_part(manifest, root, kind, linker)
             except NoRoomError as error:
-                if not incomplete.take_over(catalogue, manifest, root, kind):
-                    # the owner of the store frees bytes, but cannot see a quota or inodes
-                    lacks_bytes = error.need_bytes > free_bytes_at(error.folder)
-                    if lacks_bytes or not catalogue.drop_replaced(root, artifact):
-                        raise
+                # for a quota or inodes, the owner of the store spares what has this file name
+                if not incomplete.take_over(catalogue, manifest, root, kind) and (
+                    error.lacks_bytes or not catalogue.drop_replaced(root, artifact)
+                ):
+                    raise
                 return catalogue.open_part(manifest, root, kind, linker)
 
     def _linker_for(self, manifest: Manifest, root: str, kind: Kind) -> FileLinker | None:

@@ -4,6 +4,7 @@ import contextlib
 import fcntl
 import os
 import sqlite3
+from collections.abc import Container
 from pathlib import Path
 from urllib.parse import quote
 
@@ -74,9 +75,11 @@ class StoreInspection:
         found = [row for row in self.rows if row.artifact == artifact and row.state == "complete"]
         return found[0] if found else None
 
-    def droppable(self, limit_bytes: int | None) -> list[IndexRow]:
+    def droppable(
+        self, limit_bytes: int | None, spare: Container[ArtifactId] = ()
+    ) -> list[IndexRow]:
         """What DiskStore.gc would delete, if nothing is being downloaded."""
-        return collection.choose(self.rows, limit_bytes, is_busy=lambda artifact: False)
+        return collection.choose(self.rows, limit_bytes, is_busy=spare.__contains__)
 
 
 def has_store(folder: Path) -> bool:

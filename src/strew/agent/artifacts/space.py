@@ -23,6 +23,7 @@ import asyncio
 import contextlib
 import math
 import os
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from functools import cache, partial
 from itertools import takewhile
@@ -77,8 +78,8 @@ class _Need(NamedTuple):
     why: str
     folder: str
     size_bytes: int
-    takes: Literal["all", "cached", "stored", "at targets"] = "all"
-    """`stored` is all but the mirrors' cache. Only incomplete downloads are `at targets`."""
+    takes: Literal["all", "cached", "stored"] = "all"
+    """`stored` is all but the mirrors' cache."""
     is_size_limit: bool = False
     """It counts the full sizes of the store's own artifacts, not the blocks of a disk."""
     takes_useful: bool = False
@@ -316,10 +317,12 @@ class Space:
             await self._end_early() or await self._delete_replaced(folder)
         ):
             return True
-        if not await self._short_bytes(folder, need_bytes):  # a quota, or too few inodes
-            async with self._deciding:
-                need = _Need(_FOR_DOWNLOAD, folder, 1, "at targets")
-                return wish.kind is not HoldKind.NOTICE and await self._free(need) > 0
+        if not await self._short_bytes(folder, need_bytes):
+            if error.lacks_bytes or wish.kind is HoldKind.NOTICE:
+                return False  # the disk was full only for a moment
+            async with self._deciding:  # a quota or the inodes: only the next attempt tells
+                need = _Need(_FOR_DOWNLOAD, folder, STATE_BYTES, takes_useful=True)
+                return await self._free(need) > 0
         if wish.kind is HoldKind.NOTICE:
             async with self._deciding:
                 return await self._free_if_enough(folder, need_bytes)
@@ -359,7 +362,11 @@ class Space:
         def count() -> int:
             store = self._store
             free_bytes = _free_bytes(self._folder) + store.cache.usage().size_bytes
-            free_bytes += sum(map(store.taken_bytes, self._candidates(need, spared)))
+            for one in self._candidates(need, spared):  # complete folders take too long to walk
+                is_complete = one.state == "complete"
+                free_bytes += (
+                    one.size_bytes if is_complete else store.taken_bytes(one, Counter()) or 0
+                )
             return (
                 free_bytes + store.lent_bytes() - store.keep_free_bytes(self._folder, cached=False)
             )
@@ -456,16 +463,16 @@ class Space:
         spared = self._spared()
 
         def choose() -> dict[ArtifactId, int]:
-            chosen, total_bytes = {}, 0
+            chosen, total_bytes, going = {}, 0, Counter[int]()
             for candidate in self._candidates(need, spared):
                 if total_bytes >= need.size_bytes:
                     break
                 if candidate.artifact in (passed_over or ()):
                     continue
-                size_bytes = candidate.size_bytes
+                size_bytes: int | None = candidate.size_bytes
                 if not need.is_size_limit:
-                    size_bytes = self._store.taken_bytes(candidate)
-                if size_bytes:  # else its disk may not be mounted
+                    size_bytes = self._store.taken_bytes(candidate, going)
+                if size_bytes is not None:  # else its disk may not be mounted
                     chosen[candidate.artifact] = size_bytes
                     total_bytes += size_bytes
             return chosen
@@ -496,8 +503,6 @@ class Space:
                 candidate.kind == "held" if need.is_size_limit else is_on_disk(candidate.folder)
             )
             if not counts or candidate.artifact in spared.held or not is_old(candidate):
-                continue
-            if need.takes == "at targets" and candidate.kind == "held":
                 continue
             if candidate.name not in spared.useful_names:
                 yield candidate

@@ -77,6 +77,14 @@ def _records_in(folder: Path) -> list[Record]:
     return records
 
 
+def taken(data_folder: Path) -> frozenset[ArtifactId]:
+    """The artifacts that volumes have taken. It changes nothing, so a command may call it."""
+    folder = data_folder / _FOLDER
+    with as_disk_errors("read", folder):
+        found = own_artifacts(folder) if folder.exists() else ()
+        return frozenset(it for it in found if any(files_of(data_folder, it).parent.glob("*@*")))
+
+
 def is_intact(store: DiskStore, artifact: ArtifactId) -> bool:
     """Whether the folder that pods mount is there, and nothing in it has changed since `link`. It
     needs no copy in the store, because a followed one can be replaced or deleted by users."""

@@ -67,7 +67,7 @@ async def csi(
         ) from None
     await in_thread(require_machine, folder)
     services, path = Services(mounter, name, socket.gethostname()), _socket_in(folder, name)
-    readiness = Readiness(name, folder, found.settings.data_folder, services.registered)
+    readiness = Readiness(name, folder, path, found.settings.data_folder, services.registered)
     keepers = {
         "sweep": mounter.keep_sweeping,
         "user namespaces": mounter.keep_user_namespaces,

@@ -6,6 +6,7 @@ from typing import Annotated, Any, NamedTuple
 
 from cyclopts import Parameter
 
+from strew.agent.volumes import folder as volumes
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ConfigFlags,
@@ -42,15 +43,15 @@ app = command_app(
     "Show what the store keeps and why, and delete what is not needed.\n\n"
     "Removes artifacts whose files are gone. --limit deletes the cached artifacts that are "
     "no longer published and were used longest ago, until the rest fits; what came through mirrors "
-    "goes first. "
-    "Installed and published files are never deleted. A running node or serve does this by "
-    "itself: this command then only lists.\n\n"
+    "goes first. Installed, mounted and published files are never deleted. A running node or serve "
+    "does this by itself: this command then only lists.\n\n"
     "Without ids, it also deletes what commands and Python programs have left, unless they still "
     "use it: what 'strew cp', share and push have kept of their sources, interrupted downloads, "
     "the files of strew.wait_for, and the temporary folders of killed commands.",
 )
 
 _UNTIL_FULL = "deleted when space is needed"
+_MOUNTED = "mounted by a pod"
 
 
 class Mirrored(NamedTuple):
@@ -100,7 +101,8 @@ def gc(
     mirrored = Mirrored()
     for survey in surveys:
         ours = [row for row in survey.rows if row.artifact in named]
-        chosen = survey.droppable(limit_bytes)
+        mounted = volumes.taken(survey.folder)
+        chosen = survey.droppable(limit_bytes, mounted)
         going = {row.artifact: row for row in (*chosen, *ours)}
         is_in_use = survey.is_in_use()
         room_bytes = _room_for_mirrored(survey, limit_bytes, found.settings.mirror_keep_bytes)
@@ -123,7 +125,7 @@ def gc(
             mirrored.kept_bytes + survey.cached.size_bytes - surplus_bytes,
         )
         gone += going.values()
-        kept += _kept_in(survey, going, out, is_in_use=is_in_use)
+        kept += _kept_in(survey, going, mounted, out, is_in_use=is_in_use)
     freed_bytes = mirrored.freed_bytes + sum(row.size_bytes for row in gone if row.kind == "held")
     freed_bytes += sum(leftover.size_bytes for leftover in unused)
     if not dry_run:
@@ -148,7 +150,12 @@ def gc(
 
 
 def _kept_in(
-    survey: StoreInspection, going: Container[ArtifactId], out: Output, *, is_in_use: bool
+    survey: StoreInspection,
+    going: Container[ArtifactId],
+    mounted: Container[ArtifactId],
+    out: Output,
+    *,
+    is_in_use: bool,
 ) -> list[Kept]:
     try:
         names = names_in(survey.folder)
@@ -156,7 +163,12 @@ def _kept_in(
         out.warn(f"{error.message}; names are not shown")
         names = None
     return [
-        Kept(row, _why(row, names, is_in_use=is_in_use))
+        Kept(
+            row,
+            _MOUNTED
+            if row.kind == "held" and row.artifact in mounted
+            else _why(row, names, is_in_use=is_in_use),
+        )
         for row in survey.rows
         if row.artifact not in going
     ]
@@ -201,7 +213,12 @@ def _drop(
     use."""
     store = DiskStore(folder, keep_free=keep_free)
     try:
-        store.gc(limit_bytes=limit_bytes, dry_run=False, cache_limit_bytes=room_bytes)
+        store.gc(
+            limit_bytes=limit_bytes,
+            dry_run=False,
+            spare=volumes.taken(folder),
+            cache_limit_bytes=room_bytes,
+        )
         remaining = {stored.artifact for stored in store.artifacts()}
         for artifact in named:
             if artifact in remaining:

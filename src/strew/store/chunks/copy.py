@@ -27,7 +27,7 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, IntegrityError, NotFoundError, StrewError, UsageError
 from strew.store.chunks.claims import ClaimList
 from strew.store.chunks.comparing import GONE, compare, require_answer
-from strew.store.chunks.placement import Files, Placement, doubt, is_signed, sign
+from strew.store.chunks.placement import Files, Placement, doubt, is_signed, sign, signature
 from strew.store.chunks.reader import FileReader
 from strew.store.chunks.states import STATES, CopyEvent, CopyState
 from strew.store.system.linux import memfd_create
@@ -74,7 +74,7 @@ class ReadableCopy:
         load_manifest: Callable[[ArtifactId], Manifest],
         on_loss: Callable[["ReadableCopy"], None],
     ) -> None:
-        """`on_loss` is called after chunks were lost."""
+        """`on_loss` is called after chunks were lost, or were found again."""
         self.artifact = manifest.id
         self.files = files
         self.root = root
@@ -510,6 +510,31 @@ class LocalCopy(ReadableCopy):
             if self._writers.get(index) is writer:
                 del self._writers[index]
             return verified and self.have.add(index)
+
+    def recheck_changed_files(self) -> list[int]:
+        """Also takes back the lost chunks of these files that are right again, as after a repair by
+        another process."""
+        before = self.signatures[:] if self.signatures is not None else None
+        lost = super().recheck_changed_files()
+        after, manifest = self.signatures, self.manifest
+        if self.state is not CopyState.COMPLETE or self.have.complete or not (before and after):
+            return lost
+        changed = (
+            index
+            for index in self.have.missing()
+            if any(
+                signature(before, span.entry_index) != signature(after, span.entry_index)
+                for span in manifest.spans(index)
+            )
+        )
+        found = [
+            index for index, good in self.check(manifest, sorted(set(changed) - set(lost))) if good
+        ]
+        if found:
+            with self.lock:
+                self.have.update(found)
+            self._on_loss(self)
+        return lost
 
     def note(self, line: str) -> None:
         """Add a message for the user, unless it is there already."""

@@ -174,6 +174,7 @@ class Catalogue:
             part.placement.shared = linker.signatures
             copy.shares_with = linker.old_artifact
             copy.have.update(linker.chunks())
+            copy.unsure.update(linker.unsure_chunks())
         copy.have.update(verified := list(verified))
         with contextlib.suppress(OSError):  # a full disk: only the next process would miss them
             for index in verified:

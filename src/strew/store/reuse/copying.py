@@ -14,6 +14,7 @@ from itertools import chain, groupby
 from pathlib import Path
 from typing import NamedTuple
 
+from strew.content.bitfield import Bitfield
 from strew.content.chunker import cut
 from strew.content.digest import ArtifactId, digest_of
 from strew.content.manifest import Manifest
@@ -59,6 +60,11 @@ def reuse(
 ) -> int:
     """Fill a download from other artifacts and from the old content of its target. Returns the
     number of bytes; see `DiskStore.reuse`."""
+    if borrows:  # those who download it verify it, and a new push repairs it
+        copy.unsure = Bitfield(copy.unsure.size)
+    elif unsure := list(copy.unsure):
+        hashed = iter(unsure)
+        copy.recheck_all(unsure, lambda length_bytes: on_chunk(next(hashed)))
     filling = Filling(copy, on_chunk)
     if not copy.have.complete:
         filling.from_index(

@@ -81,6 +81,8 @@ def _share(catalogue: Catalogue, copy: LocalCopy, index: int, other: LocalCopy, 
         return False
     if not _are_equal(copy, index, other, known):
         return False
+    if other.recheck_all(other.manifest.chunks_of_file(known)):  # damaged without a new time
+        return False
     with (
         catalogue.placing,  # the other may be about to take this file
         other.files.folder_of(entry.path) as (from_fd, name),

@@ -86,7 +86,12 @@ def disk_error(error: OSError, doing: str, path: str | os.PathLike[str]) -> Disk
     message, hint = f"cannot {doing} {os.fspath(path)!r}: {reason_of(error)}", hint_for(error)
     if error.errno in _NO_ROOM:
         folder = os.path.dirname(os.fspath(path))
-        return NoRoomError(message, hint=hint, need_bytes=NEED_BYTES_MIN, folder=folder)
+        lacks_bytes = True
+        with contextlib.suppress(OSError):  # the folder is gone, or the path is none
+            lacks_bytes = free_bytes_at(folder) < NEED_BYTES_MIN
+        return NoRoomError(
+            message, hint=hint, need_bytes=NEED_BYTES_MIN, folder=folder, lacks_bytes=lacks_bytes
+        )
     return DiskError(message, hint=hint)
 
 
@@ -132,7 +137,10 @@ def no_room_error(
                 f"free some space; the disk shows {free} for the {need} needed, so it may lack "
                 "inodes: check with 'df -i'"
             )
-    return NoRoomError(message, hint=hint, need_bytes=need_bytes, folder=os.path.dirname(path))
+    folder, lacks_bytes = os.path.dirname(path), need_bytes > free_bytes
+    return NoRoomError(
+        message, hint=hint, need_bytes=need_bytes, folder=folder, lacks_bytes=lacks_bytes
+    )
 
 
 def is_disk_full(error: OSError) -> bool:

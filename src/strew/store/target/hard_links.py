@@ -57,6 +57,11 @@ class Linker(Protocol):
     def chunks(self) -> Bitfield:
         """Chunks that are in the shared files."""
 
+    def unsure_chunks(self) -> Iterable[int]:
+        """Those of the `chunks` that are to be hashed before they count, because a disk can damage
+        a file without a new time."""
+        return ()
+
 
 class FileLinker(Linker):
     """Links files of an old version into the folder of a new one; must be closed."""
@@ -65,7 +70,7 @@ class FileLinker(Linker):
         """`old` must have all its chunks for sure. Raises OSError if its folder cannot be
         opened."""
         self.old_artifact = old.artifact
-        self._old = old.manifest
+        self._old, self._is_stored = old.manifest, old.kind == "held"
         self._compared = Comparison(self._old, new)
         self._changes = Changes(mark_at(old.root), old)
         self._manifest = new
@@ -145,6 +150,13 @@ class FileLinker(Linker):
 
     def chunks(self) -> Bitfield:
         return chunks_without(self._compared.chunks, self._manifest, self._missing)
+
+    def unsure_chunks(self) -> Iterable[int]:
+        """In the store all of them: the old version may have lain there unread for months."""
+        chunks, of_file = self.chunks(), self._manifest.chunks_of_file
+        if self._is_stored:
+            return chunks
+        return [chunk for index in self._likely for chunk in of_file(index) if chunk in chunks]
 
     def close(self) -> None:
         """Close the folders of the old version."""

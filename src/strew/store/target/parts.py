@@ -8,6 +8,7 @@ import contextlib
 import errno
 import os
 import stat
+from collections import Counter
 from typing import NamedTuple
 
 from strew.content.digest import ArtifactId
@@ -28,7 +29,6 @@ from strew.store.system.folders import (
     kind_in,
     opened_folder,
     remove_in,
-    walk,
 )
 from strew.store.system.pool import FilePool
 from strew.store.system.posix import (
@@ -39,7 +39,7 @@ from strew.store.system.posix import (
     no_room_error,
     preallocate,
 )
-from strew.store.system.room import Room, allocated_bytes
+from strew.store.system.room import Room, freed_bytes
 from strew.store.target import hidden, shape
 from strew.store.target.hard_links import Linker
 from strew.store.target.mark import Mark
@@ -272,16 +272,7 @@ def claimed_count(root: str, artifact: ArtifactId) -> int:
 
 def taken_bytes(root: str, artifact: ArtifactId) -> int:
     """The space that the deletion of a `.part` would free; 0 if it cannot be read."""
-    try:
-        with folder_of(part_path(root, artifact)) as (folder_fd, name):
-            status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
-            if not stat.S_ISDIR(status.st_mode):
-                return allocated_bytes(status)
-            with opened_folder(folder_fd, name) as root_fd:
-                files = (entry.stat(follow_symlinks=False) for _, entry, _ in walk(root_fd))
-                return sum(allocated_bytes(file) for file in files if file.st_nlink == 1)
-    except OSError:
-        return 0
+    return freed_bytes(part_path(root, artifact), Counter()) or 0
 
 
 def remove_part(root: str, artifact: ArtifactId) -> str:
