@@ -200,7 +200,6 @@ def test_the_most_similar_version_is_shared_even_if_it_is_not_the_last(
     assert found[0] == found[2] != found[1]
 
 
-@pytest.mark.parametrize("way", ["patched", "restarted", "copied at once"])
 def rot(path: Path) -> None:
     """Damage a file as a disk does, without a new time."""
     status = path.stat()
@@ -254,6 +253,7 @@ def test_a_file_that_another_process_has_repaired_can_be_linked_again(
 
 
 @pytest.mark.parametrize("offset_bytes", [0, MIB, 2 * MIB - 7])
+@pytest.mark.parametrize("way", ["patched", "restarted", "copied at once"])
 def test_a_file_that_differs_in_a_few_bytes_does_not_change_the_old_one(
     origin: MemoryStore,
     model: Path,
