@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 
 from strew.agent.artifacts import twins
+from strew.agent.install.late import UNAVAILABLE_S
 from strew.lifecycle.holds import HoldKind
 from tests.agent.gossiping_fleet import content, matching, member, push, serving, until, write
 
@@ -89,10 +90,12 @@ async def test_a_download_that_is_cancelled_and_wanted_again_goes_on(tmp_path):
         assert content(path) == data and shop.received_bytes <= 1.1 * SIZE_BYTES
 
 
-async def test_a_version_that_is_removed_during_its_download_leaves_nothing(tmp_path):
+async def test_a_tag_that_is_removed_during_its_downloads_leaves_nothing(tmp_path):
     async with open_shop(tmp_path) as shop:
-        await shop.push("app:1")
-        await shop.until_received(0.5)
+        for seed in (1, 2):
+            await shop.push("app:1", seed=seed)
+            await shop.until_received(0.2 * seed)
+        assert len(shop.hidden()) == 2
         await shop.origin.tracker.withdraw("app:1")
         await until(lambda: not os.listdir(shop.into) and not shop.node.store.ids(), 5)
 
@@ -118,7 +121,8 @@ async def test_a_link_that_is_slower_than_the_pushes_come_gets_versions(tmp_path
         await shop.until_installed(pushed[-1])
 
 
-async def test_a_late_download_ends_when_its_version_is_removed(tmp_path):
+@pytest.mark.parametrize("end", ["removed", "gone back", "unavailable"])
+async def test_a_late_download_is_not_installed_if_it_is_given_up(tmp_path, end):
     async with open_shop(tmp_path) as shop:
         pushed = []
         for number in range(4):
@@ -126,6 +130,12 @@ async def test_a_late_download_ends_when_its_version_is_removed(tmp_path):
             await shop.until_received(0.4 * (number + 1))
         (late, _), (_, last) = pushed[2:]
         assert list(shop.node.artifacts.running) == [late.artifact]
-        await shop.origin.tracker.withdraw(late.reference)
-        await until(lambda: content(shop.into / "file"))
+        if end == "removed":
+            await shop.origin.tracker.withdraw(late.reference)
+        elif end == "gone back":
+            await shop.origin.tracker.withdraw("app:0")
+            _, last = await shop.push("app:again", seed=0)
+        else:
+            shop.origin.artifacts.stop_serving(late.artifact)
+        await until(lambda: content(shop.into / "file"), UNAVAILABLE_S + 30)
         assert shop.has(last)

@@ -248,7 +248,7 @@ class TestConversion:
         write_bytes(tmp_path / "file", CONTENT).chmod(0o644)
         return origin.ingest(tmp_path / "file")
 
-    def test_a_provisional_artifact_is_neither_installed_nor_reused(
+    def test_a_provisional_artifact_is_not_installed_and_reuses_nothing(
         self, store: DiskStore, final: Manifest, tmp_path: Path, into: Path
     ) -> None:
         early = of_file(sealer := Sealer())
@@ -256,8 +256,6 @@ class TestConversion:
         fill(store, sealer, early)
         with pytest.raises(UsageError, match="provisional"):
             store.finish(early.id)
-        store.begin(final, None)
-        assert store.reuse(final.id, lambda index: None) == 0
         store.ingest(tmp_path / "file")
         other = of_file(Sealer())
         store.begin(other, None)
@@ -376,6 +374,20 @@ class TestConversion:
         copy_chunks(origin, store, final)
         assert store.finish(final.id).read_bytes() == CONTENT
         assert (store.ids(), os.listdir(into)) == ({final.id}, ["file"])
+
+    def test_its_chunks_serve_another_download_while_it_runs_and_after_a_restart(
+        self, tmp_path: Path, final: Manifest, into: Path
+    ) -> None:
+        store, early = DiskStore(tmp_path / "store"), of_file(sealer := Sealer())
+        store.begin(early, into / "early")
+        fill(store, sealer, early)
+        assert store.mostly_here(early) is None
+        store.begin(final, into / "file")
+        assert store.reuse(final.id, lambda index: None) == len(CONTENT)
+        store.close()
+        store = DiskStore(tmp_path / "store")
+        assert store.mostly_here(early) == store.mostly_here(of_file(Sealer())) == early.id
+        store.close()
 
     def test_the_next_process_gives_it_to_its_final_artifact_or_deletes_it(
         self, tmp_path: Path, final: Manifest, into: Path

@@ -378,7 +378,7 @@ class DiskStore:
             return 0
         index = self._catalogue.index
         with contextlib.closing(incomplete.Donors(self._catalogue, copy)) as donors:
-            return reuse(copy, index, donors.open, on_chunk, on_content, borrows=borrows)
+            return reuse(copy, index, donors, on_chunk, on_content, borrows=borrows)
 
     def reuse_again(
         self, artifact: ArtifactId, on_chunk: Callable[[int], None]
@@ -542,7 +542,8 @@ class DiskStore:
             self.abandon(artifact)
 
     def mostly_here(self, manifest: Manifest) -> ArtifactId | None:
-        """Another provisional artifact with the same files as this one, and half of its chunks."""
+        """A provisional artifact with the same files as this one, and half of its chunks. That may
+        be this one, if it was closed, because its seals are lost then."""
         for row, other in incomplete.provisional_for(self._catalogue, manifest):
             if 2 * parts.claimed_count(row.root, row.artifact) >= other.chunk_count:
                 return row.artifact

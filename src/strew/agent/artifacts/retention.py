@@ -345,7 +345,10 @@ class Retention:
             return ""
         idle_s = now - self._unfinished_s.setdefault(artifact, now)
         is_surplus, own = self._named.is_surplus(artifact), names.of_artifact(artifact)
-        is_removed = is_surplus or (names.was_withdrawn(artifact) and not own)
+        last = self._artifacts.transfers.get(artifact)
+        tag = names.get(last.reference) if last is not None else None  # it may have moved since
+        is_withdrawn_tag = tag is not None and is_withdrawn(tag)
+        is_removed = is_surplus or (not own and (names.was_withdrawn(artifact) or is_withdrawn_tag))
         if not is_removed and stored.kind != "installed":
             return ""
         later = {

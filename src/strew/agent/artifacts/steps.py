@@ -179,9 +179,10 @@ class Steps:
 
     async def _require_first_reading(self, manifest: Manifest) -> None:
         """Raise UsageError if most of the files of an early download have come with an earlier
-        provisional artifact. Only the final one can tell whether those are the same bytes."""
+        provisional download. Only the final artifact can tell whether those are the same bytes."""
         if (earlier := await in_thread(self._store.mostly_here, manifest)) is not None:
-            self._artifacts.revoke(earlier, [HoldKind.NOTICE])
+            if earlier != manifest.id:
+                self._artifacts.revoke(earlier, [HoldKind.NOTICE])
             raise UsageError("most of it has come before: the rest is fetched when it is hashed")
 
     async def _end_provisional(self, owned: Owned, wish: Wish) -> ArtifactId | None:

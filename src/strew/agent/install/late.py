@@ -7,8 +7,9 @@ end. So a place that has fallen behind in this way finishes a replaced download 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
@@ -21,6 +22,12 @@ CANCELLED_MIN = 2
 """How many downloads to a place are cancelled in a row before one may be late. Lower: a version is
 installed although its fix is known; higher: a slow link gets versions less often."""
 
+UNAVAILABLE_S = 30.0
+"""A late download ends when no peer has had its missing chunks for this long. Lower: a short
+outage ends it; higher: the machine waits longer for a version that its origin has deleted."""
+
+REPLACED_MAX = 64
+
 
 @dataclass(slots=True)
 class _Behind:
@@ -28,6 +35,8 @@ class _Behind:
 
     count: int = 0
     received_bytes: int = 0
+    replaced: deque[str] = field(default_factory=lambda: deque(maxlen=REPLACED_MAX))
+    """Their artifacts, and those of the late ones. A push of one of these goes back."""
 
 
 class LateDownloads:
@@ -49,7 +58,10 @@ class LateDownloads:
             return False
         own = followed.publication
         behind = self._behind.setdefault(place, _Behind())
+        if own.artifact not in behind.replaced:
+            behind.replaced.append(own.artifact)
         self._artifacts.count(transfer)
+        idle_max_s = UNAVAILABLE_S if self._swarms.reason(own.artifact) else IDLE_S
         received_bytes = transfer.fetched_bytes + transfer.saved_bytes
         have_chunks = self._swarms.traffic(own.artifact).get("have_chunks", 0)
         rest_bytes = own.size_bytes - own.size_bytes * have_chunks // max(1, own.chunk_count)
@@ -59,8 +71,9 @@ class LateDownloads:
         if (
             behind.count >= CANCELLED_MIN
             and behind.received_bytes + received_bytes >= rest_bytes
-            and (now - transfer.progress_s < IDLE_S or transfer.stage == "finishing")
+            and (now - transfer.progress_s < idle_max_s or transfer.stage == "finishing")
             and is_newer
+            and wanted.artifact not in behind.replaced
             and wanted.artifact not in self._swarms
             and names.has(own.reference)
             and not names.was_removed(own.artifact)

@@ -26,6 +26,7 @@ from strew.store.index.database import Index, prefix_of
 from strew.store.ingest.ingest import SourceStream, manifest_of
 from strew.store.ingest.scanning import IsWanted, scan
 from strew.store.reuse.borrowing import Borrower, can_borrow
+from strew.store.reuse.incomplete import Donors
 from strew.store.system.cores import in_order, readers_for
 from strew.store.system.folders import kind_at
 
@@ -52,7 +53,7 @@ class _Source(NamedTuple):
 def reuse(
     copy: LocalCopy,
     index: Index,
-    open_copy: OpenCopy,
+    donors: Donors,
     on_chunk: OnChunk,
     on_content: OnContent,
     *,
@@ -68,10 +69,13 @@ def reuse(
     filling = Filling(copy, on_chunk)
     if not copy.have.complete:
         filling.from_index(
-            index, open_copy, Borrower(copy) if borrows and can_borrow(copy) else None
+            index, donors.open, Borrower(copy) if borrows and can_borrow(copy) else None
         )
+    if not copy.have.complete and not copy.is_cached:
+        for placement, written in donors.provisional(copy.manifest):
+            filling.from_listed(copy.manifest, placement, written)
     if not copy.have.complete:
-        for root in _roots_to_cut(copy, index, open_copy):
+        for root in _roots_to_cut(copy, index, donors.open):
             if (old := filling.from_content(root)) is not None:
                 on_content(old, Path(root))
     return filling.filled_bytes

@@ -19,7 +19,7 @@ from strew.errors import StrewError
 from strew.store.chunks.claims import ClaimList
 from strew.store.chunks.copy import LocalCopy, ReadableCopy
 from strew.store.chunks.loans import Loans
-from strew.store.chunks.placement import Files
+from strew.store.chunks.placement import Files, Placement
 from strew.store.chunks.states import CopyState
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
@@ -115,6 +115,13 @@ class Donors:
             copy.have = _claimed(row.root, manifest)
         return self._opened[artifact]
 
+    def provisional(self, final: Manifest) -> Iterator[tuple[Placement, list[int]]]:
+        """The files of the provisional artifacts that were not taken over, as one that still runs,
+        each with the chunks of a final artifact that they may have."""
+        for row, old in provisional_for(self._catalogue, final):
+            part = parts.part_path(row.root, row.artifact)
+            yield Placement(self._catalogue.pool, part, row.is_tree), written_of(final, row, old)
+
     def close(self) -> None:
         """Close the files of the incomplete artifacts."""
         for copy in self._opened.values():
@@ -140,12 +147,13 @@ def take_over(catalogue: Catalogue, manifest: Manifest, root: str, kind: Kind) -
 
 
 def provisional_for(catalogue: Catalogue, manifest: Manifest) -> list[tuple[IndexRow, Manifest]]:
-    """The other provisional artifacts with the files of a manifest, the fullest first. The remnants
-    of readings are left out, because they wait for their sources."""
+    """The provisional artifacts with the files of a manifest, the fullest first. Left out are the
+    remnants of readings, which wait for their sources, and its own download while that is open."""
     found = []
     for row in catalogue.index.unfinished():
         is_alike = (row.name, row.size_bytes) == (manifest.name, manifest.size_bytes)
-        if not is_alike or row.is_cached or row.artifact == manifest.id:
+        is_own = row.artifact == manifest.id and manifest.id in catalogue.downloads
+        if not is_alike or row.is_cached or is_own:
             continue
         with contextlib.suppress(StrewError):  # it is of no use then
             other = catalogue.manifest_files.get(row.artifact)
@@ -163,14 +171,19 @@ def take_over_provisional(catalogue: Catalogue, final: Manifest, root: str, kind
         with catalogue.idle(row.artifact) as is_idle:
             if not (is_idle and _is_plain(final) and parts.is_claimed(row.root, old)):
                 continue
-            have = set(_claimed(row.root, old))
-            kept = [
-                index
-                for index in range(final.chunk_count)
-                if have.issuperset(old.chunks_of(final.offset(index), final.lengths[index]))
-            ]
+            kept = written_of(final, row, old)
             if kept and _move(catalogue, row, final, root, kind, kept):
                 return
+
+
+def written_of(final: Manifest, row: IndexRow, provisional: Manifest) -> list[int]:
+    """The chunks of a final artifact in whose place a provisional one has written bytes."""
+    have = set(_claimed(row.root, provisional))
+    return [
+        index
+        for index in range(final.chunk_count)
+        if have.issuperset(provisional.chunks_of(final.offset(index), final.lengths[index]))
+    ]
 
 
 def _kept_chunks(catalogue: Catalogue, row: IndexRow, new: Manifest) -> list[int]:
