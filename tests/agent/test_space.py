@@ -1,5 +1,6 @@
 """What is deleted for its space, and in which order, on a disk that counts only artifacts."""
 
+import asyncio
 import os
 import random
 from contextlib import asynccontextmanager
@@ -290,6 +291,13 @@ async def test_a_quota_or_a_lack_of_inodes_is_helped_a_little_at_a_time(disk_wit
         for left in (["stored"], []):
             assert await disk.make_room(1, lacks_bytes=False) and disk.left() == PROTECTED + left
         assert not await disk.make_room(1, lacks_bytes=False)
+
+
+async def test_a_long_deletion_holds_up_no_download_that_has_room(disk_with):
+    async with disk_with() as disk, disk.node.space._deciding, asyncio.timeout(60):
+        wish = await disk.download("new", HoldKind.REQUEST, Inside.STORE)
+        receive_all(disk.node, wish.transfer.manifest, disk.data)
+        await wish.finished
 
 
 async def test_what_has_just_lost_its_name_is_unpinned_for_a_release(disk_with):

@@ -205,14 +205,16 @@ def paused(hub: Source, offset: int) -> Iterator[None]:
         hub.pauses = {}
 
 
-def hidden(folder: Path) -> list[Path]:
-    return list(folder.glob(".*.part"))
+def hidden(folder: Path, name: str = "early.bin") -> list[Path]:
+    return list(folder.glob(f".*-{name}-*.part"))
 
 
-def is_fetching_early(node: Process) -> bool:
+def is_fetching_early(node: Process, name: str = "early.bin") -> bool:
     """Whether the first bytes of a file are there, under a hidden name."""
     with suppress(FileNotFoundError):
-        return any(any(path.read_bytes()[:100]) for path in hidden(node.into) if path.is_file())
+        return any(
+            any(path.read_bytes()[:100]) for path in hidden(node.into, name) if path.is_file()
+        )
     return False
 
 
@@ -242,20 +244,23 @@ def test_a_push_spreads_while_it_is_read_and_an_update_sends_what_changed(
 
 
 @pytest.mark.parametrize("fault", ["digest", "changed"])
-def test_a_failed_reading_leaves_nothing(origin: Origin, fault: str) -> None:
-    origin.hub.files["/bad.bin"] = random.Random(6).randbytes(8_000_000)
-    words = ["push", origin.hub.url("/bad.bin"), "bad:1"]
+def test_a_reading_of_wrong_bytes_is_deleted_and_installs_nothing(
+    origin: Origin, fault: str
+) -> None:
+    name = f"bad-{fault}.bin"
+    origin.hub.files[f"/{name}"] = random.Random(6).randbytes(8_000_000)
+    words = ["push", origin.hub.url(f"/{name}"), "bad:1"]
     words += ["--digest", f"sha256:{'0' * 64}"] if fault == "digest" else []
     with paused(origin.hub, 1_000_000):  # the last ranges are not requested before that
         pushing = origin.start(*words)
-        until(lambda: is_fetching_early(origin.node), "chunks at the follower")
+        until(lambda: is_fetching_early(origin.node, name), "chunks at the follower")
         if fault == "changed":
-            origin.hub.files["/bad.bin"] = bytes(8_000_000)
+            origin.hub.files[f"/{name}"] = bytes(8_000_000)
     error = pushing.event("error")
     assert error["code"] == InputChangedError.code
-    assert fault in error["message"]
-    for folder in (origin.node.into, origin.at.data):
-        until(lambda: not matching(folder, "**/*bad.bin*"), "deletion")  # noqa: B023
+    assert fault in error["message"].replace(name, "")
+    until(lambda: not matching(origin.at.data, f"**/*{name}*"), "deletion")
+    assert not (origin.node.into / name).exists()
 
 
 def test_a_model_is_downloaded_while_it_is_read(origin: Origin, tmp_path: Path) -> None:

@@ -149,22 +149,27 @@ class Space:
         await self._keep(lambda: list(self._above_limits()))
 
     async def _keep(self, find: Callable[[], list[_Need]]) -> None:
-        """Meet each need once. They are measured again after a deletion, which may meet others."""
-        met: set[tuple[str, str]] = set()
+        """Meet the needs that `find` measures in a thread. An error is logged once."""
         try:
-            async with self._deciding:
-                await self._record_use()
-                needs = await in_thread(find)
-                while need := next((n for n in needs if (n.why, n.folder) not in met), None):
-                    met.add((need.why, need.folder))
-                    if await (self._relieve if need.why == _BELOW_KEEP_FREE else self._free)(need):
-                        needs = await in_thread(find)
+            await self._record_use()
+            if await in_thread(find):  # else a long deletion would hold up those who need nothing
+                async with self._deciding:
+                    await self._meet(find)
         except StrewError as error:
             if str(error) != self._logged:
                 _log.warning("cannot keep the limits of the disk", reason=str(error))
             self._logged = str(error)
         else:
             self._logged = ""
+
+    async def _meet(self, find: Callable[[], list[_Need]]) -> None:
+        """Meet each need once. They are measured again after a deletion, which may meet others."""
+        met: set[tuple[str, str]] = set()
+        needs = await in_thread(find)
+        while need := next((one for one in needs if (one.why, one.folder) not in met), None):
+            met.add((need.why, need.folder))
+            if await (self._relieve if need.why == _BELOW_KEEP_FREE else self._free)(need):
+                needs = await in_thread(find)
 
     def _above_limits(self, coming_bytes: int = 0) -> Iterator[_Need]:
         """What the store has too much, if `coming_bytes` are added to the mirrors' cache. To be
@@ -261,12 +266,12 @@ class Space:
         """Delete what nothing holds if a new download would take the room of the state files. If
         that would not suffice, nothing is deleted, and the download may still fit. `shared_bytes`
         finds out how much of it lies in files that are here already."""
-        async with self._deciding:
-            need_bytes = size_bytes + await self._unreserved_bytes()
-            need_bytes += min(STATE_BYTES, await in_thread(self._left_bytes))
-            if need_bytes > await in_thread(_free_bytes, self._folder):
-                need_bytes -= await in_thread(shared_bytes)
-            await self._free_if_enough(self._folder, need_bytes)
+        need_bytes = size_bytes + await self._unreserved_bytes()
+        need_bytes += min(STATE_BYTES, await in_thread(self._left_bytes))
+        if need_bytes > await in_thread(_free_bytes, self._folder):
+            need_bytes -= await in_thread(shared_bytes)
+            async with self._deciding:
+                await self._free_if_enough(self._folder, need_bytes)
 
     async def _free_if_enough(self, folder: str, free_bytes: int) -> bool:
         """Delete what nothing holds until a disk has `free_bytes`, unless all of it is too little.
