@@ -5,7 +5,8 @@ import sys
 from functools import partial
 
 from tests.fleets.command_line import main
-from tests.fleets.plans import draw_plan
+from tests.fleets.general import General
+from tests.fleets.traits import draw_plan_with_traits
 from tests.fleets.week import live_a_week, week_plan
 
 MINIMUMS = {
@@ -49,4 +50,5 @@ if __name__ == "__main__":
         story = partial(live_a_week, is_suspended_at_night=week == "suspended")
         module = f"tests.fleets --week {week}"
         sys.exit(main(week_plan, module=module, minimums={}, story=story, parents=[weeks]))
-    sys.exit(main(draw_plan, module="tests.fleets", minimums=MINIMUMS, parents=[weeks]))
+    draw, module = draw_plan_with_traits, "tests.fleets"
+    sys.exit(main(draw, module=module, minimums=MINIMUMS, run_class=General, parents=[weeks]))

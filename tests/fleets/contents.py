@@ -51,7 +51,7 @@ def _data(rng: random.Random, size_bytes: int) -> bytes:
     return b"\n".join(rng.choices(lines, k=size_bytes // 41))
 
 
-def _edited(rng: random.Random, data: bytes) -> bytes:
+def edited(rng: random.Random, data: bytes) -> bytes:
     at = rng.randint(0, len(data))
     return data[:at] + rng.randbytes(rng.randint(1, 2000)) + data[at + rng.choice((0, 1000)) :]
 
@@ -78,7 +78,7 @@ def draw_content(rng: random.Random, earlier: list[Content], bad_share: float) -
     else:
         entries = dict(earlier[-1].entries)
         path = rng.choice([path for path, entry in entries.items() if isinstance(entry, bytes)])
-        entries[path] = _edited(rng, entries[path])
+        entries[path] = edited(rng, entries[path])
         if path and rng.random() < 0.3:  # a file becomes a folder
             entries[f"{path}/inner"] = entries.pop(path)
     is_bad = rng.random() < bad_share

@@ -28,6 +28,7 @@ from tests.fleets.contents import Reader
 from tests.fleets.plans import GUEST, LAPTOP, Shape
 from tests.fleets.records import Command, Records, Violation
 from tests.virtual.machines import Link, Machine, Site
+from tests.virtual.network import Endpoint
 from tests.virtual.processes import Process
 from tests.virtual.world import World
 
@@ -106,6 +107,9 @@ class Fleet:
         self.on_start: list[Callable[[Host, Process], None]] = []
         """Told of each process that is started."""
         self.on_line: list[Callable[[Process, str], None]] = []
+        self.on_read: list[Callable[[Endpoint, int], None]] = []
+        """Told of the bytes that a process reads from a connection."""
+        world.network.on_read = self._tell_of_read
         self.violations: list[Violation] = []
         self.judgements: Counter[str] = Counter()
         self._signer = world.folder / "publisher.key"
@@ -136,6 +140,10 @@ class Fleet:
     @property
     def servers(self) -> list[Host]:
         return [host for host in self.hosts.values() if host.role and not host.is_retired]
+
+    def _tell_of_read(self, end: Endpoint, count_bytes: int) -> None:
+        for listener in self.on_read:
+            listener(end, count_bytes)
 
     def log(self, text: str) -> None:
         self.world.scheduler.record(text.encode())

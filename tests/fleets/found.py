@@ -6,6 +6,7 @@ import sys
 from typing import Any
 
 from tests.fleets.contents import Content
+from tests.fleets.general import General
 from tests.fleets.plans import Plan, Shape, Step
 from tests.fleets.running import run_plan
 
@@ -174,5 +175,5 @@ FOUND: dict[str, list[Plan]] = {
 if __name__ == "__main__":
     for name in sys.argv[1:] or FOUND:
         for plan in FOUND[name]:
-            if (outcome := run_plan(plan)).promise:
+            if (outcome := run_plan(plan, run_class=General)).promise:
                 sys.exit("\n".join([*outcome.log, str(plan), f"{name}: {outcome.violation}"]))

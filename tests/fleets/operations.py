@@ -43,11 +43,12 @@ class Operations:
 
     def push(self, **given: Any) -> Command:
         """The file or folder is called like the name. With another name's content and `file_name`,
-        one artifact gets two names."""
+        one artifact gets two names. With `address`, the source has the content already."""
         version, content, fleet = given["version"], given["content"], self._fleet
         name = version.partition(":")[0]
         file_name, wanted = given.get("file_name", name), given.get("source", "path")
-        given["source"], source = self._source_of(content, file_name, wanted)
+        if not (source := given.get("address")):
+            given["source"], source = self._source_of(content, file_name, wanted)
         self._installed.expect(name, content, file_name)
         how = {"wait": "waits", "stage": "stages", "background": "background", "expect": "expects"}
         how = {flag: given[word] for flag, word in how.items() if given.get(word)}

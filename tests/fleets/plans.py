@@ -21,6 +21,10 @@ ROLLED_BACK = "job"
 """The name that plans roll back. No other step changes it, so the target is known whatever happens
 to the fleet. The seeds of tests/fleets/releasing have rollbacks in all other situations."""
 
+MOUNTED, READ = "model", "data"
+"""The names of what pods mount, and of what is read from a source across an outage. The usual steps
+leave them alone."""
+
 
 @dataclass(frozen=True)
 class Shape:
@@ -42,6 +46,8 @@ class Shape:
     link_bytes_per_s: float = 125e6
     disk_call_s: float = 0.0002
     """Slow links and disks give faults the time to hit a transfer or an installation."""
+    large_bytes: int = 0
+    """From this size on, a file gets a head start and may borrow. 0: the shipped sizes hold."""
     settings: dict[str, dict[str, Any]] = field(default_factory=dict)
     """Further settings of each machine, also of one that joins later. They replace the fleet's
     `layout`, `follow`, `label` and `run`; an empty list leaves a setting out."""

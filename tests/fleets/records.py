@@ -1,6 +1,7 @@
 """What was seen from outside during a run. The checkers judge by this alone."""
 
 import math
+import threading
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -70,11 +71,47 @@ class HookRun:
     succeeded: bool
 
 
+@dataclass(eq=False)
+class Pod:
+    """A pod that mounts one version."""
+
+    name: str
+    machine: str
+    version: str
+    haste: float
+    """The share of the kubelet's calls that it abandons, and that it makes twice at once."""
+    is_silent: bool
+    """The kubelet does not tell the driver that it is gone, unless something may be mounted."""
+    began_s: float
+    deleted: threading.Event
+    asked_s: float = math.inf
+    """When the call began that has last mounted its volume."""
+    mounted_s: float = math.inf
+    """When its volume was first mounted."""
+    deleted_s: float = math.inf
+    gone_s: float = math.inf
+    """When the kubelet deleted its folder."""
+    root: str = ""
+    """Where it has its files, while it runs."""
+    content: Content | None = None
+    """What it has found there."""
+    problem: str = ""
+    """The last error of the driver."""
+
+    @property
+    def is_deleted(self) -> bool:
+        return self.deleted_s < math.inf
+
+    def __str__(self) -> str:
+        return f"{self.name} with {self.version} on {self.machine}"
+
+
 @dataclass
 class Records:
     commands: list[Command] = field(default_factory=list)
     disturbances: list[Disturbance] = field(default_factory=list)
     hook_runs: list[HookRun] = field(default_factory=list)
+    pods: list[Pod] = field(default_factory=list)
     contents: dict[str, Content] = field(default_factory=dict)
     """By the artifact's id, as pushes have reported it."""
     users_files: list[tuple[str, str]] = field(default_factory=list)

@@ -66,7 +66,9 @@ class Run:
         fleet = self.fleet = Fleet(world, plan.shape, log)
         installed = self.installed = Installed(fleet)
         self.operations, self.faults = Operations(fleet, installed), Faults(fleet, installed)
-        self.ending, self._health = Ending(fleet, installed, self.operations), Health(fleet)
+        self.ending = Ending(fleet, installed, self.operations)
+        self.looks: list[Callable[[], None]] = [Health(fleet).look]
+        """These are called every `LOOK_EVERY_S`."""
         self._reports = Reports(fleet, installed, self.operations.source)
         self._rollbacks, self._plan = Rollbacks(fleet, installed), plan
         self.actors: list[object] = [self.operations, self.faults]
@@ -86,8 +88,8 @@ class Run:
         thread.start()
         while thread.is_alive() and not self.fleet.violations:
             thread.join(LOOK_EVERY_S)
-            if booted.is_set():
-                self._health.look()
+            for look in self.looks if booted.is_set() else ():
+                look()
 
     def take(self, step: Step) -> None:
         actor = next(actor for actor in self.actors if hasattr(actor, step.kind))

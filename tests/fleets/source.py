@@ -13,11 +13,25 @@ class Source:
     def __init__(self, fleet: Fleet) -> None:
         self._fleet, self._rng = fleet, fleet.world.generator("source")
         self._versions: list[tuple[float, bytes]] = []
-        machine = fleet.world.add_machine("source", SOURCE_HOST, fleet.first_site)
+        self.contents: list[Content] = []
+        """All that the file has been."""
+        machine = self.machine = fleet.world.add_machine("source", SOURCE_HOST, fleet.first_site)
         machine.up.bytes_per_s = self._rng.choice((1e6, 1e8))
         self._file = machine.folder / "data.bin"
         self.change()
-        fleet.world.start(machine, "web server", self._serve, (), {}, fleet.world.folder)
+        self.start()
+
+    def start(self) -> None:
+        world = self._fleet.world
+        self._server = world.start(self.machine, "web server", self._serve, (), {}, world.folder)
+
+    def go_away(self) -> None:
+        """End the server, and drop what it has not sent yet."""
+        for end in [
+            end for end in self._fleet.world.network.streams if end.machine is self.machine
+        ]:
+            end.reset()
+        self._server.kill()
 
     def _serve(self, _: Sequence[str]) -> None:
         async def send(_: web.Request) -> web.FileResponse:
@@ -37,6 +51,7 @@ class Source:
         """Replace the file. Only those above 1 MiB spread while they are read."""
         data = self._rng.randbytes(self._rng.choice((90_000, 1_300_000)))
         self._versions.append((self._fleet.now, data))
+        self.contents.append(Content("mirrored file", {"": data}))
         self._file.with_name("new").write_bytes(data)
         self._file.with_name("new").replace(self._file)
 

@@ -205,6 +205,8 @@ class Socket:
         if self.family == socket.AF_INET:
             address = _resolve(self.network, address[0]), address[1]
             end.address = end.host_towards(address[0]), end.address[1] or next(end.machine.ports)
+        elif isinstance(address, str) and address.startswith("\0"):  # listeners bind bytes
+            address = os.fsencode(address)
         if self.type == socket.SOCK_DGRAM:
             end.remote = address
             end.machine.bound.setdefault((end.kind, end.address), end)

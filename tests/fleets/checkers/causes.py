@@ -71,6 +71,7 @@ CAUSES = (
     Cause(("wrong_clock",), At.OWN, _OF_CLOCKS),
     Cause(("wrong_clock",), At.ORIGIN, (*_OF_CLOCKS, PARTIAL), RECONNECTS_S),
     Cause(("wrong_clock",), At.FOLLOWER, (PARTIAL,), RECONNECTS_S),
+    Cause(("source_away",), At.OWN, (UNAVAILABLE,)),  # tests.fleets.interruptions judges it
     Cause(DESTROYING, At.ORIGIN, (NOT_FOUND, INTEGRITY, UNAVAILABLE, PARTIAL), math.inf),
 )
 

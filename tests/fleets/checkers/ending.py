@@ -62,7 +62,7 @@ class Ending:
                     return f"{tracker} has no copy of {version}"
         for host in fleet.nodes:
             for name in dict.fromkeys(push.name for push in fleet.records.of("push")):
-                if problem := self._difference(host.name, name, listed):
+                if host.follows(name) and (problem := self._difference(host.name, name, listed)):
                     return problem
             names = {v.partition(":")[0] for v in listed if v.partition(":")[2].isdigit()}
             if not self._installed.is_intact(host.name, sorted(names), but_for_what_stays=True):

@@ -19,7 +19,8 @@ class Limits:
         self._fleet = fleet
         self._excess: dict[Hashable, tuple[float, float]] = {}
         """For each limit, the bytes beyond it, and the time of that figure."""
-        fleet.world.network.on_sent, fleet.world.network.on_read = self._sent, self._read
+        fleet.world.network.on_sent = self._sent
+        fleet.on_read.append(self._read)
 
     def _limit_of(self, end: Endpoint, name: str) -> float | None:
         host = self._fleet.hosts.get(end.machine.name)

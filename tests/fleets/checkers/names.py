@@ -5,7 +5,7 @@ import math
 
 from tests.fleets.contents import Content
 from tests.fleets.fleet import Fleet
-from tests.fleets.plans import ROLLED_BACK
+from tests.fleets.plans import MOUNTED, READ, ROLLED_BACK
 from tests.fleets.records import Command
 
 CHANGING = ("push", "remove", "activate", "rollback")
@@ -35,7 +35,8 @@ def existing(fleet: Fleet) -> dict[str, Content]:
     for write in fleet.records.of("push", "remove"):
         if write.kind == "remove" or has_written(write):
             versions.pop(write.version, None)
-        if write.kind == "push" and has_written(write) and write.name != ROLLED_BACK:
+        is_usual = write.name not in (ROLLED_BACK, MOUNTED, READ)
+        if write.kind == "push" and has_written(write) and is_usual:
             versions[write.version] = write.arguments["content"]
     settings = [fleet.hosts[origin].settings for origin in fleet.shape.origins]
     kept = min(own.get("keep", 1 if "keep-for" in own else len(versions)) for own in settings)

@@ -1,0 +1,38 @@
+"""Lets small files take the ways of large ones: the head start of a push, and borrowing at an
+origin. The usual checkers judge the outcome."""
+
+import time
+from typing import Any
+
+from strew.client.push import notice, push
+from strew.store import disk
+from strew.store.chunks.copy import LocalCopy
+from strew.store.reuse import borrowing
+from tests.fleets.fleet import Fleet
+
+HASHED_BYTES_PER_S = 500_000
+"""Computing takes no virtual time, so a head start would end before it began."""
+
+COPY_AFTER_S = 8.0
+
+
+def scale_thresholds(fleet: Fleet) -> None:
+    """Count files of `Shape.large_bytes` as large, for the rest of this process."""
+    large_bytes, read_manifest, borrow = (
+        fleet.shape.large_bytes,
+        disk.read_manifest,
+        LocalCopy.borrow,
+    )
+
+    def read_slowly(source: Any, *rest: Any) -> Any:
+        if source.size_bytes >= large_bytes:
+            time.sleep(source.size_bytes / HASHED_BYTES_PER_S)
+        return read_manifest(source, *rest)
+
+    def counted(*arguments: Any) -> bool:
+        fleet.judged("a chunk is borrowed", is_borrowed := borrow(*arguments))
+        return is_borrowed
+
+    push.LARGE_BYTES = notice.LARGE_BYTES = borrowing.BORROWED_BYTES_MIN = large_bytes
+    borrowing.COPY_AFTER_S = COPY_AFTER_S
+    disk.read_manifest, LocalCopy.borrow = read_slowly, counted
