@@ -1,17 +1,15 @@
 """Transfers that are interrupted on purpose: by further pushes, and by an outage of their source.
-Each function carries out one kind of step, and judges it unless other faults have met it."""
+Each function carries out one kind of step, and judges it."""
 
 import threading
 import time
 
 from tests.fleets.checkers.installed import Installed
-from tests.fleets.checkers.names import CHANGING
 from tests.fleets.contents import Content
 from tests.fleets.faults import Faults
 from tests.fleets.fleet import Fleet
 from tests.fleets.operations import Operations
 from tests.fleets.plans import LAPTOP, READ
-from tests.fleets.records import Command, Disturbance
 from tests.virtual.network import Endpoint
 
 SLOW_BYTES_PER_S = 100_000
@@ -33,27 +31,31 @@ class Interruptions:
         self._fleet, self._installed = fleet, installed
         self._operations, self._faults = operations, faults
 
-    def _faults_since(self, since_s: float) -> list[Disturbance]:
-        faults = self._fleet.records.disturbances
-        return [fault for fault in faults if fault.ended_s + SETTLES_S >= since_s]
+    def _wait_for_quiet(self) -> None:
+        """Wait for the end of earlier steps. No later one begins during a step of this class."""
+        records = self._fleet.records
+        while any(
+            self._fleet.now < ended_s
+            for ended_s in (
+                *(fault.ended_s + SETTLES_S for fault in records.disturbances),
+                *(c.ended_s + 1.0 for c in records.commands if c.kind not in ("use", "wait_for")),
+            )
+        ):
+            time.sleep(1.0)
 
     def outrun(self, machine: str, contents: list[Content], every_s: float) -> None:
         """Small fixes follow each other faster than a machine's link can carry a whole version. The
         machine must get one of them while they still come (docs/packing.md)."""
         fleet, link = self._fleet, self._fleet.hosts[machine].machine.down
-        began_s, pushes = fleet.now, list[Command]()
+        self._wait_for_quiet()
+        began_s = fleet.now
         with self._faults.disturbing("bad_link", machine):
             link.bytes_per_s = SLOW_BYTES_PER_S
             for tag, content in enumerate(contents, 101):
                 given = {"version": f"app:{tag}", "content": content, "by_python": True}
-                pushes.append(self._operations.push(**given))
+                self._operations.push(**given)
                 time.sleep(every_s)
             link.bytes_per_s = fleet.shape.link_bytes_per_s
-        commands = fleet.records.of(*CHANGING, "get", "wait_for", "share", "mirror")
-        if len(self._faults_since(began_s)) > 1 or any(
-            command.ended_s > began_s and command not in pushes for command in commands
-        ):
-            return
         fleet.judged("a slow link gets versions")
         views = self._installed.during(machine, "app", began_s, fleet.now)
         if not any(view.present & {*contents} for view in views):
@@ -63,7 +65,7 @@ class Interruptions:
         """The source of a push goes away when a share of it was read. With `how`, the push "waits",
         or it "ends" and is repeated, or that happens after the origins had a "restart"."""
         fleet, source = self._fleet, self._operations.source
-        size_bytes, began_s, read_bytes = len(content.entries[""]), fleet.now, 0
+        size_bytes, read_bytes = len(content.entries[""]), 0
         is_due = threading.Event()
 
         def on_read(end: Endpoint, count_bytes: int) -> None:
@@ -82,7 +84,8 @@ class Interruptions:
 
         given = {"version": f"{READ}:1", "content": content, "source": "address"}
         given["address"] = source.offer(f"cut/{READ}", content)
-        time.sleep(3.0)  # a file that has just changed is not read in ranges
+        time.sleep(3.0)  # the date of a file that has just changed says nothing of its version
+        self._wait_for_quiet()
         fleet.on_read.append(on_read)
         rate, source.machine.up.bytes_per_s = source.machine.up.bytes_per_s, 1e6
         with self._faults.disturbing("source_away", LAPTOP):
@@ -93,14 +96,10 @@ class Interruptions:
         for origin in fleet.shape.origins if how == "restart" else ():
             self._faults.restart(origin, 0.3)
             time.sleep(2.0)
-        own = 1 + len(fleet.shape.origins) * (how == "restart")
         has_waited = pushed.code == 0
         pushed = pushed if has_waited else self._operations.push(**given)
         source.machine.up.bytes_per_s = rate
         fleet.on_read.remove(on_read)
-        is_shared = any(command.ended_s > began_s for command in fleet.records.of("mirror"))
-        if is_shared or len(self._faults_since(began_s)) > own:
-            return
         fleet.judged("a source is read once across an outage")
         if pushed.code != 0 or (how == "waits" and not has_waited):
             fleet.violated("source", f"a push has not outlasted {for_s} s without its source")

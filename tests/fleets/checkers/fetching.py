@@ -84,11 +84,15 @@ class Fetching:
             for fault in records.disturbances
         ):
             return True
-        limits = [size_setting(host, name) for name in ("store-limit", "mirror-keep")]
-        if any(limit and sum(self._sizes[host.name].values()) > limit for limit in limits):
-            return True
         content = records.contents.get(earlier.artifact)
         pushes = [push for push in records.of("push") if push.arguments["content"] is content]
+        is_at_target = host.name not in self._fleet.shape.origins and any(
+            host.follows(push.version) for push in pushes
+        )
+        limits = [size_setting(host, name) for name in ("store-limit", "mirror-keep")]
+        size_bytes = sum(self._sizes[host.name].values())
+        if not is_at_target and any(limit and size_bytes > limit for limit in limits):
+            return True
         return any(
             self._was_removed(host, name, content)
             or self._was_replaced(host, name, digest, earlier)
