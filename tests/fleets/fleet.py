@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -108,8 +109,10 @@ class Fleet:
         """Told of each process that is started."""
         self.on_line: list[Callable[[Process, str], None]] = []
         self.on_read: list[Callable[[Endpoint, int], None]] = []
-        """Told of the bytes that a process reads from a connection."""
-        world.network.on_read = self._tell_of_read
+        self.on_sent: list[Callable[[Endpoint, Endpoint, int], None]] = []
+        """Told of the bytes that a process reads from a connection, and that leave a machine."""
+        world.network.on_read = partial(_tell, self.on_read)
+        world.network.on_sent = partial(_tell, self.on_sent)
         self.violations: list[Violation] = []
         self.judgements: Counter[str] = Counter()
         self._signer = world.folder / "publisher.key"
@@ -140,10 +143,6 @@ class Fleet:
     @property
     def servers(self) -> list[Host]:
         return [host for host in self.hosts.values() if host.role and not host.is_retired]
-
-    def _tell_of_read(self, end: Endpoint, count_bytes: int) -> None:
-        for listener in self.on_read:
-            listener(end, count_bytes)
 
     def log(self, text: str) -> None:
         self.world.scheduler.record(text.encode())
@@ -316,6 +315,11 @@ class Fleet:
         command.ended_s = self.now
         self.log(f"{machine} {process.name} ended with {command.code}")
         return command
+
+
+def _tell(listeners: list[Callable[..., None]], *arguments: Any) -> None:
+    for listener in listeners:
+        listener(*arguments)
 
 
 def _as_toml(value: Any) -> str:

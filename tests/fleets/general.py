@@ -25,10 +25,10 @@ class General(Run):
         super().__init__(world, plan, log)
         fleet, installed = self.fleet, self.installed
         self._holders = Holders(fleet, self.operations.source)
-        self._volumes, self._usage = Volumes(fleet, self._holders), Usage(fleet, self.operations)
+        self._volumes, self._usage = Volumes(fleet, self._holders), Usage(fleet, self._holders)
         self._pods = Pods(fleet, installed, self._volumes)
         interruptions = Interruptions(fleet, installed, self.operations, self.faults)
-        self.actors += [self._pods, interruptions, self._usage]
+        self.actors += [self._pods, interruptions]
         self.looks += [self._pods.look, self._volumes.look, Room(fleet, self._holders).look]
         Fetching(fleet, installed)
         if plan.shape.large_bytes:
@@ -46,16 +46,20 @@ class General(Run):
         fleet.log("STEP the pods end")
         while any(map(self._volumes.is_owed, pods)):
             time.sleep(1.0)
+        self._until_gone()
         self._usage.count_pods()
         for pod in pods:
             self._pods.delete_pod(pod.name)
-        end_s = fleet.now + UNMOUNTS_S
-        while left := [str(pod) for pod in pods if pod.gone_s == math.inf]:
-            if fleet.now > end_s:
-                fleet.violated("volume", f"the driver does not unmount {left}")
-            time.sleep(0.5)
+        self._until_gone()
         machine = pods[-1].machine
         free_s = max(self._holders.holds_until_s(pod) for pod in pods if pod.machine == machine)
         time.sleep(max(0.0, free_s - fleet.now))
         self.faults.full_disk(machine, MAKES_ROOM_S + 1.5, free_bytes=100_000)
         self._usage.count_pods()
+
+    def _until_gone(self) -> None:
+        fleet, end_s = self.fleet, self.fleet.now + UNMOUNTS_S
+        while left := [str(p) for p in fleet.records.pods if p.is_deleted and p.gone_s == math.inf]:
+            if fleet.now > end_s:
+                fleet.violated("volume", f"the driver does not unmount {left}")
+            time.sleep(0.5)

@@ -12,7 +12,7 @@ from tests.fleets.operations import Operations
 from tests.fleets.plans import LAPTOP, READ
 from tests.virtual.network import Endpoint
 
-SLOW_BYTES_PER_S = 100_000
+SLOW_BYTES_PER_S = 200_000
 
 READ_MAX = 1.05
 """What is read from a source for one version, over its size."""
@@ -62,25 +62,25 @@ class Interruptions:
             fleet.violated("twice", f"{machine} has got none of {len(contents)} similar versions")
 
     def cut_source(self, content: Content, share: float, for_s: float, how: str) -> None:
-        """The source of a push goes away when a share of it was read. With `how`, the push "waits",
+        """The source of a push goes away when it has sent a share of it. With `how`, the push "waits",
         or it "ends" and is repeated, or that happens after the origins had a "restart"."""
         fleet, source = self._fleet, self._operations.source
         size_bytes, read_bytes = len(content.entries[""]), 0
-        is_due = threading.Event()
 
         def on_read(end: Endpoint, count_bytes: int) -> None:
             nonlocal read_bytes
-            if end.peer is not None and end.peer.machine is source.machine:
-                read_bytes += count_bytes
-                if read_bytes >= share * size_bytes:
-                    is_due.set()
+            read_bytes += count_bytes * (
+                end.peer is not None and end.peer.machine is source.machine
+            )
 
         def go_away() -> None:
-            if is_due.wait(30.0):
-                source.go_away()
-                fleet.log(f"the source is away after {read_bytes} of {size_bytes} B")
-                time.sleep(for_s)
-                source.start()
+            first_bytes, end_s = source.sent_bytes, fleet.now + 30.0
+            while source.sent_bytes - first_bytes < share * size_bytes and fleet.now < end_s:
+                time.sleep(0.02)
+            source.go_away()
+            fleet.log(f"the source is away after {read_bytes} of {size_bytes} B")
+            time.sleep(for_s)
+            source.start()
 
         given = {"version": f"{READ}:1", "content": content, "source": "address"}
         given["address"] = source.offer(f"cut/{READ}", content)

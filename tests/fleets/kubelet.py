@@ -43,12 +43,13 @@ class Mounts:
         mounts.is_mounted = self._descriptors.__contains__
         mounts.mount_readable, mounts.unmount = self._mount, self._unmount
 
-    def _mount(self, source: str, target: str) -> None:
+    def _mount(self, source: str, target: str) -> str:
         if target in self._descriptors:
             self._fleet.violated("volume", f"{target} is mounted twice")
         with contextlib.suppress(FileExistsError):
             os.mkdir(target)
         self._descriptors[target] = posix.open(source, os.O_RDONLY | os.O_DIRECTORY)
+        return ""
 
     def _unmount(self, target: str) -> None:
         self.drop(target)

@@ -7,6 +7,7 @@ from aiohttp import web
 
 from tests.fleets.contents import Content
 from tests.fleets.fleet import SOURCE_HOST, Fleet
+from tests.virtual.network import Endpoint
 
 
 class Source:
@@ -19,7 +20,12 @@ class Source:
         machine.up.bytes_per_s = self._rng.choice((1e6, 1e8))
         self._file = machine.folder / "data.bin"
         self.change()
+        self.sent_bytes = 0
+        fleet.on_sent.append(self._count)
         self.start()
+
+    def _count(self, end: Endpoint, _: Endpoint, count_bytes: int) -> None:
+        self.sent_bytes += count_bytes * (end.machine is self.machine)
 
     def start(self) -> None:
         world = self._fleet.world

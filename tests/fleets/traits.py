@@ -135,14 +135,14 @@ def _settle_pods(rng: random.Random, shape: Shape, machines: list[str], rolls_ba
 
 
 def _with_fixes(rng: random.Random, shape: Shape, _: list[Step]) -> list[Step]:
-    """A version needs eight seconds on the slow link, and the next comes after three."""
+    """A version needs ten seconds on the slow link, and the next comes after seven."""
     if (machine := shape.node_names[-1]) in shape.origins:
         return []
-    data, contents = rng.randbytes(800_000), []
-    for _number in range(5):
+    data, contents = rng.randbytes(2_000_000), []
+    for _number in range(4):
         data = data[:-100] + rng.randbytes(100 + len(contents))
         contents.append(Content(f"fixed file of {len(data)} B", {"": data}))
-    return [Step("outrun", {"machine": machine, "contents": contents, "every_s": 3.0})]
+    return [Step("outrun", {"machine": machine, "contents": contents, "every_s": 7.0})]
 
 
 def _with_cut_source(rng: random.Random, _shape: Shape, _: list[Step]) -> list[Step]:

@@ -19,7 +19,7 @@ class Limits:
         self._fleet = fleet
         self._excess: dict[Hashable, tuple[float, float]] = {}
         """For each limit, the bytes beyond it, and the time of that figure."""
-        fleet.world.network.on_sent = self._sent
+        fleet.on_sent.append(self._sent)
         fleet.on_read.append(self._read)
 
     def _limit_of(self, end: Endpoint, name: str) -> float | None:

@@ -1,19 +1,23 @@
 """The fleet knows what pods use: `keep` and `keep-for` do not remove it, and `strew status` counts
-the pods that run and wait (docs/reference/chart.md)."""
+the pods that run and wait (docs/reference/releases.md, docs/monitoring.md)."""
 
 import json
+import time
+from collections import Counter
 
 from tests.fleets.checkers.causes import OUTAGES, RECONNECTS_S
+from tests.fleets.checkers.holders import Holders
 from tests.fleets.checkers.names import SPREADS_S, has_written
 from tests.fleets.fleet import Fleet
-from tests.fleets.operations import Operations
 from tests.fleets.records import Pod
 from tests.virtual.processes import Process
 
+REPORTS_S = 10.0
+
 
 class Usage:
-    def __init__(self, fleet: Fleet, operations: Operations) -> None:
-        self._fleet, self._records, self._operations = fleet, fleet.records, operations
+    def __init__(self, fleet: Fleet, holders: Holders) -> None:
+        self._fleet, self._records, self._holders = fleet, fleet.records, holders
         fleet.on_line.append(self._on_line)
 
     def _is_known(self, pod: Pod) -> bool:
@@ -52,4 +56,30 @@ class Usage:
         return pod.content not in list(latest)[: settings.get("keep", len(latest))]
 
     def count_pods(self) -> None:
-        pass
+        """Compare `strew status` with the pods, once faults are over and no pod is on its way out.
+        A node that has lost its data knows no pods, and one behind NAT cannot be asked."""
+        fleet, pods, shape = self._fleet, self._records.pods, self._fleet.shape
+        is_lost = self._records.has_happened(("lose_data",), [pod.machine for pod in pods])
+        if is_lost or (shape.has_nat and shape.trackers != 1):
+            return
+        ends = [f.ended_s + RECONNECTS_S for f in self._records.disturbances if f.kind in OUTAGES]
+        ends += [self._holders.holds_until_s(pod) for pod in pods if pod.is_deleted]
+        end_s, pause_s = max([fleet.now, *ends]) + REPORTS_S, 1.0
+        while (shown := self._shown()) != (true := self._true()) and not fleet.violations:
+            if fleet.now > end_s:
+                fleet.violated("status", f"it counts {dict(shown)}, and not {dict(true)}")
+            time.sleep(pause_s := 1.5 * pause_s)
+        fleet.judged("status counts a pod", true.total())
+        fleet.judged("status counts no pod that is gone", any(pod.is_deleted for pod in pods))
+
+    def _true(self) -> Counter[tuple[str, str]]:
+        pods = [pod for pod in self._records.pods if not pod.is_deleted]
+        return Counter((pod.version, "mounted" if pod.root else "waiting") for pod in pods)
+
+    def _shown(self) -> Counter[tuple[str, str]]:
+        status, shown = self._fleet.command("look", {}, ["status"]), Counter[tuple[str, str]]()
+        if status.code != 0:
+            shown["error", status.last.get("message", "")] = 1
+        for row in status.last.get("volumes", ()):
+            shown += Counter({(row["reference"], k): row[k] for k in ("mounted", "waiting")})
+        return shown
