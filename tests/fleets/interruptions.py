@@ -51,10 +51,10 @@ class Interruptions:
         began_s = fleet.now
         with self._faults.disturbing("bad_link", machine):
             link.bytes_per_s = SLOW_BYTES_PER_S
-            for tag, content in enumerate(contents, 101):
-                given = {"version": f"app:{tag}", "content": content, "by_python": True}
+            for tag, content in enumerate(contents, 1):
+                given = {"version": f"app:{100 + tag}", "content": content, "by_python": True}
                 self._operations.push(**given)
-                time.sleep(every_s)
+                time.sleep(max(0.0, began_s + tag * every_s - fleet.now))
             link.bytes_per_s = fleet.shape.link_bytes_per_s
         fleet.judged("a slow link gets versions")
         views = self._installed.during(machine, "app", began_s, fleet.now)
@@ -62,8 +62,8 @@ class Interruptions:
             fleet.violated("twice", f"{machine} has got none of {len(contents)} similar versions")
 
     def cut_source(self, content: Content, share: float, for_s: float, how: str) -> None:
-        """The source of a push goes away when it has sent a share of it. With `how`, the push "waits",
-        or it "ends" and is repeated, or that happens after the origins had a "restart"."""
+        """The source of a push goes away when it has sent a share of it. With `how`, the push
+        "waits", or it "ends" and is repeated, also after a "restart" of the origins."""
         fleet, source = self._fleet, self._operations.source
         size_bytes, read_bytes = len(content.entries[""]), 0
 

@@ -10,7 +10,7 @@ from strew.store.chunks.copy import LocalCopy
 from strew.store.reuse import borrowing
 from tests.fleets.fleet import Fleet
 
-HASHED_BYTES_PER_S = 500_000
+HASHING_S = 0.8
 """Computing takes no virtual time, so a head start would end before it began."""
 
 COPY_AFTER_S = 8.0
@@ -26,7 +26,7 @@ def scale_thresholds(fleet: Fleet) -> None:
 
     def read_slowly(source: Any, *rest: Any) -> Any:
         if source.size_bytes >= large_bytes:
-            time.sleep(source.size_bytes / HASHED_BYTES_PER_S)
+            time.sleep(HASHING_S)
         return read_manifest(source, *rest)
 
     def counted(*arguments: Any) -> bool:
