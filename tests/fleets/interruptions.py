@@ -17,8 +17,8 @@ SLOW_BYTES_PER_S = 200_000
 READ_MAX = 1.05
 """What is read from a source for one version, over its size."""
 
-UNFINISHED_BYTES = 100_000
-"""An interruption may also cost the chunk that was arriving."""
+UNFINISHED_BYTES = 3 * (256 << 10)
+"""An interruption also costs the three ranges that were arriving (docs/reference/mirrors.md)."""
 
 SETTLES_S = 10.0
 """The time in which a fleet gets over a fault before such a step."""
