@@ -20,8 +20,8 @@ def draw_plan_with_traits(seed: int) -> Plan:
         if (rng := random.Random(f"{seed} {draw.__name__}")).random() < share:
             _mix(rng, steps, draw(rng, shape, steps))
 
-    add(0.15, _with_pods)
-    add(0.05, _with_fixes)
+    add(0.125, _with_pods)
+    add(0.035, _with_fixes)
     add(0.2 * shape.has_mirrors, _with_cut_source)
     if random.Random(f"{seed} large").random() < 0.3:
         shape = replace(shape, large_bytes=LARGE_BYTES)
@@ -145,7 +145,10 @@ def _with_fixes(rng: random.Random, shape: Shape, _: list[Step]) -> list[Step]:
     return [Step("outrun", {"machine": machine, "contents": contents, "every_s": 7.0})]
 
 
-def _with_cut_source(rng: random.Random, _shape: Shape, _: list[Step]) -> list[Step]:
+def _with_cut_source(rng: random.Random, shape: Shape, _: list[Step]) -> list[Step]:
+    """A store with a limit below the size of the file need not keep what was read."""
+    for name in shape.origins:
+        shape.settings[name].pop("store-limit", None)
     content = Content("file of 3000001 B", {"": rng.randbytes(3_000_001)})
     how = rng.choice(("waits", "ends", "restart"))
     given = {"content": content, "share": rng.choice((0.5, 0.88)), "how": how}
