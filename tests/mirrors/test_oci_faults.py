@@ -25,6 +25,7 @@ from tests.mirrors.pulls import client as client
 from tests.mirrors.registry import OCI, POD, digest_of, image, index
 from tests.mirrors.runtimes import Containerd, Cri, PullFailed, Runtime, Skopeo
 from tests.mirrors.sources import Source
+from tests.mirrors.test_resuming import recorded_bytes
 from tests.mirrors.test_url import CUT
 
 HALF_BYTES = 2_000_000
@@ -306,6 +307,21 @@ def test_a_pull_of_containerd_outlasts_its_node(
         resumed.set()
         pulling.result()
     assert own.bypasses()
+
+
+def test_a_layer_is_resumed_after_a_kill_of_its_reader(own: Site, tmp_path: Path) -> None:
+    own.fleet.tracker("tracker")
+    node, app, resumed = own.node("node"), large(own), threading.Event()
+    own.front.pauses[app.layer.digest] = (HALF_BYTES, resumed)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(request, node, app.paths[-1])
+        until(lambda: recorded_bytes(node.data) > 0.9 * HALF_BYTES, "half of the layer")
+        node.kill()
+    node.start()
+    own.front.reset()
+    resumed.set()
+    pull(Skopeo(tmp_path / "skopeo"), node, app)
+    assert own.front.sent[app.layer.digest] < 1.2 * HALF_BYTES
 
 
 @pytest.mark.long

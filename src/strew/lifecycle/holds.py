@@ -86,6 +86,8 @@ class Hold:
     has_manifest: bool = False
     converts: bool = False
     """It brings the files of a provisional artifact, which the download is to take over."""
+    leaves_remnant: bool = False
+    """Its provisional download is set aside when it ends, for the next reading of the source."""
 
     @property
     def rank(self) -> int:

@@ -254,12 +254,17 @@ class Space:
             folder=self._folder,
         )
 
-    async def admit_to_store(self, size_bytes: int) -> None:
+    async def admit_to_store(
+        self, size_bytes: int, shared_bytes: Callable[[], int] = lambda: 0
+    ) -> None:
         """Delete what nothing holds if a new download would take the room of the state files. If
-        that would not suffice, nothing is deleted, and the download may still fit."""
+        that would not suffice, nothing is deleted, and the download may still fit. `shared_bytes`
+        finds out how much of it lies in files that are here already."""
         async with self._deciding:
             need_bytes = size_bytes + await self._unreserved_bytes()
             need_bytes += min(STATE_BYTES, await in_thread(self._left_bytes))
+            if need_bytes > await in_thread(_free_bytes, self._folder):
+                need_bytes -= await in_thread(shared_bytes)
             await self._free_if_enough(self._folder, need_bytes)
 
     async def _free_if_enough(self, folder: str, free_bytes: int) -> bool:

@@ -111,6 +111,11 @@ def _is_forbidden(error: UnavailableError) -> bool:
     return isinstance(error, SourceRefused) and error.status == 403
 
 
+def may_refuse_ranges(error: UnavailableError) -> bool:
+    """Whether a request that has got this error may succeed without its range."""
+    return isinstance(error, SourceRefused) and error.status in (400, 403)
+
+
 @dataclass(slots=True)
 class OneRequest:
     """Lets a reading in ranges go on with one request: if ranges are refused or get other
@@ -195,6 +200,8 @@ class Source:
         """The answer that described the content; `read` goes on with it."""
         self._must_compare = False
         """An answer did not say which version it has."""
+        self._refuses_ranges = False
+        self._rank = 0
 
     async def aclose(self) -> None:
         """Close the answer that was not read."""
@@ -235,17 +242,20 @@ class Source:
         range_bytes: int = 0,
         turns: Turns | None = None,
         before: Callable[[], Pieces] | None = None,
+        patience: Patience = LONG,
+        rank: int = 0,
     ) -> Pieces:
         """All bytes from `offset` on: with one request, or in ranges of `range_bytes`, several at
-        once in `turns`. `before` gives the bytes up to `offset`, for a source without a
-        validator."""
-        turns = turns or Turns()
+        once in `turns`, where it has this `rank`. `before` gives the bytes up to `offset`, for a
+        source without a validator."""
+        turns, self._rank = turns or Turns(), rank
         is_long = self.size_bytes is None or self.size_bytes - offset > range_bytes
         given = None if self._expected.digest else _Given(offset, before)
         try:
             if range_bytes and (is_long or self._one_request):
                 try:
-                    async with aclosing(self._in_ranges(offset, range_bytes, turns)) as pieces:
+                    ranges = self._in_ranges(offset, range_bytes, turns, patience)
+                    async with aclosing(ranges) as pieces:
                         async for piece in pieces:
                             offset += len(piece)
                             if given is not None and self._one_request:
@@ -258,7 +268,7 @@ class Source:
                     given = _Given(offset, None)  # hashing the ranges would only have cost time
             if is_long:  # it waits for the files before it, so it must not have one of their turns
                 turns = Turns()
-            async with aclosing(self._span(offset, None, given, LONG, turns)) as pieces:
+            async with aclosing(self._span(offset, None, given, patience, turns)) as pieces:
                 async for piece in pieces:
                     yield piece
         finally:
@@ -271,10 +281,12 @@ class Source:
 
     # --- several ranges at once ------------------------------------------------------------------
 
-    async def _in_ranges(self, offset: int, range_bytes: int, turns: Turns) -> Pieces:
+    async def _in_ranges(
+        self, offset: int, range_bytes: int, turns: Turns, patience: Patience
+    ) -> Pieces:
         """The bytes from `offset` on, as far as they are to be read in ranges."""
-        if await self._has_ranges(offset, turns):
-            ranges = self._ranges(offset, range_bytes, turns)
+        if await self._has_ranges(offset, turns, patience):
+            ranges = self._ranges(offset, range_bytes, turns, patience)
             async with aclosing(in_order(ranges, turns, range_bytes)) as pieces:
                 async for piece in pieces:
                     yield piece
@@ -302,20 +314,22 @@ class Source:
         self._one_request.reason = f"{reason}, so it was read with one request"
         _log.warning("a file is read with one request", reason=reason)
 
-    async def _has_ranges(self, offset: int, turns: Turns) -> bool:
+    async def _has_ranges(self, offset: int, turns: Turns, patience: Patience) -> bool:
         """Whether the source sends parts, and these can be joined."""
         if self._unread is None:
             request = partial(self._endpoint.get, offset, offset + FIRST_RANGE_BYTES)
-            async with turns.turn(turns.next_place()):
-                self._unread = await retried(request, LONG)
+            async with turns.turn(turns.next_place(self._rank)):
+                self._unread = await retried(request, patience)
         is_same = self._check(self._unread.description)
         return is_same and self._unread.span is not None and self.size_bytes is not None
 
-    def _ranges(self, offset: int, range_bytes: int, turns: Turns) -> Iterator[Segment]:
+    def _ranges(
+        self, offset: int, range_bytes: int, turns: Turns, patience: Patience
+    ) -> Iterator[Segment]:
         assert self._unread is not None and self._unread.span and self.size_bytes is not None
         end = max(offset, min(self._unread.span[1], offset + range_bytes))
         while offset < self.size_bytes:
-            yield Segment(end - offset, partial(self._span, offset, end, None, LONG, turns))
+            yield Segment(end - offset, partial(self._span, offset, end, None, patience, turns))
             length_bytes = min(range_bytes, SHORT_BYTES) if turns.is_starting else range_bytes
             offset, end = end, min(end + length_bytes, self.size_bytes)
             is_late = self._one_request and clocks.monotonic_s() >= self._one_request.from_s
@@ -330,9 +344,9 @@ class Source:
     ) -> Pieces:
         """These bytes, with as many requests as it takes. A turn includes the pause after a failed
         request, so that no other request goes to a busy source in its place."""
-        retries, place = Retries(patience), turns.next_place()
+        retries, place = Retries(patience), turns.next_place(self._rank)
         while not self._has_ended(offset, end):
-            before = offset
+            before, is_whole = offset, self._needs_all
             async with turns.turn(place) as on_objection:
                 try:
                     async with aclosing(await self._answer(offset, end, given)) as answer:
@@ -353,6 +367,9 @@ class Source:
                     elif offset and _is_forbidden(error) and on_objection():
                         await asyncio.sleep(BACKOFF.first_s)
                         continue
+                    elif offset and end is None and may_refuse_ranges(error) and not is_whole:
+                        self._refuses_ranges = True
+                        continue
                     await retries.wait(error)
 
     def _has_ended(self, offset: int, end: int | None) -> bool:
@@ -363,7 +380,7 @@ class Source:
         is_foreign = self._known is None and end is None  # bytes before `offset` have no version
         self._must_compare |= is_foreign and offset > 0 and not self._expected.digest
         self._must_compare |= self._known is not None and not self._can_resume
-        from_start = self._must_compare and end is None
+        from_start = self._needs_all and end is None
         first = 0 if from_start else offset
         answer = self._unread
         if answer is not None and first == (answer.span or (0,))[0]:
@@ -392,6 +409,13 @@ class Source:
         if self._must_compare and answer.span is not None and answer.span[0]:
             await answer.aclose()
             return await self._answer(offset, end, given)  # from the start, this time
+        is_noted = self._one_request is not None and self._one_request.reason
+        if offset and not (answer.span and answer.span[0]) and not is_noted:
+            _log.warning(
+                "a file is read from its first byte again",
+                source=self._endpoint.name,
+                reason="it has no validator" if self._must_compare else "it has no ranges",
+            )
         return answer
 
     async def _body(
@@ -443,6 +467,11 @@ class Source:
             self.size_bytes = offset
 
     # --- versions --------------------------------------------------------------------------------
+
+    @property
+    def _needs_all(self) -> bool:
+        """Whether a request for the rest of the content must begin at its first byte."""
+        return self._must_compare or self._refuses_ranges
 
     @property
     def _can_resume(self) -> bool:
