@@ -51,6 +51,8 @@ class Cause:
     """It is felt for so long after its end."""
     longer_s: float | None = 0.0
     """A command outlasts a shorter one. None: that depends on how far the command has come."""
+    says: str = ""
+    """What the command's error must contain."""
 
 
 _OF_CLOCKS = (INTEGRITY, UNAVAILABLE, DENIED, CONFIGURATION)
@@ -70,6 +72,7 @@ CAUSES = (
     Cause(("lose_data",), At.FOLLOWER, (PARTIAL,), RECONNECTS_S),  # it returns as another one
     Cause(("wrong_clock",), At.OWN, _OF_CLOCKS),
     Cause(("wrong_clock",), At.ORIGIN, (*_OF_CLOCKS, PARTIAL), RECONNECTS_S),
+    Cause(("wrong_clock",), At.ORIGIN, (ERROR,), says="cannot be signed: the clocks"),
     Cause(("wrong_clock",), At.FOLLOWER, (PARTIAL,), RECONNECTS_S),
     Cause(("source_away",), At.OWN, (UNAVAILABLE,)),  # tests.fleets.interruptions judges it
     Cause(DESTROYING, At.ORIGIN, (NOT_FOUND, INTEGRITY, UNAVAILABLE, PARTIAL), math.inf),
@@ -93,7 +96,8 @@ class Causes:
         took_s = command.ended_s - command.began_s + 1e-6
         if code == DEADLINE and took_s < command.arguments.get("timeout_s", math.inf):
             return False
-        causes = [cause for cause in CAUSES if code in cause.codes]
+        message = command.last.get("message", "")
+        causes = [cause for cause in CAUSES if code in cause.codes and cause.says in message]
         if command.kind == "push" and command.arguments["source"] != "id":  # it brings its files
             causes = [
                 replace(cause, after_s=0.0) if cause.faults is DESTROYING else cause

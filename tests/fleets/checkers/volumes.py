@@ -123,15 +123,19 @@ class Volumes:
         )
 
     def _compare(self, pods: list[Pod]) -> None:
-        """Count the copies of the files that two pods with different versions have in common."""
+        """Count the copies of the files that two pods with different versions have in common.
+        Each release in a followed folder has files of its own."""
         pairs = [(a, b) for a in pods for b in pods if a.name < b.name and a.machine == b.machine]
         for one, other in (pair for pair in pairs if pair not in self._compared):
             self._compared.add((one, other))
+            host = self._fleet.hosts[one.machine]
+            if host.follows(MOUNTED) and host.layout == "releases":
+                continue
             if one.content is other.content or self._records.has_happened(
                 DESTROYING, [one.machine]
             ):
                 continue
-            copies = Counter(f.digest for f in self._holders.files(self._fleet.hosts[one.machine]))
+            copies = Counter(f.digest for f in self._holders.files(host))
             for path, digest in sorted(one.content.files & other.content.files):
                 if len(one.content.entries[path]) < COUNTED_BYTES:
                     continue
