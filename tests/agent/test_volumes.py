@@ -282,6 +282,16 @@ def test_what_is_in_use_is_not_deleted_for_its_room(fleet: Members) -> None:
     until(lambda: copies(node.data) == 2, "the deletion of the released version")
 
 
+def test_keep_does_not_hold_a_version_that_only_pods_have_used(fleet: Members) -> None:
+    node = member(fleet, "node", "--store-limit", "1M", "--keep", "2")
+    for tag in (1, 2):
+        push(fleet, f"model:{tag}", tag, 700_000)
+        weights(node, str(tag), f"model:{tag}")
+    time.sleep(5)
+    ask(node, Release("1"))
+    until(lambda: copies(node.data) == 1, "the deletion of the released version")
+
+
 def test_a_node_that_starts_during_a_call_asks_the_trackers(
     fleet: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -456,7 +456,7 @@ class Retention:
             kept = self._versions.known() - self._versions.surplus()
         marked = []
         for stored in listed:
-            is_kept = stored.artifact in kept
+            is_kept = stored.artifact in kept and not self._is_only_requested(stored)
             if stored.kept == is_kept or stored.state != "complete":
                 marked.append(stored)
                 continue
@@ -473,6 +473,12 @@ class Retention:
                     with contextlib.suppress(NotFoundError):  # it was withdrawn already
                         await self._tracker.withdraw_surplus(record, successor)
         return marked
+
+    def _is_only_requested(self, stored: StoredArtifact) -> bool:
+        """Whether a node has a version only because pods or programs have asked for it. The
+        settings limit such versions, but must not keep them from being deleted for their room."""
+        is_own = stored.kind == "held" and not (stored.pinned or stored.kept)
+        return is_own and self._tracker is None and not self._versions.is_followed(stored.artifact)
 
     def _in_use(self) -> set[tuple[str, ArtifactId]]:
         """NAME and version of what nodes of this tracker report to be in use, without a failure."""

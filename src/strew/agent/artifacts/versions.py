@@ -205,6 +205,10 @@ class Versions:
         keep. A volume gets these by itself, so the folder would have a second copy."""
         return self._to_install.only_old()
 
+    def is_followed(self, artifact: ArtifactId) -> bool:
+        """Whether a followed NAME keeps an artifact."""
+        return artifact in self._of_followed.kept
+
     def old(self) -> list[ArtifactId]:
         """The artifacts that at least one of their NAMEs no longer keeps."""
         return list(self._of_all.old)
