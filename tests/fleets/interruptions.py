@@ -45,7 +45,7 @@ class Interruptions:
 
     def outrun(self, machine: str, contents: list[Content], every_s: float) -> None:
         """Small fixes follow each other faster than a machine's link can carry a whole version. The
-        machine must get one of them while they still come (docs/packing.md)."""
+        machine must get one of them while they still come (docs/reference/files.md)."""
         fleet, link = self._fleet, self._fleet.hosts[machine].machine.down
         self._wait_for_quiet()
         began_s = fleet.now

@@ -7,9 +7,11 @@ from dataclasses import replace
 
 from tests.fleets.contents import Content, edited
 from tests.fleets.plans import MOUNTED, Plan, Shape, Step, draw_plan
+from tests.fleets.records import RECOVERS_S
 
 KEEP_FREE_BYTES = 3_000_000
 LARGE_BYTES = 250_000
+FILLS_S = (9, 20)
 
 
 def draw_plan_with_traits(seed: int) -> Plan:
@@ -23,6 +25,8 @@ def draw_plan_with_traits(seed: int) -> Plan:
     add(0.125, _with_pods)
     add(0.035, _with_fixes)
     add(0.2 * shape.has_mirrors, _with_cut_source)
+    if len(steps) > len(plan.steps) and steps[-1].kind == "restore":  # only calm fleets judge it
+        steps[-1] = replace(steps[-1], after_s=RECOVERS_S + max(FILLS_S) + 1.0)
     if random.Random(f"{seed} large").random() < 0.3:
         shape = replace(shape, large_bytes=LARGE_BYTES)
     return Plan(seed, shape, dict(enumerate(steps)))
@@ -91,7 +95,7 @@ def _with_pods(rng: random.Random, shape: Shape, usual: list[Step]) -> list[Step
     def fill() -> None:
         free_bytes = KEEP_FREE_BYTES + rng.choice((-900_000, -200_000, 700_000, 1_200_000))
         add(
-            "full_disk", True, machine=machines[0], for_s=rng.choice((9, 20)), free_bytes=free_bytes
+            "full_disk", True, machine=machines[0], for_s=rng.choice(FILLS_S), free_bytes=free_bytes
         )
 
     def overwrite() -> None:

@@ -1,22 +1,24 @@
 """A service does not receive a chunk again that it has verified, in whichever version
-(docs/packing.md). Only these may have taken the chunk from it: the need for its room, a removal, a
+(docs/reference/files.md). Only these may have taken the chunk from it: the need for its room, a removal, a
 fault that destroys files, and a version without it that was installed since.
 
 Metrics do not say which chunks arrive, so this checker listens where they are counted.
 """
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from dataclasses import dataclass
 from typing import Any
 
+from strew.agent.artifacts.twins import SHARED_BYTES_MIN, STALLED_S
 from strew.agent.links.arrivals import Arrival, Arrivals
 from strew.content.manifest import Manifest
-from tests.fleets.checkers.causes import DESTROYING, DISKS
+from tests.fleets.checkers.causes import DESTROYING, DISKS, OUTAGES
 from tests.fleets.checkers.holders import size_setting
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.contents import Content
 from tests.fleets.fleet import Fleet, Host
+from tests.fleets.records import Command
 
 
 @dataclass(frozen=True)
@@ -33,6 +35,8 @@ class Fetching:
         self._digests: dict[str, set[bytes]] = {}
         self._sizes: dict[str, dict[str, int]] = defaultdict(dict)
         """The artifacts of which each machine has received something."""
+        self._overlap_bytes: Counter[tuple[str, frozenset[str]]] = Counter()
+        """What a machine has received for both of two artifacts."""
         count = Arrivals._count
 
         def counting(arrivals: Arrivals, arrival: Arrival, indexes: range, *rest: Any) -> None:
@@ -66,17 +70,49 @@ class Fetching:
             earlier = self._receipts.get((host.name, digest))
             self._receipts[host.name, digest] = _Receipt(artifact, fleet.now)
             fleet.judged("a chunk is received once")
-            if earlier is not None and not self._may_repeat(host, digest, earlier, artifact):
+            if earlier is None or self._may_be_lost(host, digest, earlier):
+                continue
+            if not self._may_overlap(host, earlier, artifact, manifest.lengths[index]):
                 fleet.violated(
                     "twice",
                     f"{host.name} receives chunk {index} of {artifact}, which it has verified at "
                     f"{earlier.at_s:.3f} s for {earlier.artifact}",
                 )
 
-    def _may_repeat(self, host: Host, digest: bytes, earlier: _Receipt, artifact: str) -> bool:
+    def _pushes_of(self, artifact: str) -> list[Command]:
+        """Those that have published it, or else those that have not told their artifact."""
+        pushes = self._records.of("push")
+        told = {push: {event.get("artifact") for event in push.events} - {None} for push in pushes}
+        contents = {push.arguments["content"] for push in pushes if artifact in told[push]}
+        if contents:
+            return [push for push in pushes if push.arguments["content"] in contents]
+        return [push for push in pushes if not told[push]]
+
+    def _may_overlap(self, host: Host, earlier: _Receipt, artifact: str, size_bytes: int) -> bool:
+        """Whether two downloads that run at the same time may both fetch a chunk. One does not wait
+        for the other if they share little, at an origin, or if that is early, stalled or in the
+        background."""
+        if earlier.artifact == artifact or self._wanted_s(host, artifact) > earlier.at_s:
+            return False
+        key = host.name, frozenset((earlier.artifact, artifact))
+        self._overlap_bytes[key] += size_bytes
+        ones, others = self._pushes_of(earlier.artifact), self._pushes_of(artifact)
+        return (
+            self._overlap_bytes[key] < SHARED_BYTES_MIN
+            or host.name in self._fleet.shape.origins
+            or not (ones and others)
+            or any(one.overlaps(other) for one in ones for other in others)
+            or any(push.arguments.get("background") for push in (*ones, *others))
+            or any(
+                fault.kind in OUTAGES
+                and earlier.at_s <= fault.ended_s + STALLED_S
+                and fault.ended_s - fault.began_s >= STALLED_S
+                for fault in self._records.disturbances
+            )
+        )
+
+    def _may_be_lost(self, host: Host, digest: bytes, earlier: _Receipt) -> bool:
         records = self._records
-        if earlier.artifact != artifact and self._wanted_s(host, artifact) <= earlier.at_s:
-            return True  # two downloads that run at the same time do not ask each other
         if any(
             fault.kind in (*DESTROYING, *DISKS)
             and host.name in fault.machines
@@ -84,8 +120,7 @@ class Fetching:
             for fault in records.disturbances
         ):
             return True
-        content = records.contents.get(earlier.artifact)
-        pushes = [push for push in records.of("push") if push.arguments["content"] is content]
+        pushes = self._pushes_of(earlier.artifact)
         is_at_target = host.name not in self._fleet.shape.origins and any(
             host.follows(push.version) for push in pushes
         )
@@ -94,19 +129,14 @@ class Fetching:
         if not is_at_target and any(limit and size_bytes > limit for limit in limits):
             return True
         return any(
-            self._was_removed(host, name, content)
-            or self._was_replaced(host, name, digest, earlier)
-            for name in {push.name for push in pushes}
+            self._was_removed(host, push.name, push.arguments["content"])
+            or self._was_replaced(host, push, digest, earlier.at_s)
+            for push in pushes
         )
 
     def _wanted_s(self, host: Host, artifact: str) -> float:
         """When the present download of an artifact can have begun at the earliest."""
-        records, content = self._records, self._records.contents.get(artifact)
-        pushes = [
-            push
-            for push in records.of("push")
-            if push.arguments["content"] is content or (not content and push.ended_s == math.inf)
-        ]
+        records, pushes = self._records, self._pushes_of(artifact)
         if not pushes:
             return min((command.began_s for command in records.of("mirror")), default=0.0)
         first = pushes[0]
@@ -117,25 +147,36 @@ class Fetching:
         return max(first.began_s, min((pod.began_s for pod in pods), default=0.0))
 
     def _was_removed(self, host: Host, name: str, content: Content) -> bool:
-        """Whether `strew rm` may have deleted a version, or `keep` a complete one."""
+        """Whether `strew rm` may have deleted a version. A complete one also goes by `keep`, and
+        when its tag is given to other files."""
         records, fleet = self._records, self._fleet
-        versions = {p.version for p in records.of("push") if p.arguments["content"] is content}
+        pushes = records.of("push", name=name)
+        pushed = [push.arguments["content"] for push in pushes]
+        versions = {push.version for push in pushes if push.arguments["content"] is content}
         if any(removal.version in versions for removal in records.of("remove", name=name)):
             return True
+        later = pushes[pushed.index(content) :]
+        is_moved = any(
+            p.version in versions and p.arguments["content"] is not content for p in later
+        )
         settings = [fleet.hosts[one].settings for one in (host.name, *fleet.shape.origins)]
         kept = min(own.get("keep", 1 if "keep-for" in own else math.inf) for own in settings)
-        pushed = [push.arguments["content"] for push in records.of("push", name=name)]
-        is_surplus = len({*pushed[pushed.index(content) :]}) > kept
-        has_had = any(content in view.present for view in self._installed.views[host.name, name])
-        return is_surplus and (has_had or not host.follows(name) or host.role == "serve")
+        is_surplus = len({push.arguments["content"] for push in later}) > kept
+        if not host.follows(name):
+            return is_surplus
+        return (is_surplus or is_moved) and self._has_had(host, name, content)
 
-    def _was_replaced(self, host: Host, name: str, digest: bytes, earlier: _Receipt) -> bool:
-        """Whether the machine has installed a version without a chunk since it verified that."""
-        having = {
-            c for a, c in self._records.contents.items() if digest in self._digests.get(a, ())
-        }
-        views = self._installed.views[host.name, name]
+    def _has_had(self, host: Host, name: str, content: Content) -> bool:
+        return any(content in view.present for view in self._installed.views[host.name, name])
+
+    def _was_replaced(self, host: Host, push: Command, digest: bytes, since_s: float) -> bool:
+        """Whether the machine has installed a version without a chunk since that time. With the
+        layout releases, that ends only incomplete downloads."""
+        if host.layout == "releases" and self._has_had(host, push.name, push.arguments["content"]):
+            return False
+        contents = self._records.contents.items()
+        having = {one for artifact, one in contents if digest in self._digests.get(artifact, ())}
         return any(
-            view.since_s >= earlier.at_s and view.active not in having and view.active is not None
-            for view in views
+            view.since_s >= since_s and view.active not in (*having, None)
+            for view in self._installed.views[host.name, push.name]
         )
