@@ -1,6 +1,6 @@
 """A service does not receive a chunk again that it has verified, in whichever version
-(docs/reference/files.md). Only these may have taken the chunk from it: the need for its room, a removal, a
-fault that destroys files, and a version without it that was installed since.
+(docs/reference/files.md). Only these may have taken the chunk from it: the need for its room, a
+removal, a fault that destroys files, and a version without it that was installed since.
 
 Metrics do not say which chunks arrive, so this checker listens where they are counted.
 """
