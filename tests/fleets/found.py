@@ -169,6 +169,12 @@ FOUND: dict[str, list[Plan]] = {
         *(Step("rot", {"machine": machine}, 1.0) for machine in ("node1", "tracker1")),
         Step("get", {"version": "app:1", "machine": "laptop", "way": "key", "rate": None}),
     ),
+    "a signed push goes on at an origin that has not heard of it": plans(
+        Shape(trackers=0),
+        Step("partition", {"machines": ["node2"], "one_way": False, "for_s": 4.0}, 1.0, True),
+        Step("outage", {"kind": "kill", "machine": "node1", "for_s": 15.0}, 0.0, True),
+        push(1, SMALL, by_python=False, at=["node1", "node2"]),
+    ),
     "two stop signals at once": plans(Shape(disk_call_s=0.005), _RESTART, _RESTART),
 }
 

@@ -128,18 +128,22 @@ async def until_accepted(attempt: Callable[[], Awaitable[_T]], out: Listener | N
     return await retrying(with_database, (DatabaseAwayError,), math.inf, pauses=DATABASE_PAUSES)
 
 
-async def keep_published(client: NodeClient, record: Publication, raw: bytes) -> None:
+async def keep_published(
+    client: NodeClient, record: Publication, raw: bytes, signatory: Signatory | None
+) -> None:
     """Have a tracker know a name that was published at another one, which died, by the same record.
-    A newer record stays, also one that withdraws the name. Raises UnavailableError."""
+    A newer record stays, also one that withdraws the name. With `signatory` the manifest is signed
+    here, as the tracker's own key may not be trusted. Raises UnavailableError."""
     name, artifact = parse_name(record.reference), ArtifactId(record.artifact)
     with contextlib.suppress(NotFoundError):
         if (await client.resolve(name)).version >= record.version:
             return
     await client.put_manifest(artifact, raw)
+    signatures = await in_detached_thread(signatory.sign_manifest, raw) if signatory else ()
 
     async def is_accepted() -> bool:
         try:
-            await client.hand_in(name, record, ())
+            await client.hand_in(name, record, signatures)
         except UnavailableError:
             if (await client.artifact(artifact)).held:
                 return False  # other names were given there since
@@ -152,7 +156,7 @@ async def keep_published(client: NodeClient, record: Publication, raw: bytes) ->
     try:
         await client.withdraw(name, draft=True)  # its last record, also if it is withdrawn
     except NotFoundError:
-        await publish(client, name, artifact, raw, None)
+        await publish(client, name, artifact, raw, signatory)
 
 
 async def _signed(

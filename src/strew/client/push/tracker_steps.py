@@ -160,7 +160,7 @@ class Pushing:
         if self.background and notice.is_priority_refused:
             self.out.warn(f"{tracker.address} is an earlier release: --background has no effect")
         if self.published is not None:
-            await keep_published(tracker, self.published.publication, raw)
+            await keep_published(tracker, self.published.publication, raw, self.signatory)
         else:
             if self.waits and self.origin is None:
                 self.origin = tracker.address

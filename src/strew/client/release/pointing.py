@@ -89,7 +89,7 @@ class Pointing:
         for tag, (record, address) in self._named.items():
             if address != self.client.address:
                 raw = await self.client.manifest(ArtifactId(record.artifact))
-                await keep_published(self.client, record, raw)
+                await keep_published(self.client, record, raw, self._signatory)
                 self._named[tag] = record, self.client.address
 
     async def state(self, out: Listener) -> NameState:
