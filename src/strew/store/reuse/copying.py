@@ -14,6 +14,7 @@ from itertools import chain, groupby
 from pathlib import Path
 from typing import NamedTuple
 
+from strew.content.bitfield import Bitfield
 from strew.content.chunker import cut
 from strew.content.digest import ArtifactId, digest_of
 from strew.content.manifest import Manifest
@@ -25,6 +26,7 @@ from strew.store.index.database import Index, prefix_of
 from strew.store.ingest.ingest import SourceStream, manifest_of
 from strew.store.ingest.scanning import IsWanted, scan
 from strew.store.reuse.borrowing import Borrower, can_borrow
+from strew.store.reuse.incomplete import Donors
 from strew.store.system.cores import in_order, readers_for
 from strew.store.system.folders import kind_at
 
@@ -51,7 +53,7 @@ class _Source(NamedTuple):
 def reuse(
     copy: LocalCopy,
     index: Index,
-    open_copy: OpenCopy,
+    donors: Donors,
     on_chunk: OnChunk,
     on_content: OnContent,
     *,
@@ -59,13 +61,21 @@ def reuse(
 ) -> int:
     """Fill a download from other artifacts and from the old content of its target. Returns the
     number of bytes; see `DiskStore.reuse`."""
+    if borrows:  # those who download it verify it, and a new push repairs it
+        copy.unsure = Bitfield(copy.unsure.size)
+    elif unsure := list(copy.unsure):
+        hashed = iter(unsure)
+        copy.recheck_all(unsure, lambda length_bytes: on_chunk(next(hashed)))
     filling = Filling(copy, on_chunk)
     if not copy.have.complete:
         filling.from_index(
-            index, open_copy, Borrower(copy) if borrows and can_borrow(copy) else None
+            index, donors.open, Borrower(copy) if borrows and can_borrow(copy) else None
         )
+    if not copy.have.complete and not copy.is_cached:
+        for placement, written in donors.provisional(copy.manifest):
+            filling.from_listed(copy.manifest, placement, written)
     if not copy.have.complete:
-        for root in _roots_to_cut(copy, index, open_copy):
+        for root in _roots_to_cut(copy, index, donors.open):
             if (old := filling.from_content(root)) is not None:
                 on_content(old, Path(root))
     return filling.filled_bytes
