@@ -5,10 +5,14 @@ import sys
 from functools import partial
 
 from tests.fleets.command_line import main
-from tests.fleets.plans import draw_plan
+from tests.fleets.general import General
+from tests.fleets.traits import draw_plan_with_traits
 from tests.fleets.week import live_a_week, week_plan
 
 MINIMUMS = {
+    "a chunk arrives in a head start": 180,
+    "a chunk is borrowed": 130,
+    "a chunk is received once": 4000,
     "a command outlasts an outage": 24,
     "a download by include has the right files": 10,
     "a download by ticket has the right files": 34,
@@ -17,15 +21,26 @@ MINIMUMS = {
     "a file of a user stays": 6,
     "a further version arrives": 100,
     "a hook has succeeded as a command has reported": 240,
+    "a kept version stays on a full disk": 1,
     "a line shows no crash": 12000,
     "a machine has what a command has reported": 510,
     "a mirror gives a recent version": 36,
+    "a mount after a change has the right files": 12,
+    "a node beyond its keep-free has only what is held": 180,
+    "a node beyond its store-limit has only what is held": 36,
+    "a pod gets the files of its version": 54,
+    "a pod keeps the files of its version": 2600,
+    "a pod starts on a disk that is nearly full": 13,
     "a revoked token stays revoked": 2,
+    "a slow link gets versions": 4,
+    "a source is read once across an outage": 4,
     "a version appears or goes in one step": 1900,
     "activate succeeded": 25,
     "an evicted machine is refused": 7,
+    "equal files of mounted versions take their room once": 4,
     "files in use stay": 27,
     "get succeeded": 94,
+    "keep spares what pods use": 10,
     "machines converge": 78,
     "no loop spins": 11000,
     "push succeeded": 360,
@@ -34,6 +49,9 @@ MINIMUMS = {
     "rollback target judged": 12,
     "site-rate holds": 540,
     "staging activates nothing": 200,
+    "status counts a pod": 29,
+    "status counts no pod that is gone": 18,
+    "the kubelet abandons a call": 30,
     "wait_for gives the right files": 21,
 }
 """About two thirds of what the seeds of `make test-seeds` judge."""
@@ -49,4 +67,5 @@ if __name__ == "__main__":
         story = partial(live_a_week, is_suspended_at_night=week == "suspended")
         module = f"tests.fleets --week {week}"
         sys.exit(main(week_plan, module=module, minimums={}, story=story, parents=[weeks]))
-    sys.exit(main(draw_plan, module="tests.fleets", minimums=MINIMUMS, parents=[weeks]))
+    draw, module = draw_plan_with_traits, "tests.fleets"
+    sys.exit(main(draw, module=module, minimums=MINIMUMS, run_class=General, parents=[weeks]))

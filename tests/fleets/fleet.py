@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,7 @@ from tests.fleets.contents import Reader
 from tests.fleets.plans import GUEST, LAPTOP, Shape
 from tests.fleets.records import Command, Records, Violation
 from tests.virtual.machines import Link, Machine, Site
+from tests.virtual.network import Endpoint
 from tests.virtual.processes import Process
 from tests.virtual.world import World
 
@@ -106,6 +108,11 @@ class Fleet:
         self.on_start: list[Callable[[Host, Process], None]] = []
         """Told of each process that is started."""
         self.on_line: list[Callable[[Process, str], None]] = []
+        self.on_read: list[Callable[[Endpoint, int], None]] = []
+        self.on_sent: list[Callable[[Endpoint, Endpoint, int], None]] = []
+        """Told of the bytes that a process reads from a connection, and that leave a machine."""
+        world.network.on_read = partial(_tell, self.on_read)
+        world.network.on_sent = partial(_tell, self.on_sent)
         self.violations: list[Violation] = []
         self.judgements: Counter[str] = Counter()
         self._signer = world.folder / "publisher.key"
@@ -308,6 +315,11 @@ class Fleet:
         command.ended_s = self.now
         self.log(f"{machine} {process.name} ended with {command.code}")
         return command
+
+
+def _tell(listeners: list[Callable[..., None]], *arguments: Any) -> None:
+    for listener in listeners:
+        listener(*arguments)
 
 
 def _as_toml(value: Any) -> str:
