@@ -47,6 +47,8 @@ class Source:
         """The status for a request of a path from an offset on; 0 if it is answered."""
         self.received: dict[str, bytes] = {}
         """The paths that take other methods than GET and HEAD, each with its last body."""
+        self.etag = ""
+        """The ETag of all files, if it is not to depend on their bytes."""
         self.has_ranges = True
         self.has_length = self.has_etag = True
         self._lock = threading.Lock()
@@ -139,6 +141,7 @@ class Source:
             self._refuse(request, 404, self.headers_of_missing)
             return
         etag = f'"{hashlib.sha256(content).hexdigest()[:16]}"'
+        etag = self.etag or etag
         if self.has_etag and request.headers.get("If-None-Match") == etag:
             request.send_response(304)
             request.send_header("ETag", etag)

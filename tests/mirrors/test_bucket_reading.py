@@ -7,6 +7,7 @@ import hashlib
 import os
 import random
 import re
+from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
@@ -27,6 +28,7 @@ from strew.errors import DeniedError, NotFoundError, StrewError, UsageError
 from strew.limits.backoff import Backoff
 from strew.mirrors.sources import buckets, object_stores, retries
 from strew.mirrors.sources.buckets import Buckets
+from strew.mirrors.sources.kept import SAMPLED_ONE_IN
 from strew.mirrors.sources.remote import Remote
 from strew.mirrors.sources.upstream import Allowed
 from tests.mirrors.test_buckets import KEYS, az, endpoint, gs
@@ -429,5 +431,37 @@ async def test_the_next_push_reads_only_unfinished_and_changed_objects(
     bucket.relay.change, bucket.relay.seen = lambda _, real: real, []
     async with node_in(tmp_path / "data", monkeypatch) as node:
         assert await node.published(bucket.address("/")) == b"".join((files | changed).values())
-    read = {path.rpartition("/")[2] for _, path, _ in bucket.relay.seen if "prefix=" not in path}
-    assert read == {"b", "d"}
+    read = bytes_asked_for(bucket.relay, 128 << 10)
+    assert read.keys() == set("abcd") and read["a"] == read["c"] == (128 << 10) // SAMPLED_ONE_IN
+
+
+async def test_an_object_that_changes_during_a_push_costs_no_other_one(
+    bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(request: web.BaseRequest, real: Answer) -> Answer:
+        return refusal(500, "InternalError") if request.path.endswith("/e") else real
+
+    def change(request: web.BaseRequest, real: Answer) -> Answer:
+        if request.path.endswith("/b"):
+            real.headers["ETag"] = '"another"'
+        return real
+
+    files = {name: random.Random(name).randbytes(200_000) for name in "abcde"}
+    bucket.put(files)
+    async with node_in(tmp_path / "data", monkeypatch) as node:
+        for bucket.relay.change, reason in ((fail, "answered 500"), (change, "changed")):
+            assert reason in (await node.push(bucket.address("/"))).reason
+        bucket.relay.change, bucket.relay.seen = lambda _, real: real, []
+        assert await node.published(bucket.address("/")) == b"".join(files.values())
+    read = bytes_asked_for(bucket.relay, 200_000)
+    assert read["a"] == read["c"] == 200_000 // SAMPLED_ONE_IN
+
+
+def bytes_asked_for(relay: Relay, size_bytes: int) -> Counter[str]:
+    """How much was requested of each object, if all have this size."""
+    asked = Counter[str]()
+    for _, path, span in relay.seen:
+        if "prefix=" not in path:
+            first, _, last = span.removeprefix("bytes=").partition("-")
+            asked[path.rpartition("/")[2]] += int(last or size_bytes - 1) + 1 - int(first or 0)
+    return asked

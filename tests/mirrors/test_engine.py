@@ -27,7 +27,8 @@ from strew.mirrors.host import Host
 from strew.mirrors.imports.stored_files import find_file
 from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.prefetch import Kept, Pieces
+from strew.mirrors.sources.kept import Kept
+from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.retries import Patience
 from strew.mirrors.sources.verifier import Verifier
 from strew.store.cache.spool import Spool

@@ -28,6 +28,7 @@ from strew.mirrors.imports import imports
 from strew.mirrors.service import _Running
 from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources import retries, silence
+from strew.mirrors.sources.kept import SAMPLE_BYTES_MAX, SAMPLES_MAX, sample_places
 from strew.mirrors.sources.turns import Turns
 from strew.store.chunks.journal import WrittenRanges
 from tests.agent import gossiping_fleet
@@ -41,12 +42,19 @@ from tests.mirrors.test_url import content, through
 SIZE_BYTES = 8_000_000
 CUT_BYTES = SIZE_BYTES * 88 // 100
 DATA = content(1, SIZE_BYTES)
+OTHER = content(2, SIZE_BYTES)
 MARK = 1.05
+MODIFIED = "Mon, 01 Jan 2001 00:00:00 GMT"
 
 
 def refusing(status: int, name: str = "", offset: int = CUT_BYTES) -> Callable[[str, int], int]:
     """Refuses the requests for a file from an offset on."""
     return lambda path, first: status if path.endswith(name) and first >= offset else 0
+
+
+def fix_validators(source: Source) -> None:
+    """Let the validators stay whatever the bytes are, as nginx does for a reproducible build."""
+    source.etag, source.headers = '"1"', {"Last-Modified": MODIFIED}
 
 
 def hidden_in(data: Path) -> list[Path]:
@@ -217,7 +225,80 @@ async def test_a_patient_push_outlasts_an_outage(node: Node, source: Source, off
 
     source.refusing = refusing(500, offset=offset)
     assert (await node.push(source.url("/w.bin"), end_outage, is_patient=True)).stage == "done"
-    assert source.sent_bytes <= SIZE_BYTES
+    assert source.sent_bytes <= SIZE_BYTES + SAMPLES_MAX * SAMPLE_BYTES_MAX
+
+
+async def test_a_patient_push_notices_other_bytes_after_an_outage(
+    node: Node, source: Source
+) -> None:
+    def end_outage(report: ImportReport) -> None:
+        if report.outage:
+            source.files["/w.bin"], source.refusing = OTHER, refusing(0)
+
+    fix_validators(source)
+    source.refusing = refusing(500)
+    failed = await node.push(source.url("/w.bin"), end_outage, is_patient=True)
+    assert "changed while it was read" in failed.reason
+    assert await node.published(source.url("/w.bin")) == OTHER
+
+
+@pytest.mark.parametrize(
+    ("is_mirror", "offset", "modified"),
+    [
+        (False, 0, MODIFIED),
+        (False, CUT_BYTES - 900_000, MODIFIED),
+        (False, SIZE_BYTES, "Tue, 02 Jan 2001 00:00:00 GMT"),
+        (True, 0, MODIFIED),
+    ],
+    ids=["all", "the end", "the time", "at a mirror"],
+)
+async def test_a_file_that_was_replaced_with_the_same_etag_is_read_anew(
+    node: Node,
+    source: Source,
+    is_mirror: bool,
+    offset: int,
+    modified: str,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    async def read() -> bytes:
+        if not is_mirror:
+            report = await node.push(source.url("/w.bin"))
+            if report.artifact is None:
+                raise UnavailableError(report.reason)
+            return node.store.read_range(ArtifactId(report.artifact), 0, SIZE_BYTES)
+        location = await node.running.sources.urls.location(URL(source.url("/w.bin")), 0.0, {})
+        with node.running.contents.open(AtLocation(location), is_alone=True) as opened:
+            return node.store.read_range(await opened.stored(), 0, SIZE_BYTES)
+
+    fix_validators(source)
+    source.cuts = [CUT_BYTES] if is_mirror else []
+    source.refusing = refusing(500, offset=1 if is_mirror else CUT_BYTES)
+    with pytest.raises(UnavailableError):
+        await read()
+    new = DATA[:100_000] + b"between samples" + DATA[100_015:offset] if offset else b""
+    source.files["/w.bin"] = new = new + OTHER[offset:]
+    source.headers["Last-Modified"], source.refusing = modified, refusing(0)
+    assert await read() == new
+    assert "from its first byte again" in capsys.readouterr().out
+
+
+async def test_kept_bytes_that_differed_are_not_joined_with_their_replacement(
+    node: Node, source: Source
+) -> None:
+    fix_validators(source)
+    source.refusing = refusing(500)
+    assert (await node.push(source.url("/w.bin"))).stage == "failed"
+    source.files["/w.bin"], source.sent_bytes = OTHER, 0
+    source.refusing = lambda *_: 500 * (source.sent_bytes > 1_000_000)
+    assert (await node.push(source.url("/w.bin"))).stage == "failed"
+    assert 0 < recorded_bytes(node.store.folder) <= source.sent_bytes
+
+
+@pytest.mark.parametrize("size_bytes", [64, 1000, 300_000, 10**12])
+def test_samples_are_a_small_share_with_the_end(size_bytes: int) -> None:
+    places = sample_places(size_bytes)
+    assert places[0][1] == size_bytes and (len(places) == 1 or places[-1][0] == 0)
+    assert 0 < sum(end - first for first, end in places) <= size_bytes / 50
 
 
 @pytest.mark.parametrize(("status", "code"), [(500, "unavailable"), (403, "denied")])
@@ -269,7 +350,7 @@ async def test_a_file_begins_again_if_it_must(
     assert (await node.push(source.url("/w.bin"))).stage == "failed"
     source.refusing = refusing(0)
     if change == "content":
-        source.files["/w.bin"] = content(2, SIZE_BYTES)
+        source.files["/w.bin"] = OTHER
     elif change == "no ranges":
         source.has_ranges = False
     else:

@@ -283,11 +283,11 @@ def _interrupted(tokens: Sequence[str]) -> int:
         stream = sys.stdout
         text = (
             '{"type":"error","code":"interrupted","message":"interrupted",'
-            '"hint":"run the same command again to resume"}\n'
+            '"hint":"run the same command again; it resumes if it can"}\n'
         )
     else:
         stream = sys.stderr
-        hint = "" if only_watches else " (run the same command again to resume)"
+        hint = "" if only_watches else " (run the same command again; it resumes if it can)"
         text = f"strew: interrupted{hint}\n"
     try:
         stream.write(text)

@@ -327,7 +327,7 @@ class Deadline:
 @asynccontextmanager
 async def deadline(
     within_s: float | None,
-    hint: str = "run the same command again to resume, or use a longer --deadline",
+    hint: str = "run the same command again, or use a longer --deadline",
 ) -> AsyncIterator[Deadline]:
     """Raise DeadlineExceededError when the time is over; None is no limit."""
     limit = Deadline(within_s=within_s)

@@ -31,6 +31,7 @@ from strew.discovery.gossip.protocol import Member
 from strew.errors import StrewError
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.lifecycle.states import LifeState
+from strew.mirrors.sources.kept import Kept
 from strew.mirrors.sources.silence import SilentHosts
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import PeerId, swarm_key_of
@@ -181,7 +182,8 @@ class Feeding:
     def __init__(self, feed: Feed, download: Download) -> None:
         self._feed = feed
         self.download = download
-        self.key, self.manifest, self.kept = feed.key, feed.manifest, feed.read_kept
+        self.key, self.manifest = feed.key, feed.manifest
+        self.kept = Kept(feed.read_kept, feed.measure_kept, feed.peek_kept, feed.drop_kept)
         feed.transfer.reader_keys.add(feed.key)
 
     async def fill(self, read: Read, on_data: OnData) -> None:

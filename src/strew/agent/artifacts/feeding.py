@@ -179,6 +179,21 @@ class Feed:
             yield data[: end_bytes - offset_bytes]
             offset_bytes += len(data)
 
+    async def measure_kept(self, offset_bytes: int, end_bytes: int) -> int:
+        """At most how many bytes `read_kept` gives."""
+        if self._kept is None or not self._kept.has(offset_bytes):
+            return 0
+        return await in_thread(self._kept.measure, offset_bytes, end_bytes)
+
+    async def peek_kept(self, offset_bytes: int, end_bytes: int) -> bytes:
+        """Kept bytes of one file that need not be passed on; fewer where they are damaged."""
+        return await in_thread(self._kept.peek, offset_bytes, end_bytes) if self._kept else b""
+
+    async def drop_kept(self, offset_bytes: int, end_bytes: int) -> None:
+        """Let no later reading use what is kept of a file. Raises DiskError if that fails."""
+        if self._kept is not None:
+            await in_thread(self._kept.drop, offset_bytes, end_bytes)
+
     async def fill(self, read: Read, on_data: OnData = lambda data: None) -> None:
         """Store and send out all of the content. `read` is called at most once, for what the fleet
         lacks. `on_data` gets all bytes from the first, in order and in a thread, to hash them.

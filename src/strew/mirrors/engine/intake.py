@@ -172,17 +172,22 @@ class Intake:
             await self.host.resuming.supersede(keys, spared)
             self.remnants &= {spared}
 
-    async def distrust(self, offset_bytes: int = 0) -> None:
-        """Let no later reading use the file with the byte at this offset, nor those behind it."""
+    async def distrust(self, offset_bytes: int = 0, *, spares_later: bool = False) -> None:
+        """Let no later reading use the file with the byte at this offset, nor those behind it
+        unless it `spares_later`."""
         if (provisional := self.content.provisional) is not None:
-            await in_thread(self.host.store.remnants.distrust, provisional.artifact, offset_bytes)
+            distrust, artifact = self.host.store.remnants.distrust, provisional.artifact
+            await in_thread(distrust, artifact, offset_bytes, spares_later=spares_later)
 
     async def on_failure(self, error: StrewError) -> None:
         """Give up the bytes that an error has shown to be wrong or of no use. A folder keeps the
-        files that had passed their check. Raises DiskError if the index cannot be used."""
+        files that had passed their check, and all others if one has changed at its source. Raises
+        DiskError if the index cannot be used."""
         content, original = self.content, self.content.original
         is_gone = isinstance(error, SourceRefused) and error.status in GONE
-        if isinstance(error, IntegrityError | InputChangedError):
+        if isinstance(error, InputChangedError) and original.is_folder and self._check:
+            await self.distrust(content.have_bytes, spares_later=True)
+        elif isinstance(error, IntegrityError | InputChangedError):
             await self.distrust(
                 self._check.offset_bytes if self._check and original.is_folder else 0
             )

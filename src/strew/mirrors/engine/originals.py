@@ -15,7 +15,8 @@ from strew.content.listing import Entry
 from strew.mirrors.sources import passing
 from strew.mirrors.sources.caching import UnsharedError, may_share
 from strew.mirrors.sources.description import VERSION_CHARS, Description
-from strew.mirrors.sources.prefetch import Kept, Pieces, resumed
+from strew.mirrors.sources.kept import Kept, resumed
+from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.remote import FILE_MODE, Remote
 from strew.mirrors.sources.retries import LONG, Outages, Patience, SourceRefused
 from strew.mirrors.sources.source import Source, may_refuse_ranges
@@ -165,7 +166,8 @@ class AtLocation:
             return source.read(first, before=before)
 
         if kept is not None and record.size_bytes and not offset:
-            reading = resumed(kept, 0, record.size_bytes, rest)
+            compare = None if self.digest else source.compare
+            reading = resumed(kept, 0, record.size_bytes, rest, compare)
         else:
             reading = rest(offset, before)
         async with aclosing(source), aclosing(reading) as pieces:

@@ -43,7 +43,8 @@ from strew.mirrors.engine.intake import SPOOLED_BYTES_MAX, Intake, TooLargeError
 from strew.mirrors.engine.originals import AtLocation, AtRemote, Original
 from strew.mirrors.host import Feeding
 from strew.mirrors.sources.caching import UnsharedError, may_be_stale
-from strew.mirrors.sources.prefetch import Kept, Pieces
+from strew.mirrors.sources.kept import Kept
+from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.retries import BRIEF, ONCE, SourceRefused, is_limited, is_outage
 from strew.mirrors.sources.silence import SilentHosts
 from strew.mirrors.sources.upstream import status_of
@@ -199,7 +200,7 @@ class Reading:
         content, original, is_trusted = self._content, self._content.original, True
         assert content.record is not None
         self._host.on_source_read()
-        uncounted = partial(self._uncounted, kept) if kept is not None else None
+        uncounted = kept._replace(read=partial(self._uncounted, kept)) if kept is not None else None
         source = original.read(content.record, offset, lambda: content.read(0, offset), uncounted)
         async with aclosing(source) as pieces:
             async for piece in pieces:
@@ -213,7 +214,7 @@ class Reading:
 
     async def _uncounted(self, kept: Kept, offset: int, end: int) -> Pieces:
         """Kept bytes, which are not reported as read from the source."""
-        async with aclosing(kept(offset, end)) as pieces:
+        async with aclosing(kept.read(offset, end)) as pieces:
             async for piece in pieces:
                 self._unreported_bytes -= len(piece)
                 yield piece

@@ -19,7 +19,8 @@ from strew.errors import ProtocolError, StrewError
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import layout_of_file
 from strew.mirrors.sources.description import NOTHING_KNOWN, VERSION_CHARS
-from strew.mirrors.sources.prefetch import Kept, Pieces
+from strew.mirrors.sources.kept import Kept
+from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.retries import HIDDEN, Patience, SourceRefused, is_outage
 from strew.mirrors.sources.verifier import Verifier
 from strew.store.values import SourceKeys

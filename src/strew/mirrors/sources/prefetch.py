@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterable
-from contextlib import aclosing
-from functools import partial
 from typing import NamedTuple
 
 from strew.mirrors.sources.turns import Turns
@@ -14,35 +12,11 @@ from strew.tasks import ReadAhead, Tasks
 Pieces = AsyncGenerator[bytes, None]
 
 
-Kept = Callable[[int, int], Pieces]
-"""Gives what an earlier reading has left of the file between two offsets of the content: its
-beginning, or all of it."""
-
-
 class Segment(NamedTuple):
     """So many bytes, which `read` gives."""
 
     size_bytes: int
     read: Callable[[], Pieces]
-
-
-async def resumed(
-    kept: Kept,
-    start: int,
-    size_bytes: int,
-    read: Callable[[int, Callable[[], Pieces]], Pieces],
-) -> Pieces:
-    """The file at the offset `start` of a content: what is kept of it, and then the rest. `read`
-    gives that from an offset in the file, and gets a way to the bytes before."""
-    offset = 0
-    async with aclosing(kept(start, start + size_bytes)) as pieces:
-        async for piece in pieces:
-            offset += len(piece)
-            yield piece
-    if offset < size_bytes:
-        async with aclosing(read(offset, partial(kept, start, start + offset))) as pieces:
-            async for piece in pieces:
-                yield piece
 
 
 async def in_order(parts: Iterable[Segment], turns: Turns, range_bytes: int) -> Pieces:

@@ -14,7 +14,8 @@ from strew.content.paths import broken_linux_path_rule, hides_something
 from strew.content.selection import Selection, Unmatched
 from strew.errors import UsageError
 from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.prefetch import Kept, Pieces, Segment, in_order, resumed
+from strew.mirrors.sources.kept import Doubt, Kept, Peek, resumed
+from strew.mirrors.sources.prefetch import Pieces, Segment, in_order
 from strew.mirrors.sources.retries import LONG, Patience
 from strew.mirrors.sources.source import OneRequest, range_bytes_for
 from strew.mirrors.sources.turns import Turns
@@ -39,6 +40,16 @@ class Readable(Protocol):
         patience: Patience = LONG,
         rank: int = 0,
     ) -> Pieces: ...
+
+    async def compare(
+        self,
+        kept_bytes: int,
+        peek: Peek,
+        *,
+        turns: Turns | None = None,
+        patience: Patience = LONG,
+        rank: int = 0,
+    ) -> Doubt | None: ...
 
     async def aclose(self) -> None: ...
 
@@ -71,6 +82,17 @@ class Inline(NamedTuple):
         rank: int = 0,
     ) -> Pieces:
         yield self.content[offset:]
+
+    async def compare(
+        self,
+        kept_bytes: int,
+        peek: Peek,
+        *,
+        turns: Turns | None = None,
+        patience: Patience = LONG,
+        rank: int = 0,
+    ) -> Doubt | None:
+        return None if await peek(0, kept_bytes) == self.content[:kept_bytes] else Doubt.BYTES
 
     async def aclose(self) -> None:
         pass
@@ -194,9 +216,9 @@ class Remote:
         return replace(part, warnings=warnings)
 
     def read(self, offset: int = 0, kept: Kept | None = None, patience: Patience = LONG) -> Pieces:
-        """The bytes of all files from this offset of the content on; the source is not asked for
-        what is `kept`. Large files are read in several ranges at once, and small ones ahead. They
-        must go through `verifier`."""
+        """The bytes of all files from this offset of the content on; of what is `kept`, the source
+        is asked only for samples. Large files are read in several ranges at once, and small ones
+        ahead. They must go through `verifier`."""
         range_bytes, turns = range_bytes_for(self.size_bytes or 0), Turns()
 
         def rest(
@@ -220,7 +242,13 @@ class Remote:
                 if size_bytes is not None and size_bytes <= first:
                     continue
                 if kept is not None and size_bytes and not first:
-                    read = partial(resumed, kept, start, size_bytes, partial(rest, file, rank))
+                    compare = partial(
+                        file.source.compare, turns=turns, patience=patience, rank=rank
+                    )
+                    check = None if file.expected.digest else compare
+                    read = partial(
+                        resumed, kept, start, size_bytes, partial(rest, file, rank), check
+                    )
                 else:
                     read = partial(rest, file, rank, first, None)
                 yield Segment((size_bytes or 0) - first, read)

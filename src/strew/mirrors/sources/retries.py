@@ -48,6 +48,8 @@ class Outages:
     def __init__(self, waits_s: float) -> None:
         self._waits_s = waits_s
         self._until_s = 0.0
+        self.ended = 0
+        """How many series of requests have gone on after an outage."""
         self._failing: weakref.WeakKeyDictionary[Retries, tuple[float, str]] = (
             weakref.WeakKeyDictionary()
         )
@@ -73,7 +75,8 @@ class Outages:
 
     def on_progress(self, series: Retries) -> None:
         """Note that a series of requests no longer fails."""
-        self._failing.pop(series, None)
+        if (failed := self._failing.pop(series, None)) is not None:
+            self.ended += clocks.monotonic_s() - failed[0] >= NOTICED_S
 
 
 class Patience(NamedTuple):

@@ -7,6 +7,9 @@ compared with the first one instead. Bytes of two answers are joined only if
 - a digest of the whole is known, which the caller compares (see `verifier`), or
 - the later answer begins at the first byte, and repeats all that was given before.
 
+Bytes from before an outage, or from an earlier reading, are also compared with the source in
+samples unless a digest is known: see `kept`.
+
 A reading in ranges goes on with one request where ranges cannot work: see `OneRequest`.
 """
 
@@ -27,6 +30,7 @@ from strew import clocks
 from strew.errors import InputChangedError, ProtocolError, UnavailableError
 from strew.logs import Logger
 from strew.mirrors.sources.description import NOTHING_KNOWN, VERSION_CHARS, Description, Expected
+from strew.mirrors.sources.kept import Doubt, Peek, sample_places
 from strew.mirrors.sources.prefetch import Pieces, Segment, in_order
 from strew.mirrors.sources.retries import (
     BACKOFF,
@@ -202,6 +206,10 @@ class Source:
         """An answer did not say which version it has."""
         self._refuses_ranges = False
         self._rank = 0
+        self._has_other_time = False
+        """An answer had another Last-Modified than the description."""
+        self._samples: list[tuple[int, bytes]] = []
+        """Bytes that were passed on, with their offsets, to be compared after an outage."""
 
     async def aclose(self) -> None:
         """Close the answer that was not read."""
@@ -247,8 +255,93 @@ class Source:
     ) -> Pieces:
         """All bytes from `offset` on: with one request, or in ranges of `range_bytes`, several at
         once in `turns`, where it has this `rank`. `before` gives the bytes up to `offset`, for a
-        source without a validator."""
+        source without a validator. If the reading has waited for an outage, the last bytes come
+        only after samples of the others were found unchanged."""
         turns, self._rank = turns or Turns(), rank
+        outages, size_bytes = patience.outages, self.size_bytes
+        async with aclosing(self._read(offset, range_bytes, turns, before, patience)) as pieces:
+            if outages is None or not size_bytes or self._expected.digest:
+                async for piece in pieces:
+                    yield piece
+                return
+            ended, places, last = outages.ended, sample_places(size_bytes), b""
+            async for piece in pieces:
+                first, offset = offset, offset + len(piece)
+                while places and places[-1][0] < offset:
+                    one, two = places.pop()
+                    if one >= first and outages.ended == ended:
+                        self._samples.append((one, piece[one - first : two - first]))
+                if offset < size_bytes:
+                    yield piece
+                else:
+                    last += piece
+        samples, self._samples = self._samples, []
+        if outages.ended > ended and not self._must_compare:  # else all bytes were compared
+            if (doubt := await self._doubt(samples, turns, patience)) is Doubt.BYTES:
+                raise self._changed()
+            if doubt is not None:
+                name = self._endpoint.name
+                _log.warning("cannot compare samples of a file after an outage", source=name)
+        if last:
+            yield last
+
+    async def compare(
+        self,
+        kept_bytes: int,
+        peek: Peek,
+        *,
+        turns: Turns | None = None,
+        patience: Patience = LONG,
+        rank: int = 0,
+    ) -> Doubt | None:
+        """Compare samples of the first `kept_bytes`, which an earlier reading has left, with the
+        source. Returns why they cannot be used, and logs that; None if they can."""
+        places, unread, self._rank = sample_places(kept_bytes), self._unread, rank
+        if unread is not None and unread.span is None:
+            doubt: Doubt | None = Doubt.NO_RANGES
+        else:
+            if unread is not None and unread.span is not None:  # these bytes come anyway
+                places.insert(0, (0, min(kept_bytes, unread.span[1], FIRST_RANGE_BYTES)))
+            samples = [(first, await peek(first, end)) for first, end in places]
+            doubt = await self._doubt(samples, turns or Turns(), patience)
+            doubt = doubt or (Doubt.VERSION if self._has_other_time else None)
+            if doubt is None and kept_bytes != self.size_bytes:
+                self._samples = samples
+        if doubt is not None:
+            name = self._endpoint.name
+            _log.warning(
+                "a file is read from its first byte again", source=name, reason=doubt.value
+            )
+        return doubt
+
+    async def _doubt(
+        self, samples: list[tuple[int, bytes]], turns: Turns, patience: Patience
+    ) -> Doubt | None:
+        """Request the bytes of these samples. Returns None if the source has the same."""
+        try:
+            for first, sample in samples:
+                span = self._span(first, first + len(sample), None, patience, turns)
+                async with aclosing(span) as pieces:
+                    if b"".join([piece async for piece in pieces]) != sample:
+                        return Doubt.BYTES
+        except InputChangedError:
+            return Doubt.VERSION
+        except NoRanges:
+            return Doubt.NO_RANGES
+        except SourceRefused as refusal:
+            if not may_refuse_ranges(refusal):
+                raise
+            return Doubt.REFUSED
+        return None
+
+    async def _read(
+        self,
+        offset: int,
+        range_bytes: int,
+        turns: Turns,
+        before: Callable[[], Pieces] | None,
+        patience: Patience,
+    ) -> Pieces:
         is_long = self.size_bytes is None or self.size_bytes - offset > range_bytes
         given = None if self._expected.digest else _Given(offset, before)
         try:
@@ -491,6 +584,7 @@ class Source:
         self._check_size(self.size_bytes or 0)
         if self._expected.digest:  # the stores behind a hub each have their own validators
             return True
+        self._has_other_time |= len({found.modified, self._known.modified} - {""}) > 1
         if self._ignores_validators and not found.is_modified_since(
             self.confirmation or self._known
         ):

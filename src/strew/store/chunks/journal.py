@@ -10,7 +10,7 @@ import contextlib
 import os
 import struct
 import threading
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -64,6 +64,15 @@ class WrittenRanges:
         """Replace a journal that is not open. Raises OSError if it cannot be written."""
         write_whole(Path(path), b"".join(_RECORD.pack(*each) for each in self.all), durable=False)
 
+    def places_of(self, offset_bytes: int, end_bytes: int) -> range:
+        """The numbers of the records that `save` writes for the ranges that begin between these
+        offsets."""
+        first, end = (
+            bisect_left(self.all, limit, key=lambda each: each.offset_bytes)
+            for limit in (offset_bytes, end_bytes)
+        )
+        return range(first, end)
+
     def covering(self, offset_bytes: int, end_bytes: int) -> Iterator[WrittenRange]:
         """The ranges that have the bytes from an offset on, up to `end_bytes` or the first gap."""
         first = bisect_right(self.all, offset_bytes, key=lambda each: each.offset_bytes) - 1
@@ -95,6 +104,12 @@ class Journal:
             if self._fd >= 0:
                 written_bytes = os.pwrite(self._fd, record, self._count * _RECORD.size)
                 self._count += written_bytes // _RECORD.size
+
+    def erase(self, places: range) -> None:
+        """Make the records with these numbers empty. Raises OSError if they cannot be written."""
+        with self._lock:
+            if self._fd >= 0:
+                os.pwrite(self._fd, bytes(len(places) * _RECORD.size), places.start * _RECORD.size)
 
     def close(self) -> None:
         """Close the file, which stays. Later calls do nothing."""

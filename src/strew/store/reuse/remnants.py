@@ -95,6 +95,32 @@ class KeptBytes:
         self._verified_bytes[entry] = max(known_bytes, inside_bytes + length_bytes)
         return bytes(memoryview(data)[offset_bytes - found.offset_bytes :][:length_bytes])
 
+    def measure(self, offset_bytes: int, end_bytes: int) -> int:
+        """The length of what is kept of the file between these offsets, without a damaged end."""
+        for found in reversed(list(self._ranges.covering(offset_bytes, end_bytes))):
+            if _verified(self._copy.placement, self._copy.manifest, found) is not None:
+                return min(found.end_bytes, end_bytes) - offset_bytes
+        return 0
+
+    def peek(self, offset_bytes: int, end_bytes: int) -> bytes:
+        """These bytes as far as they are intact. Unlike those of `read`, they may be replaced."""
+        taken = b""
+        for found in self._ranges.covering(offset_bytes, end_bytes):
+            if (data := _verified(self._copy.placement, self._copy.manifest, found)) is None:
+                break
+            first = offset_bytes + len(taken) - found.offset_bytes
+            taken += data[first : end_bytes - found.offset_bytes]
+        return taken
+
+    def drop(self, offset_bytes: int, end_bytes: int) -> None:
+        """Erase the file between these offsets from the journal, before it is written anew. Else
+        the next reading could join its new beginning with its old rest. Raises DiskError if the
+        journal cannot be written."""
+        copy = self._copy
+        if copy.journal is not None:
+            with as_disk_errors("write", parts.journal_path(copy.root, copy.artifact)):
+                copy.journal.erase(self._ranges.places_of(offset_bytes, end_bytes))
+
     def has_given(self, index: int) -> bool:
         """Whether all bytes of a chunk have come from `read`, and so are in their place."""
         return all(
@@ -282,10 +308,13 @@ class Remnants:
                     _free_unwritten(download)
         return self.is_of_use(artifact)
 
-    def distrust(self, artifact: ArtifactId, offset_bytes: int = 0) -> None:
-        """Let no reading use the file that has the byte at this offset, nor the later ones."""
+    def distrust(
+        self, artifact: ArtifactId, offset_bytes: int = 0, *, spares_later: bool = False
+    ) -> None:
+        """Let no reading use the file that has the byte at this offset, nor the later ones unless
+        it `spares_later`."""
         for key, first, size_bytes in self._files_of(artifact):
-            if first + size_bytes > offset_bytes:
+            if first + size_bytes > offset_bytes and not (spares_later and first > offset_bytes):
                 self._index.delete_key(key)
 
     def disown(self, artifact: ArtifactId, remnant: Remnant) -> None:
