@@ -300,6 +300,18 @@ async def test_a_long_deletion_holds_up_no_download_that_has_room(disk_with):
         await wish.finished
 
 
+async def test_a_new_cached_artifact_passes_over_what_peers_download(disk_with, monkeypatch):
+    async with disk_with("old cached", "new cached") as disk:
+        requested = disk.artifacts["old cached"]
+        monkeypatch.setattr(disk.node.swarms, "is_requested", lambda one: one == requested)
+        disk.set_free(2.1)
+        with pytest.raises(NoRoomError):
+            await disk.node.space.admit_cached(2 * UNIT)
+        assert disk.left() == ["old cached", "new cached"]
+        await disk.node.space.admit_cached(UNIT)
+        assert disk.left() == ["old cached"]
+
+
 async def test_what_has_just_lost_its_name_is_unpinned_for_a_release(disk_with):
     async with disk_with("pinned") as disk:
         disk.set_free(0)

@@ -279,10 +279,12 @@ class Space:
         need = _Need(_FOR_DOWNLOAD, folder, free_bytes - await in_thread(_free_bytes, folder))
         if need.size_bytes <= 0:
             return True
-        downloaded = filter(
-            self._swarms.is_requested, self._swarms.listed() | self._swarms.unlisted
-        )
-        chosen = await self._choose(need, {*downloaded, *self._artifacts.readers})
+        downloaded = set(self._artifacts.readers)
+        while True:  # only those that are chosen are looked at, because there may be many swarms
+            chosen = await self._choose(need, downloaded)
+            if not (requested := set(filter(self._swarms.is_requested, chosen))):
+                break
+            downloaded |= requested
         return sum(chosen.values()) >= need.size_bytes and await self._free(need) >= need.size_bytes
 
     async def _unreserved_bytes(self) -> int:
