@@ -550,7 +550,7 @@ class Process:
         if settings.layout == "releases":
             places = VersionPlaces(into, store)
             peer = self.identity.node
-            activator = Activator(into, peer, self.driver, store, trusting, hooks)
+            activator = Activator(into, peer, self.driver, store, self.artifacts, trusting, hooks)
         return Follower(
             settings.follow,
             places,

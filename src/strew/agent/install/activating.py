@@ -13,9 +13,11 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Container, Mapping
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 from strew import clocks
+from strew.agent.artifacts.runner import Artifacts
 from strew.agent.driver import Driver
 from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.hooks import Hooks
@@ -53,6 +55,7 @@ class Activator:
         peer: PeerId,
         driver: Driver,
         store: DiskStore,
+        artifacts: Artifacts,
         trusting: Trusting,
         hooks: Hooks,
     ) -> None:
@@ -60,6 +63,7 @@ class Activator:
         self._wave, self._number = hooks.deployment.wave, number_of(peer)
         self._driver = driver
         self._store = store
+        self._artifacts = artifacts
         self._trusting = trusting
         self._hooks = hooks
         self._names: FollowedNames | None = None
@@ -159,10 +163,12 @@ class Activator:
 
         The link comes before the minimum version is on disk, which would delay it by a flush: all
         machines are to switch at the same moment."""
-        async with self._locks.setdefault(name, asyncio.Lock()):
+        async with self._locks.setdefault(name, asyncio.Lock()), AsyncExitStack() as held:
             record = self._active.get(name)
             if record is None or not self._is_followed(record):
                 return
+            # else retention could delete the version between the look at it and the link
+            held.enter_context(await self._artifacts.secure(record.artifact))
             artifact, now_s = record.artifact, clocks.unix_s()
             try:
                 path, is_linked = await in_thread(self._look, name, artifact)
