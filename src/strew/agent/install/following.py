@@ -118,7 +118,7 @@ class Follower:
         """The downloads that are under way by a name."""
         self._late = LateDownloads(swarms, artifacts)
         self._finishing: dict[str, Wish] = {}
-        """By place, those of them that go on although another version belongs there."""
+        """By place, the downloads that go on although another version belongs there."""
         self._open: set[str] = set()
         """Places that may lack what belongs there, or of which that was not reported."""
         self._all_s = -math.inf

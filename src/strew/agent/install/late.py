@@ -27,6 +27,8 @@ UNAVAILABLE_S = 30.0
 outage ends it; higher: the machine waits longer for a version that its origin has deleted."""
 
 REPLACED_MAX = 64
+"""How many replaced artifacts are remembered for one place. A push of an older one counts as a new
+version."""
 
 
 @dataclass(slots=True)
@@ -36,12 +38,12 @@ class _Behind:
     count: int = 0
     received_bytes: int = 0
     replaced: deque[str] = field(default_factory=lambda: deque(maxlen=REPLACED_MAX))
-    """Their artifacts, and those of the late ones. A push of one of these goes back."""
+    """The artifacts of these downloads and of the late ones. A push of one of them goes back."""
 
 
 class LateDownloads:
-    """Decides which replaced downloads go on. That is so if their rest is less than the place has
-    received without getting its version."""
+    """Decides which replaced downloads go on. A download does if it lacks fewer bytes than its
+    place has received since it last had its version."""
 
     def __init__(self, swarms: Swarms, artifacts: Artifacts) -> None:
         self._swarms = swarms
