@@ -126,7 +126,8 @@ class Fleet:
             self.add(name, f"10.1.0.{number}", near, "serve")
         for number, name in enumerate(shape.node_names, 1):
             is_far = number > shape.nodes - shape.far_nodes
-            self.add(name, f"10.{1 + is_far}.1.{number}", far if is_far else near, "node")
+            address = f"10.{1 + is_far}.{1 + 2 * (number // 256)}.{number % 256}"
+            self.add(name, address, far if is_far else near, "node")
         self.add(LAPTOP, "10.1.0.100", near, "")
         for host in self.servers:
             self._configure(host)

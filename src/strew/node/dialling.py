@@ -206,7 +206,7 @@ class Dialler:
             return max(0, EXPECTED_DIALS_MAX - linked_count) if known else 0
         if part.swarm.have.complete and not part.origin:
             return 0
-        return self._neighbours - len(part.swarm.neighbours)
+        return self._neighbours - len(part.swarm.neighbours) + part.swarm.shunned_count
 
 
 def _identify(peers: Sequence[KnownPeer], linked: Mapping[PeerId, OpenLink]) -> None:

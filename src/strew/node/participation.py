@@ -112,7 +112,7 @@ class Participation:
 
     def is_starved(self, now: float) -> bool:
         """Whether a fetch got nothing for a while, as of the last `check_progress`."""
-        return now - self._had_s >= STARVED_AFTER_S
+        return now - self._had_s >= max(STARVED_AFTER_S, self.swarm.silence_s)
 
     def check_progress(self, now: float) -> None:
         """Called regularly for a fetch. If it gets nothing because no peer has what is missing,

@@ -76,7 +76,7 @@ from strew.swarm.handover import HandOver
 from strew.swarm.haves import Haves
 from strew.swarm.misbehaviour import Misbehaviour
 from strew.swarm.pull.filling import Filling
-from strew.swarm.pull.pull import CREDIT_DEFAULT, STALL_DEFAULT_S, Pull
+from strew.swarm.pull.pull import CREDIT_DEFAULT, STALL_DEFAULT_S, STALLS_MAX, Pull
 from strew.swarm.pull.serving import Serving
 from strew.swarm.push.push import Forwarding
 from strew.swarm.push.routes import Routes
@@ -335,6 +335,16 @@ class Swarm:
         return self._planning.has_plan and not (self._state.origin or self._routes.left_out)
 
     @property
+    def silence_s(self) -> float:
+        """The time for which chunks may stay away although nothing has failed."""
+        return self._state.hop.silence_s
+
+    @property
+    def shunned_count(self) -> int:
+        """The number of neighbours that have been late again and again."""
+        return len([n for n in self._state.neighbours.values() if n.stalls >= STALLS_MAX])
+
+    @property
     def spans_sites(self) -> bool:
         """Whether this node knows that machines of another site take part."""
         return bool(self._state.far or self._planning.election.gateway.node)
@@ -393,6 +403,7 @@ class Swarm:
     def _on_tick(self, event: Tick, now: float) -> None:
         state = self._state
         late_s = now - self._tick_s if self._tick_s is not None else 0.0
+        state.hop.on_tick(late_s, now)
         if late_s > TICK_S:
             state.shift_times(late_s)
             self._planning.assignment.shift_times(late_s)
@@ -551,6 +562,7 @@ class Swarm:
     def _on_plan(self, neighbour: Neighbour, message: Plan, now: float) -> None:
         if self.fit:
             self._planning.on_plan(neighbour, message, now)
+            self._state.hop.on_plan(self._routes.newest.stripes, now)
 
     # --- receiving -------------------------------------------------------------------------------
 

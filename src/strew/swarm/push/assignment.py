@@ -185,6 +185,7 @@ class Assignment:
         """Chunks are assigned by a new plan from now on. Unfit owners stay unfit: a plan that names
         them was made for other reasons."""
         self._deal()
+        self._state.hop.on_plan(self._routes.current.stripes, now)
         self._pass_times_s.clear()
         self._passes.clear()
         self._timed = False
@@ -366,7 +367,9 @@ class Assignment:
         state, has_plan = self._state, self._routes.current.stripes > 0
         least_s = WITHHELD_S if any(self._queues) or not state.have.complete else TAIL_S
         usual_s = self._median_s or state.send_pace.seconds(state.average_bytes)
-        goes_on = now < self._assigned_s + max(least_s, WITHHELD_ROUNDS * usual_s)
+        on_its_way_s = (WITHHELD_ROUNDS + self._routes.current.hops) * state.hop.seconds
+        goes_on = now < self._assigned_s + max(least_s, WITHHELD_ROUNDS * usual_s, on_its_way_s)
+        goes_on = goes_on or state.push_count > 1  # its own link is full
         if has_plan and self._awaits_source and (self._idle > IDLE_RATIO or not goes_on):
             recent = [*self._assigned, *(index for index, _, _ in self._reported)]
             state.withheld = state.missing | bits_of(recent, len(self._handled))
@@ -446,7 +449,7 @@ class Assignment:
         """What an owner needs for a chunk. Until it is measured, at least the time since the first
         one was assigned."""
         if self._timed:
-            return self._median_s
+            return max(self._median_s, self._state.hop.seconds)
         since_s = now if self._timing_since_s is None else self._timing_since_s
         return max(FIRST_PASS_S, min(now - since_s, FIRST_PASS_MAX_S))
 
@@ -464,6 +467,7 @@ class Assignment:
     def _check_reported(self, now: float) -> None:
         """Assign chunks again that were reported as passed on and that only their owner has."""
         within_s = max(SEEN_WITHIN_S, SEEN_RATIO * self._owner_s(now))
+        within_s += self._routes.current.hops * self._state.hop.seconds
         while self._reported and self._reported[0][2] + within_s <= now:
             index, owner, reported_s = self._reported.popleft()
             if self._elsewhere(index, owner) > 0:

@@ -17,7 +17,16 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from typing import NamedTuple
 
 from strew.protocol.messages import Gone, Meet, PeerId, Plan, PlanMember, Scope, Unfit
-from strew.swarm.layout import ENTRIES_MAX, FANOUT, HUGE_FANOUT, HUGE_MIN, STAR_MAX
+from strew.swarm.layout import (
+    ENTRIES_MAX,
+    FANOUT,
+    HUGE_FANOUT,
+    HUGE_MIN,
+    STAR_MAX,
+    STRIPES_MIN,
+    depth,
+    stripes_of,
+)
 from strew.swarm.push.assignment import HELD_RATIO, Assignment
 from strew.swarm.push.routes import Routes
 from strew.swarm.push.targets import ABSENT_S, Targets
@@ -63,6 +72,12 @@ holes the busiest machines send more copies than the others."""
 GROWTH_RATIO = 0.1
 """A striped group that grows gets this share of spare places, so that later machines change
 nothing."""
+
+NARROW_RATIO, NARROW_MIN = 0.03, 12
+"""The last machine is later by all copies of a chunk that are sent before its own. A group gets
+narrow trees if these save this share of the time, which they do for a file of few chunks. It needs
+this many machines and chunks. Lower: more transfers have few senders for each machine, so that a
+slow or lost one costs more."""
 
 SUSPECTS_MAX = 32
 """Reported machines that are dialled at once. Reports of more are ignored: they come again."""
@@ -133,11 +148,20 @@ class _Zone:
             self.holes.append(last)
 
 
+def _padded(places: list[PlanMember]) -> list[PlanMember]:
+    """Add empty places until a group is no star, and the fewest stripes divide it. Every release
+    computes narrow trees from that."""
+    size = max(len(places), STAR_MAX + 1)
+    return places + [NOBODY] * (size + -size % STRIPES_MIN - len(places))
+
+
 class PlanMembers:
     """The machines of the next plan, by zone."""
 
-    def __init__(self, me: PeerId, zone: str = "") -> None:
+    def __init__(self, me: PeerId, zone: str = "", chunk_count: int = 0) -> None:
         self._me = me
+        self._chunk_count = chunk_count
+        self._is_narrow = False
         self._zones: dict[str, _Zone] = {zone: _Zone()}
         self._zone_of: dict[PeerId, str] = {}
         self._left_out: dict[PeerId, _LeftOut] = {}
@@ -265,7 +289,20 @@ class PlanMembers:
                 small += members
         if small:
             groups.append(small)
-        return Plan(swarm, self.version, self._me, self._fanout(groups), groups, -1, -1, scope)
+        fanout = self._fanout(groups)
+        self._is_narrow = len(groups) == 1 and self._needs_narrow_trees(len(groups[0]), fanout)
+        if self._is_narrow:
+            groups, fanout = [_padded(groups[0])], STRIPES_MIN
+        return Plan(swarm, self.version, self._me, fanout, groups, -1, -1, scope)
+
+    def _needs_narrow_trees(self, size: int, fanout: int) -> bool:
+        """Whether the fewest stripes shorten the transfer much. Such trees stay when the size
+        changes, as others would need other links."""
+        if min(size, self._chunk_count) < NARROW_MIN:
+            return False
+        stripes = stripes_of(size, fanout)
+        saved = stripes * depth(size, stripes) - STRIPES_MIN * depth(size, STRIPES_MIN)
+        return self._is_narrow or saved >= NARROW_RATIO * self._chunk_count
 
     def _fanout(self, groups: list[list[PlanMember]]) -> int:
         """That of the largest group. A huge group counts as such until it has half the size:
@@ -320,7 +357,7 @@ class Planner:
         self._routes = routes
         self._targets = targets
         self._assignment = assignment
-        self._members = PlanMembers(state.me, state.zone)
+        self._members = PlanMembers(state.me, state.zone, len(state.lengths))
         self._suspects = Suspects()
         self._planned_s = 0.0
         self.due_s: float | None = None
@@ -432,7 +469,7 @@ class Planner:
         if self._members.version == 0:
             self._publish(now)
         else:
-            next_s = self._planned_s + PLAN_PERIOD_S * self._slowness
+            next_s = self._planned_s + max(PLAN_PERIOD_S * self._slowness, self._state.hop.seconds)
             self.due_s = max(now + GATHER_S, next_s)
 
     def _publish(self, now: float) -> None:

@@ -22,11 +22,12 @@ from strew.swarm.state.neighbour import Neighbour, by_joining
 from strew.swarm.state.slots import Slot, UploadSlots
 from strew.swarm.state.tables import ChunkState
 from strew.swarm.state.timing import (
-    MEMORY,
     SEND,
+    SLOW_HOPS,
     SLOW_SHARES,
     UNTIMED_S,
     ChunkTimes,
+    HopTime,
     UplinkRate,
     tick_every_s,
 )
@@ -119,11 +120,10 @@ class SwarmState:
         self.origin_offers = False
         self.served_until_s = 0.0
         """An origin serves requests, so it pushes nothing meanwhile."""
-        self._pushed_s = 0.0
         self._pushing_for_s = 0.0
-        self._push_gap_s = PUSHING_MIN_S / PUSH_GAPS
 
         # speeds and totals
+        self.hop = HopTime()
         self.send_pace = ChunkTimes()
         self.arrival_pace = ChunkTimes()
         self.uplink = UplinkRate()
@@ -140,7 +140,7 @@ class SwarmState:
     def tick_s(self) -> float:
         """How often the chunks that are under way must be looked at."""
         pace = self.send_pace if self.have.complete else self.arrival_pace
-        return tick_every_s(pace.seconds(self.average_bytes))
+        return tick_every_s(max(pace.seconds(self.average_bytes), self.hop.seconds))
 
     # --- actions ---------------------------------------------------------------------------------
 
@@ -302,26 +302,25 @@ class SwarmState:
 
     def on_push(self, run: range, now: float) -> None:
         """A chunk or a run begins to arrive by push."""
-        gap_s = min(now - self._pushed_s, self._pushing_max_s)
-        self._pushed_s = now
-        self._push_gap_s += MEMORY * (gap_s - self._push_gap_s)
+        self.hop.on_push(now)
         self.frontier.on_push(run)
         gaps, least_s = (PUSH_GAPS, PUSHING_MIN_S)
         if self.frontier.ends:
             gaps, least_s = END_GAPS, END_MIN_S
-        self._pushing_for_s = max(least_s, gaps * self._push_gap_s)
+        self._pushing_for_s = max(least_s, gaps * self.hop.gap_s, self.hop.seconds)
 
     @property
     def _pushing_max_s(self) -> float:
         """The longest that push is taken to go on after the last pushed chunk began."""
-        return max(PUSHING_MAX_S, PUSHING_ARRIVALS * self.arrival_pace.seconds(self.average_bytes))
+        arrivals_s = PUSHING_ARRIVALS * self.arrival_pace.seconds(self.average_bytes)
+        return max(PUSHING_MAX_S, arrivals_s, self.hop.silence_s)
 
     def pushing(self, now: float) -> bool:
         """Whether chunks come by push at the moment."""
         for_s = self._pushing_for_s
         if for_s > PUSHING_MAX_S:  # the longest time is never below that
             for_s = min(for_s, self._pushing_max_s)
-        return now < self._pushed_s + for_s
+        return now < self.hop.pushed_s + for_s
 
     def update_frontier(self, now: float) -> None:
         """Learn from neighbours how far push has come, in case little of it arrives here."""
@@ -372,6 +371,8 @@ class SwarmState:
             self.sent_bytes += length_bytes
             if self.origin:
                 receiver.sent_chunks |= bits_of_run(run)
+                if receiver.slot is not Slot.SERVING:
+                    self.hop.on_push(now)
             self.uplink.count_send()
             if receiver.slot is not Slot.DETACHED or not self.send_pace.known:
                 self.send_pace.add_sample(length_bytes, seconds, max(1, self.slots.pushing))
@@ -413,6 +414,7 @@ class SwarmState:
         renewed as long as its cause lasts: credit would else wait for a machine that is frozen."""
         self.uplink.measure(now, self.sent_bytes)
         slow_pace = SLOW_SHARES * self.uplink.share_pace or math.inf
+        slow_pace = max(slow_pace, SLOW_HOPS * self.hop.seconds / max(1.0, self.average_bytes))
         suspects = [
             neighbour
             for neighbour in self._receivers.values()
@@ -440,7 +442,7 @@ class SwarmState:
     def send_timeout_s(self, length_bytes: int) -> float:
         """The time after which the receiver of a chunk is slow."""
         pace, at_once = self.send_pace, max(1, self.slots.pushing)
-        timeout_s = SEND.seconds(pace.seconds(length_bytes, at_once))
+        timeout_s = SEND.seconds(max(pace.seconds(length_bytes, at_once), self.hop.seconds))
         return timeout_s if pace.known else max(timeout_s, UNTIMED_S * at_once)
 
 
