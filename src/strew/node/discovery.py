@@ -519,7 +519,8 @@ class Discovery:
     def _peer_within_s(self) -> float:
         """How long a node waits for a peer to bring a new artifact, before it asks the origin or a
         tracker. The answers to a large fleet would fill the link that its first chunks need."""
-        return PLAN_WITHIN_S if self._mesh is not None else 0.0
+        is_large = self._mesh is not None or len(self.links) >= FEW_NEIGHBOURS
+        return PLAN_WITHIN_S if is_large else 0.0
 
     def _on_follows(self, event: FollowsChanged, now: float) -> list[Action]:
         """Tell all sources the new patterns, and fetch the known names that only these match."""

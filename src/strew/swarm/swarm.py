@@ -220,7 +220,7 @@ class Swarm:
         answered. A swarm that was complete asks for nothing, even if it has lost chunks: the
         store's copy takes none until a repair has opened it, and that repair opens a new swarm."""
         state, slots = self._state, self._state.slots
-        while slots.free_to_push > 0:
+        while slots.free_to_push > 0 and state.push_count < state.pushes_max:
             if not (
                 self._push.backlog.send_one(now)
                 or (state.origin and self._planning.assignment.assign_one(now))
@@ -462,7 +462,7 @@ class Swarm:
             return
         state.add_neighbour(neighbour)
         self._pull.readers.on_joined(neighbour, now)
-        self._push.backlog.look_again()
+        self._push.on_joined(neighbour.id)
         self._planning.on_joined(neighbour, now)
 
     def _on_new_origin(self, neighbour: Neighbour, event: NeighbourJoined) -> None:

@@ -85,6 +85,9 @@ IDLE_RATIO = 0.5
 """A filling origin whose uplink waits for its source more than this share of the time serves
 requests for older chunks meanwhile."""
 
+AHEAD_MAX = 0.1
+"""In a slow swarm a stripe waits if it has carried this many chunks more than the average."""
+
 BEHIND_MAX = 4
 """If a stripe's next chunk is this many rounds earlier in the file than another's, the entry of the
 other one takes it. And a stripe that was skipped catches up on at most this many chunks. So a
@@ -258,7 +261,7 @@ class Assignment:
         least first. In a star others follow if no entry can take a chunk."""
         route, neighbours = self._routes.current, self._state.neighbours
         found: list[tuple[int, Neighbour]] = []
-        for stripe in sorted(range(route.stripes), key=self._carried.__getitem__):
+        for stripe in self._stripes_in_turn():
             owner = neighbours.get(route.entry(stripe))
             if owner is not None and len(owner.sending) == depth and self._may_own(owner, now):
                 found.append((stripe, owner))
@@ -272,8 +275,20 @@ class Assignment:
         others.sort(key=lambda neighbour: self._last_turn.get(neighbour.id, 0))
         return [(self._farthest_behind(), neighbour) for neighbour in others]
 
+    def _stripes_in_turn(self) -> list[int]:
+        """The stripes, the one that carried least first. In a slow swarm none gets ahead while the
+        uplink is busy: its entry may keep up, but the machines behind it would end late."""
+        state, route, carried = self._state, self._routes.current, self._carried
+        stripes = sorted(range(route.stripes), key=carried.__getitem__)
+        if route.is_star or not state.is_slow or state.push_count < 2:
+            return stripes
+        most = sum(carried) / len(carried) + AHEAD_MAX * state.average_bytes
+        return [stripe for stripe in stripes if carried[stripe] <= most]
+
     def _may_own(self, neighbour: Neighbour, now: float) -> bool:
         credit = max(OWNER_CREDIT, CREDIT_IN_ALL // max(1, self._state.member_count))
+        if self._state.is_slow:
+            credit -= 1  # a report returns long before the next chunk has arrived
         return (
             neighbour.fit
             and not neighbour.have.complete

@@ -128,7 +128,8 @@ class Upkeep:
         for peer in peers:
             if len(self._gone) < GONE_MAX:
                 self._gone.setdefault(peer, False)
-        new = [peer for peer, reported in self._gone.items() if not reported][:UNFIT_MAX]
+        unreported = [peer for peer, reported in self._gone.items() if not reported]
+        new = [peer for peer in unreported if peer not in self._state.neighbours][:UNFIT_MAX]
         upstream = self._state.neighbours.get(self._push.upstream)
         if upstream is None and self._state.invites:  # no chunk has come this far yet
             upstream = self._state.neighbours.get(self._planned_by)

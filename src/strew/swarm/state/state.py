@@ -43,6 +43,11 @@ PUSHING_ARRIVALS = 4
 """The upper bound is at least the time in which this many chunks arrive: over a thin link they
 begin in bursts."""
 
+SLOW_GAP_S, SLOW_PUSH_SLOTS = 0.1, 6
+"""With this time between two pushed chunks a swarm is *slow*. It then pushes to this many
+neighbours at once, and one chunk to each. Higher: their smallest windows overflow the link's queue,
+and messages wait for seconds. Lower: the uplink idles while one connection recovers."""
+
 END_GAPS, END_MIN_S = 16, 0.05
 """Push is taken to end sooner once most stripes have reached the end of the file: all then wait for
 the last machine."""
@@ -141,6 +146,16 @@ class SwarmState:
         """How often the chunks that are under way must be looked at."""
         pace = self.send_pace if self.have.complete else self.arrival_pace
         return tick_every_s(max(pace.seconds(self.average_bytes), self.hop.seconds))
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether pushed chunks follow each other so slowly that queues only delay them."""
+        return self.hop.gap_s > SLOW_GAP_S
+
+    @property
+    def pushes_max(self) -> int:
+        """The neighbours that this swarm may push to at once."""
+        return SLOW_PUSH_SLOTS if self.is_slow else self.slots.push_limit
 
     # --- actions ---------------------------------------------------------------------------------
 

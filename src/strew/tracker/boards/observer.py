@@ -259,7 +259,8 @@ class Observer:
             self._reporting.add(telemetry, now)
             rates = (telemetry.rate_down_bytes_per_s, telemetry.rate_up_bytes_per_s)
             for swarm in telemetry.swarms:
-                self._interval.note_rate(swarm.received_bytes_per_s)
+                if swarm.received_bytes_per_s and not swarm.origin:
+                    self._interval.note_rate(swarm.received_bytes_per_s)
                 kept = self._open(swarm.artifact)
                 if kept is not None and swarm.artifact == kept.board.facts.reported_as:
                     self._new.put(kept.board, telemetry.node)
