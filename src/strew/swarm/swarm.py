@@ -227,7 +227,8 @@ class Swarm:
             ):
                 break
         if state.neighbours:
-            if slots.free <= 0 or state.withheld:
+            # in a slow swarm a few refusals cost less than two messages to every neighbour
+            if (slots.free <= 0 and not state.is_slow) or state.withheld:
                 self._serving.close()
             elif not self._push.is_busy:
                 self._serving.offer(now)
@@ -338,6 +339,12 @@ class Swarm:
     def silence_s(self) -> float:
         """The time for which chunks may stay away although nothing has failed."""
         return self._state.hop.silence_s
+
+    @property
+    def is_beginning(self) -> bool:
+        """Whether the neighbours have only a few chunks among them, origins excepted."""
+        state = self._state
+        return state.held.bit_count() <= min(state.frontier.least_lag, len(state.lengths) // 2)
 
     @property
     def shunned_count(self) -> int:
@@ -591,7 +598,7 @@ class Swarm:
         busy = busy or self._handover.begun
         renew = isinstance(message, Renew)
         self._serving.on_request(neighbour, message.index, now, renew=renew, busy=busy)
-        if self._push.is_busy:
+        if self._push.is_busy and not self._state.is_slow:
             self._serving.close()
 
     def _on_passed(self, neighbour: Neighbour, message: Passed, now: float) -> None:

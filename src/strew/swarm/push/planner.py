@@ -73,11 +73,11 @@ GROWTH_RATIO = 0.1
 """A striped group that grows gets this share of spare places, so that later machines change
 nothing."""
 
-NARROW_RATIO, NARROW_MIN = 0.03, 12
+NARROW_RATIO, NARROW_STAR_RATIO, NARROW_MIN = 0.01, 0.03, 12
 """The last machine is later by all copies of a chunk that are sent before its own. A group gets
-narrow trees if these save this share of the time, which they do for a file of few chunks. It needs
-this many machines and chunks. Lower: more transfers have few senders for each machine, so that a
-slow or lost one costs more."""
+*narrow* trees if these save the first share of the time, or the second in place of a star. They do
+for a file of few chunks. It needs this many machines and chunks. Lower: more transfers have few
+senders for each machine, so that a slow or lost one costs more."""
 
 SUSPECTS_MAX = 32
 """Reported machines that are dialled at once. Reports of more are ignored: they come again."""
@@ -302,7 +302,10 @@ class PlanMembers:
             return False
         stripes = stripes_of(size, fanout)
         saved = stripes * depth(size, stripes) - STRIPES_MIN * depth(size, STRIPES_MIN)
-        return self._is_narrow or saved >= NARROW_RATIO * self._chunk_count
+        ratio = NARROW_STAR_RATIO if size <= STAR_MAX else NARROW_RATIO
+        if size % STRIPES_MIN > 1:  # the busiest machines send this much more than one copy
+            ratio += 1 / size
+        return self._is_narrow or saved >= ratio * self._chunk_count
 
     def _fanout(self, groups: list[list[PlanMember]]) -> int:
         """That of the largest group. A huge group counts as such until it has half the size:
