@@ -96,6 +96,7 @@ def test_a_receiver_with_a_full_connection_is_skipped_and_served_later() -> None
             board.now += 0.01
             board.sent(neighbour, chunk)
             board.has(neighbour, chunk)
+        board.wait(0.05)  # a process that misses its timers is more patient
     lines = board.brings("o", 5, Role.OWNED)
     stuck = lines[0][0]
     assert lines[0].endswith("<< 5 copied")

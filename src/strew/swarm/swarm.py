@@ -598,7 +598,7 @@ class Swarm:
         busy = busy or self._handover.begun
         renew = isinstance(message, Renew)
         self._serving.on_request(neighbour, message.index, now, renew=renew, busy=busy)
-        if self._push.is_busy and not self._state.is_slow:
+        if self._push.is_busy:
             self._serving.close()
 
     def _on_passed(self, neighbour: Neighbour, message: Passed, now: float) -> None:

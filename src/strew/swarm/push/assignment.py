@@ -487,6 +487,8 @@ class Assignment:
             index, owner, reported_s = self._reported.popleft()
             if self._elsewhere(index, owner) > 0:
                 self._unseen[owner] = 0
+            elif owner not in self._state.neighbours:
+                self._reassign.append(index)
             elif self._must_be_seen(owner, reported_s, now):
                 self._reassign.append(index)
                 self._unseen[owner] = self._unseen.get(owner, 0) + 1
@@ -520,8 +522,10 @@ class Assignment:
         for index in [i for i, (holder, _) in self._assigned.items() if holder == owner]:
             self._take_back(index, owner)
         lost = [i for i, holder, _ in self._reported if holder == owner]
+        if not self._routes.current.is_star:  # an entry has many, and the older ones have left it
+            lost = lost[-PIPELINE_MAX * assigned_length(self._state, self._routes.current) :]
         self._reassign.extend(i for i in lost if self._elsewhere(i, owner) == 0)
-        self._reported = deque(entry for entry in self._reported if entry[1] != owner)
+        self._reported = deque(e for e in self._reported if e[1] != owner or e[0] not in lost)
         self._holds.pop(owner, None)
         self._pass_times_s.pop(owner, None)
 

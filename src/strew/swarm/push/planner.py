@@ -122,15 +122,15 @@ class _Zone:
             self.holes.append(place)
             self._gone += 1
 
-    def laid_out(self) -> list[PlanMember]:
+    def laid_out(self, *, is_narrow: bool = False) -> list[PlanMember]:
         """The places for the next plan. Holes are closed in a star, and where there are too
         many."""
-        is_star = len(self.places) <= STAR_MAX
-        if is_star or self._gone > HOLES_RATIO * len(self.places):
+        is_star = len(self.places) <= STAR_MAX and not is_narrow
+        if is_star or self._gone > HOLES_RATIO * max(STAR_MAX, len(self.places)):
             self.places = [member for member in self.places if member.id]
             self.holes = []
             self._gone = 0
-        elif 0 < self._laid_out < len(self.places):
+        elif 0 < self._laid_out < len(self.places) > STAR_MAX:
             more = int(GROWTH_RATIO * len(self.places))
             self.holes += range(len(self.places), len(self.places) + more)
             self.places += [NOBODY] * more
@@ -272,15 +272,17 @@ class PlanMembers:
             member, zone, _ = self._left_out.pop(peer)
             self.add(member, zone)
 
-    def make(self, swarm: int, scope: Scope = Scope.ORIGIN) -> Plan:
-        """The next version of the plan, as the origin has it: with no place of its own."""
+    def make(self, swarm: int, scope: Scope = Scope.ORIGIN, *, is_early: bool = True) -> Plan:
+        """The next version of the plan, as the origin has it: with no place of its own.
+        `is_early`: few chunks have been assigned."""
         self.version += 1
         self.changed = False
+        self._is_narrow = self._needs_narrow_trees(is_early)
         groups: list[list[PlanMember]] = []
         small: list[PlanMember] = []
         for number, zone in enumerate(self._zones.values()):
             if zone.size >= GROUP_MIN:
-                groups.append(zone.laid_out())
+                groups.append(zone.laid_out(is_narrow=self._is_narrow))
                 continue
             members = [member for member in zone.places if member.id]
             if members and number == 0:
@@ -290,22 +292,24 @@ class PlanMembers:
         if small:
             groups.append(small)
         fanout = self._fanout(groups)
-        self._is_narrow = len(groups) == 1 and self._needs_narrow_trees(len(groups[0]), fanout)
         if self._is_narrow:
             groups, fanout = [_padded(groups[0])], STRIPES_MIN
         return Plan(swarm, self.version, self._me, fanout, groups, -1, -1, scope)
 
-    def _needs_narrow_trees(self, size: int, fanout: int) -> bool:
-        """Whether the fewest stripes shorten the transfer much. Such trees stay when the size
-        changes, as others would need other links."""
-        if min(size, self._chunk_count) < NARROW_MIN:
+    def _needs_narrow_trees(self, is_early: bool) -> bool:
+        """Whether the fewest stripes shorten the transfer much. Later the shape stays if it can,
+        because a change costs links, and the chunks that are on their way."""
+        size = len(self)
+        if size < 2 * STRIPES_MIN or all(zone.size < size for zone in self._zones.values()):
             return False
-        stripes = stripes_of(size, fanout)
+        if self._is_narrow or not is_early or min(size, self._chunk_count) < NARROW_MIN:
+            return self._is_narrow
+        stripes = stripes_of(size, FANOUT)
         saved = stripes * depth(size, stripes) - STRIPES_MIN * depth(size, STRIPES_MIN)
         ratio = NARROW_STAR_RATIO if size <= STAR_MAX else NARROW_RATIO
         if size % STRIPES_MIN > 1:  # the busiest machines send this much more than one copy
             ratio += 1 / size
-        return self._is_narrow or saved >= ratio * self._chunk_count
+        return saved >= ratio * self._chunk_count
 
     def _fanout(self, groups: list[list[PlanMember]]) -> int:
         """That of the largest group. A huge group counts as such until it has half the size:
@@ -478,7 +482,8 @@ class Planner:
     def _publish(self, now: float) -> None:
         self.due_s = None
         scope = Scope.ORIGIN if self._state.publishes else Scope.GATEWAY
-        if self._routes.adopt(self._members.make(self._state.key, scope)):
+        is_early = self._state.sent_bytes < NARROW_MIN * self._state.average_bytes
+        if self._routes.adopt(self._members.make(self._state.key, scope, is_early=is_early)):
             if self._routes.settled:
                 self._assignment.on_plan(now)
             self._planned_s = now

@@ -82,13 +82,13 @@ class Forwarding:
         else:
             self.on_received(upstream, chunk)
 
-    def on_fetched(self, index: int) -> None:
+    def on_fetched(self, index: int, now: float) -> None:
         """A chunk came by request. An inner node of its stripe passes it on. In a star no
         machine is behind this node, and with runs it is not known which tree the chunk took: others
-        request it themselves."""
+        request it themselves, as all do once push has ended."""
         route = self._routes.newest
         has_branch = not (route.is_star or self._routes.left_out or self._state.frontier.has_runs)
-        if has_branch and route.is_inner(index):
+        if has_branch and route.is_inner(index) and self._state.expected(now):
             self._pass_on(PeerId(""), range(index, index + 1), self._targets(PeerId(""), index))
 
     def _pass_on(self, upstream: PeerId, run: range, targets: dict[PeerId, Role]) -> None:

@@ -109,6 +109,9 @@ class Upkeep:
             failed = self._failed_until_s.items()
             self._failed_until_s = {peer: until_s for peer, until_s in failed if until_s > now}
             self._report_slow(self._failed_until_s)
+        for peer in [p for p, is_reported in self._gone.items() if not is_reported]:
+            if peer in state.neighbours:  # it has come before there was a way to report it
+                del self._gone[peer]
         gone = self._targets.find_gone(now)
         if self._declined:
             absent = routes.newest.absent(state.neighbours.__contains__)
@@ -128,8 +131,7 @@ class Upkeep:
         for peer in peers:
             if len(self._gone) < GONE_MAX:
                 self._gone.setdefault(peer, False)
-        unreported = [peer for peer, reported in self._gone.items() if not reported]
-        new = [peer for peer in unreported if peer not in self._state.neighbours][:UNFIT_MAX]
+        new = [peer for peer, reported in self._gone.items() if not reported][:UNFIT_MAX]
         upstream = self._state.neighbours.get(self._push.upstream)
         if upstream is None and self._state.invites:  # no chunk has come this far yet
             upstream = self._state.neighbours.get(self._planned_by)

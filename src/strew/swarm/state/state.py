@@ -41,7 +41,7 @@ bounds."""
 
 PUSHING_ARRIVALS = 4
 """The upper bound is at least the time in which this many chunks arrive: over a thin link they
-begin in bursts."""
+begin in bursts. It is also at least `HopTime.silence_s`."""
 
 SLOW_GAP_S, SLOW_PUSH_SLOTS = 0.1, 6
 """With this time between two pushed chunks a swarm is *slow*. It then pushes to this many
@@ -322,6 +322,8 @@ class SwarmState:
         gaps, least_s = (PUSH_GAPS, PUSHING_MIN_S)
         if self.frontier.ends:
             gaps, least_s = END_GAPS, END_MIN_S
+        if not self.hop.known:
+            least_s = PUSHING_MAX_S
         self._pushing_for_s = max(least_s, gaps * self.hop.gap_s, self.hop.seconds)
 
     @property

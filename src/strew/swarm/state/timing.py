@@ -188,6 +188,11 @@ class HopTime:
         self.seconds = max(self._round_s, self._late_s)
 
     @property
+    def known(self) -> bool:
+        """Whether enough gaps were timed to rely on a short one."""
+        return self._gaps >= TIMED_MIN
+
+    @property
     def silence_s(self) -> float:
         """The time for which a silence is no sign of a failure."""
         return SILENT_HOPS * self.seconds
