@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from strew.protocol.messages import Have
 from strew.swarm.state.neighbour import Neighbour
-from strew.swarm.state.state import FEW_CHUNKS, SwarmState
+from strew.swarm.state.state import SwarmState
 
 BATCH_S, BATCH_S_PER_NEIGHBOUR = 0.1, 0.01
 """New chunks are collected for this time, or for this time for each neighbour if that is longer.
@@ -92,7 +92,7 @@ class Haves:
         is_full = done or stored - self._batched >= BATCH_MAX
         if self._sent < stored and (is_full or now - self._since_s >= self._batch_s(now)):
             self._batched, self._since_s = stored, now
-            if done or len(self._state.lengths) <= FEW_CHUNKS or not self._state.expected(now):
+            if done or self._state.is_brief or not self._state.expected(now):
                 self._sent = stored
                 self._send(seeds=False)
             else:
@@ -126,7 +126,7 @@ class Haves:
     def _batch_s(self, now: float) -> float:
         """How long new chunks are collected."""
         state = self._state
-        if len(state.lengths) <= FEW_CHUNKS:
+        if state.is_brief:
             return 0.0
         least_s, per_neighbour_s = BATCH_S, BATCH_S_PER_NEIGHBOUR
         if state.pushing(now):

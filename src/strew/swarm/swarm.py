@@ -342,9 +342,8 @@ class Swarm:
 
     @property
     def is_beginning(self) -> bool:
-        """Whether the neighbours have only a few chunks among them, origins excepted."""
-        state = self._state
-        return state.held.bit_count() <= min(state.frontier.least_lag, len(state.lengths) // 2)
+        """See `SwarmState.is_beginning`."""
+        return self._state.is_beginning
 
     @property
     def shunned_count(self) -> int:

@@ -383,8 +383,11 @@ class Assignment:
         least_s = WITHHELD_S if any(self._queues) or not state.have.complete else TAIL_S
         usual_s = self._median_s or state.send_pace.seconds(state.average_bytes)
         on_its_way_s = (WITHHELD_ROUNDS + self._routes.current.hops) * state.hop.seconds
-        goes_on = now < self._assigned_s + max(least_s, WITHHELD_ROUNDS * usual_s, on_its_way_s)
-        goes_on = goes_on or state.push_count > 1  # its own link is full
+        goes_on = (
+            now < self._assigned_s + max(least_s, WITHHELD_ROUNDS * usual_s)
+            or now < state.hop.pushed_s + on_its_way_s
+            or state.push_count > 1  # its own link is full
+        )
         if has_plan and self._awaits_source and (self._idle > IDLE_RATIO or not goes_on):
             recent = [*self._assigned, *(index for index, _, _ in self._reported)]
             state.withheld = state.missing | bits_of(recent, len(self._handled))

@@ -294,6 +294,16 @@ class SwarmState:
         complete_from = bisect_left(self._counts, len(self.lengths))
         return self._counts[complete_from - 1] if complete_from else 0
 
+    @property
+    def is_beginning(self) -> bool:
+        """Whether each neighbour has only a few chunks, origins excepted."""
+        return not self._counts or self._counts[-1] <= min(FEW_CHUNKS, len(self.lengths) // 2)
+
+    @property
+    def is_brief(self) -> bool:
+        """Whether the transfer is over in a moment."""
+        return len(self.lengths) <= FEW_CHUNKS and not self.is_slow
+
     def set_unreliable(self, neighbours: Iterable[Neighbour], unreliable: bool) -> None:
         """Whether what these say they have keeps this node from asking others."""
         changed = [neighbour for neighbour in neighbours if neighbour.unreliable != unreliable]

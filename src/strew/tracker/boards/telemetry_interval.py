@@ -30,7 +30,7 @@ FEW_MACHINES: Final = 6
 """Slow payload makes the interval at most this long for each machine beyond a few, and in all."""
 
 FORGOTTEN_S: Final = 0.25
-"""Such an interval counts for this much less at each update, so a node that has it is not silent."""
+"""`wait_s` falls by at most this at each update, so a node with such an interval is not silent."""
 
 RATE_MEMORY: Final = 0.1
 """Weight of the newest report in the rate of the payload."""
