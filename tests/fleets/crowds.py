@@ -19,6 +19,7 @@ from functools import partial
 
 from strew.node import Node
 from strew.protocol.messages import Action, Send
+from tests.fleets.command_line import restart_with_variables
 from tests.fleets.contents import Content
 from tests.fleets.plans import Plan, Shape
 from tests.fleets.running import Run, run_plan
@@ -125,6 +126,7 @@ def measure(crowd: Crowd) -> Figures:
 
 
 def main() -> None:
+    restart_with_variables()
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--nodes", type=int, nargs="+", default=[24])
     parser.add_argument("--mbit", type=float, nargs="+", default=[2.0], help="rate of each link")

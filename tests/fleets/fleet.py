@@ -213,7 +213,7 @@ class Fleet:
         """Start all services, and wait until they have met."""
         for host in self.servers:
             self.start_service(host)
-            time.sleep(0.2)
+            time.sleep(min(0.2, 5.0 / len(self.hosts)))
         time.sleep(2.0)
         if self.shape.is_strict or self.shape.will_lock:
             self.hosts[LAPTOP].env["STREW_TOKEN"] = self._new_token("publish")

@@ -70,3 +70,10 @@ def test_telemetry_gives_way_to_slow_payload(mbit: int, least_s: float, most_s: 
     assert least_s <= interval.next_s(0.0) <= most_s
     interval.update(0, 0.0)
     assert interval.wait_s >= least_s, "a node that obeys is not silent"
+
+
+@pytest.mark.parametrize(("late_s", "announce_s"), [(0.0, 0.0), (0.5, 30.0)])
+def test_a_tracker_that_falls_behind_asks_for_fewer_announces(late_s, announce_s) -> None:
+    interval = TelemetryInterval()
+    interval.update(1000, late_s)
+    assert interval.announce_s == announce_s

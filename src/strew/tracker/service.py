@@ -419,7 +419,9 @@ class Tracker:
         if stream is not None:
             stream.on_end = partial(self._stream_ended, announce.node, announce.stream)
         reply = self._decide(
-            AnnounceReceived(announce, source, reached, is_gone, stream is not None)
+            AnnounceReceived(
+                announce, source, reached, is_gone, stream is not None, self.observer.announce_s
+            )
         ).reply
         if isinstance(reply, Refused):
             raise refusal_of_decision(reply)

@@ -119,13 +119,14 @@ assert ANNOUNCE_EVERY_S <= FETCHING_INTERVAL_S < IDLE_INTERVAL_S
 class AnnounceReceived(msgspec.Struct, frozen=True):
     """An announce. `source` and `reached` are the remote and the local address of its connection.
     `is_gone`: the port at the node's previous address is closed. `listens`: its event stream is
-    open."""
+    open. `least_interval_s`: the tracker is too busy for a shorter interval."""
 
     announce: Announce
     source: str
     reached: str = ""
     is_gone: bool = False
     listens: bool = False
+    least_interval_s: float = 0.0
 
 
 class LeasesDue(msgspec.Struct, frozen=True):
@@ -186,6 +187,8 @@ class Registry:
         if not more:
             is_busy = bool(news or announce.wants) or _is_fetching(announce)
             interval_s = _interval_of(nodes, is_busy=is_busy, listens=event.listens)
+            if _is_fetching(announce) and not announce.wants:
+                interval_s = max(interval_s, event.least_interval_s)
         record = record_after(
             announce,
             host,

@@ -151,6 +151,11 @@ class Observer:
         """Interval at which nodes are asked to send telemetry."""
         return self._interval.wait_s
 
+    @property
+    def announce_s(self) -> float:
+        """See `TelemetryInterval.announce_s`."""
+        return self._interval.announce_s
+
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Boards and followers are updated while this context lasts."""
@@ -380,6 +385,7 @@ class Observer:
             if not is_due:
                 continue
             kept.diagnose_due_s = now + DIAGNOSE_S_PER_ROW * len(board.rows)
+            board.announce_s = self.announce_s
             await self._turns.take(board.diagnose(now, self.wait_s, bans))
             for row in board.silent_rows(now, self.wait_s):
                 if len(self._probing) >= PROBES_WAITING_MAX:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from strew.discovery.announce.registry import IDLE_INTERVAL_S
+
 NEXT_MIN_S: Final = 0.5
 """Shortest interval of one node."""
 
@@ -31,6 +33,9 @@ FEW_MACHINES: Final = 6
 
 FORGOTTEN_S: Final = 0.25
 """`wait_s` falls by at most this at each update, so a node with such an interval is not silent."""
+
+ANNOUNCE_RATIO: Final = 2.0
+"""An announce costs about this many messages."""
 
 RATE_MEMORY: Final = 0.1
 """Weight of the newest report in the rate of the payload."""
@@ -61,6 +66,8 @@ class TelemetryInterval:
 
     def __init__(self) -> None:
         self.wait_s = self._affordable_s = NEXT_MIN_S
+        self.announce_s = 0.0
+        """The shortest interval for the announces of downloading nodes, which give way too."""
         self._machines = 0
         self._given_way_s = 0.0
         self._late_s = 0.0
@@ -80,6 +87,8 @@ class TelemetryInterval:
         self._machines, self._affordable_s = machines, min(NEXT_MAX_S, max(NEXT_MIN_S, fleet_s))
         self._given_way_s = max(0.0, self._given_way_s - FORGOTTEN_S)
         self.wait_s = max(self._affordable_s, self._given_way_s)
+        added_s = max(self._given_way_s, fleet_s - fleet_s / strain)
+        self.announce_s = min(IDLE_INTERVAL_S, ANNOUNCE_RATIO * added_s)
 
     def _giving_way_s(self) -> float:
         """The interval that leaves a slow link to the payload."""
