@@ -136,6 +136,7 @@ class _Fleet:
             early = [host for host in bench.machines if not host.late_s]
             await together(self._run(host, way.before) for host in early)
             self._source.count_anew()
+        await bench.warm()
         bench.count_traffic()  # payload moves before this process learns of the publication
         if way != PUBLISHED:
             bench.mark()
