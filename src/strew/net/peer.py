@@ -176,6 +176,8 @@ class PeerLink:
         self.rate_limit: float | None = None
         """The limit of this link for all chunks that are sent, in bytes/s."""
         self._is_far = False
+        self.is_stretched = False
+        """Whether it leaves the site although the peer has the same zone; set by the owner."""
         self._congestion_control: CongestionControl | None = None
         self._encoder = encoder
         self._on_close = on_close

@@ -168,6 +168,8 @@ class MachineFacts(msgspec.Struct, frozen=True, kw_only=True):
     """Where it listens, the address towards the fleet first. Empty from released versions."""
     unreached: Hosts = ()
     """The nearby machines, if they are running and it has a link to none of them."""
+    distant: Hosts = ()
+    """Machines of its zone whose round trip is too long for one site."""
 
 
 class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
