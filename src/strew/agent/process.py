@@ -435,15 +435,21 @@ class Process:
             packs=self.packs,
             saves_in=settings.data_folder if self.saved_names is not None else None,
             confinement=self._confinement,
+            listen=settings.listen,
+            finds_peers=self.gossiping is not None,
+            fallbacks=self.fallbacks,
         )
         self.port, self.sampler = self._links.port, self._links.sampler
+        self.port.on_path_check = self._links.check_paths
         self.protection.on_change += (
             self.port.replace_links,
             lambda: self.tell(Nudge(TELL_WITHIN_S)),
         )
         self.link_manifests = self._links.link_manifests
         self._site = SiteReporter(self.driver, self.port.links, self.sampler, rates.site)
-        self._reach = Reach(self.driver, self.port, settings.listen, trackers)
+        self._reach = Reach(
+            self.driver, self.port, self._links.shortcuts, settings.listen, trackers
+        )
         watch = LinkWatch(
             self.identity.zone, self.port.links, pacer, self._reach.tracker, self.fallbacks
         )

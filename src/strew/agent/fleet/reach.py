@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from strew.agent.driver import Driver
+from strew.agent.links.shortcuts import Shortcuts
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import Nudge
 from strew.discovery.announce.protocol import ADDRESSES_MAX, Handout, MachineFacts, Peer
@@ -41,10 +42,16 @@ class Reach:
     """Carries out the dials of a node that listens at `listen`."""
 
     def __init__(
-        self, driver: Driver, port: Port, listen: Address, trackers: Sequence[tuple[str, int]]
+        self,
+        driver: Driver,
+        port: Port,
+        shortcuts: Shortcuts,
+        listen: Address,
+        trackers: Sequence[tuple[str, int]],
     ) -> None:
         self._driver = driver
         self._port = port
+        self._shortcuts = shortcuts
         self._listen = listen
         self._trackers = [tracker for tracker in trackers if is_dialable(tracker[0])]
         self._peers: BoundedMap[tuple[str, int], Peer] = BoundedMap(PEERS_MAX)
@@ -70,14 +77,16 @@ class Reach:
             _log.warning(ONLY_IPV4[0], remedy=ONLY_IPV4[1])
 
     def added_to(self, facts: MachineFacts) -> MachineFacts:
-        """Add the present addresses, and the machines that cannot be reached."""
+        """Add the present addresses, and the machines that are out of reach or too far away."""
         node = self._driver.node
         gossip = node.gossip if node is not None else None
         first = gossip.me.host if gossip is not None else own_host(self._listen, self._trackers)
         addresses = tuple(announced_hosts(self._listen, first)[:ADDRESSES_MAX])
         if self._unreached and self._is_sharing():
             self._unreached = ()
-        return replace(facts, addresses=addresses, unreached=self._unreached)
+        stretched = (link.host for link in self._port.links.values() if link.is_stretched)
+        distant = tuple(sorted(stretched)[:ADDRESSES_MAX])
+        return replace(facts, addresses=addresses, unreached=self._unreached, distant=distant)
 
     def on_handout(self, handout: Handout) -> None:
         """A tracker has answered. Call this before the node dials the peers in the response."""
@@ -102,7 +111,7 @@ class Reach:
     async def _dial_out(self, host: str, port: int) -> None:
         try:
             if (known := self._peers.get((host, port))) is None:
-                peer = (await self._port.dial(host, port)).peer
+                peer = (await self._shortcuts.dial(host, port)).peer
             else:
                 peer = await self._dial_any(known)
         except StrewError as error:
@@ -141,7 +150,7 @@ class Reach:
         for link in self._port.links.values():
             if (link.host, link.port) == (host, port):
                 return link.peer
-        return (await self._port.dial(host, port)).peer
+        return (await self._shortcuts.dial(host, port)).peer
 
     # --- nearby machines -------------------------------------------------------------------------
 
