@@ -149,6 +149,12 @@ def test_one_copy_crosses_the_link_of_an_office_with_tunnels(office, count, flag
     assert not office.is_warned()
 
 
+def test_plain_payload_stays_in_the_tunnel(office):
+    office.add_desks(2)
+    office.open(f"{ZONE} --plain-payload")
+    assert office.tried_switch() == 0
+
+
 def test_a_command_downloads_over_the_switch(office):
     """It has requested the first chunks from the tracker before its link moves."""
     late = office.add_desks(2).pop()

@@ -118,9 +118,7 @@ class Links:
         self.sampler = Sampler(
             identity.node, driver, self.port, buckets, store, artifacts.transfers
         )
-        self.shortcuts = Shortcuts(
-            driver, self.port, listen, identity.zone, finds_peers=finds_peers
-        )
+        self.shortcuts = Shortcuts(driver, self.port, listen, identity, finds_peers=finds_peers)
         self._zone_check = ZoneCheck(
             driver, identity.zone, self.port.links, fallbacks, self.sampler, self.shortcuts
         )

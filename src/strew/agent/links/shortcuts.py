@@ -22,7 +22,7 @@ from strew.logs import Logger
 from strew.net.hosts import ALL_INTERFACES
 from strew.net.paths import probed_rtt_s
 from strew.net.peer import RTT_SHORT_S, PeerLink
-from strew.net.port import DIAL_ROUND_TRIPS, DIAL_S, Port
+from strew.net.port import DIAL_ROUND_TRIPS, DIAL_S, Identity, Port
 from strew.net.switches import attachments, hosts_on_switch, is_in
 from strew.protocol.addresses import is_same_machine, parse_ip
 from strew.protocol.messages import PeerId
@@ -58,16 +58,18 @@ class _Path:
 
 class Shortcuts:
     """Keeps the links of a process on their shortest paths. No link moves if the user has chosen
-    the addresses: if the process listens at only one, or unless it `finds_peers` by itself."""
+    the addresses: if the process listens at only one, or unless it `finds_peers` by itself.
+    Neither does one whose chunks would leave the tunnel unencrypted."""
 
     def __init__(
-        self, driver: Driver, port: Port, listen: Address, zone: str, *, finds_peers: bool
+        self, driver: Driver, port: Port, listen: Address, identity: Identity, *, finds_peers: bool
     ) -> None:
         self._driver = driver
         self._port = port
         self._listen = listen
-        self._zone = canonical(zone)
-        self._may_move = finds_peers and listen.host in ALL_INTERFACES
+        self._zone = canonical(identity.zone)
+        is_free = finds_peers and listen.host in ALL_INTERFACES
+        self._may_move = is_free and not identity.takes_plain_payload
         self._paths: dict[PeerLink, _Path] = {}
         self._attachments: tuple[Attachment, ...] = ()
         self._read_s = -math.inf
@@ -100,7 +102,7 @@ class Shortcuts:
 
     def link_up(self, link: PeerLink) -> None:
         """Look at a new link at once, so that it moves before it carries much."""
-        if not self._may_move or link.sockets is None:
+        if not (self._may_move and link.is_secured) or link.sockets is None:
             return
         self._shortcuts.pop((link.host, link.port), None)
         heard = self._heard.pop(link.peer, None)
