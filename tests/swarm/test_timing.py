@@ -57,7 +57,7 @@ def test_the_wait_for_the_first_push_is_a_hop() -> None:
 
 
 def test_a_pause_of_the_source_is_no_rate() -> None:
-    assert hop_after([0.001] * 40 + [3600.0]).seconds < 0.5
+    assert hop_after([0.001] * 40 + [3600.0]).seconds < 0.05
 
 
 def test_a_late_process_is_patient_for_a_while() -> None:

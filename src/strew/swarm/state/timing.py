@@ -86,7 +86,7 @@ SILENT_HOPS = 4
 """A silence means something only after the time of this many hops: that push has ended, that a
 machine is gone, or that a download gets nothing."""
 
-GAP_MAX_S = 1.0
+GAP_MAX_S = 0.05
 """A gap between two pushes counts with at most this time, or `SILENT_HOPS`: a pause is no rate."""
 
 LATE_MAX_S, LATE_HALVES_S = 1.0, 5.0
