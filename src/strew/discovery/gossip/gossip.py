@@ -70,9 +70,9 @@ from strew.protocol.publication import Admits, Publication, admit_all
 RUMOUR_INTERVAL_S = 0.2
 """Interval for sending urgent rumours (memberlist: GossipInterval)."""
 
-LEAVE_FANOUT = 8
-"""Members that are notified directly when this node leaves. One would be enough if no datagram were
-lost."""
+LEAVE_FANOUT = 64
+"""Members that are notified directly when this node leaves. Lower: if most of a fleet leaves at
+once, no member that stays hears of it; higher: more datagrams at each stop."""
 
 MOVED_FANOUT = 8
 """Members that are notified directly of a new address."""
@@ -499,6 +499,6 @@ class Gossip:
 
     def _leave(self) -> list[Action]:
         self._membership.leave()
-        self._outbox.send(self._membership.pick(LEAVE_FANOUT), (self.me,))
+        self._outbox.send(self._membership.pick_many(LEAVE_FANOUT), (self.me,))
         self._left = True
         return self._outbox.take()

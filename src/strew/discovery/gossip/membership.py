@@ -108,6 +108,11 @@ class Rotation:
                 return member
         return None
 
+    def sample(self, count: int) -> list[Member]:
+        """This many different random members, or all. It looks at each member."""
+        members = [member for peer in dict.fromkeys(self._ids) if (member := self._find(peer))]
+        return self._rng.sample(members, min(count, len(members)))
+
     def _begin_round(self) -> None:
         self._ids = [peer for peer in dict.fromkeys(self._ids) if self._find(peer) is not None]
         self._position = 0
@@ -391,6 +396,12 @@ class Membership:
                 if len(picked) == count:
                     break
         return picked
+
+    def pick_many(self, count: int) -> list[Member]:
+        """This many different living members, or all, where `pick` would miss some. Strangers come
+        last."""
+        met = self._met.sample(count)
+        return met + self._unmet.sample(count - len(met))
 
     def pick_dead(self) -> Member | None:
         """A random member that died or left, to check whether it has returned. A tracker that is
