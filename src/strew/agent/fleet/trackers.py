@@ -167,6 +167,8 @@ class Trackers:
         self._denied_by: set[str] = set()
         self._foreign: set[str] = set()
         """Addresses at which something else than a tracker answers, such as a reverse proxy."""
+        self.plain_nodes: set[str] = set()
+        """Addresses at which a node without a tracker has answered last."""
         self._admitted = False
         self.is_denied = False
         """Whether a tracker has denied an announce, and none has accepted one since."""
@@ -271,6 +273,7 @@ class Trackers:
             self.answering, self.is_denied = action.tracker, False
             self._choose_streams()
             self._foreign.discard(action.tracker)
+            self.plain_nodes.discard(action.tracker)
             self._on_handout(handout)
             self._on_date(handout.date_s)
             self._heard_of_readers(action.tracker, handout.readers)
@@ -344,6 +347,7 @@ class Trackers:
                         has_received = True
             except NotFoundError:
                 # a node without a tracker; one may be started in its place
+                self.plain_nodes.add(name)
                 failures = max(failures, STREAM_FAILURES_MAX + 1)
             except StrewError as error:
                 _log.info("event stream ended", tracker=name, reason=error.message)
@@ -368,6 +372,7 @@ class Trackers:
         self.streams_opened += 1
         self.on_stream(self.client(name).address)
         self._groups[name] = opened.group
+        self.plain_nodes.discard(name)
         self._heard_of_readers(name, opened.readers)
         self._choose_streams()
 

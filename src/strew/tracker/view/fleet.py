@@ -157,6 +157,8 @@ class FleetView:
         self.sites = recordings.sites if recordings is not None else FleetSites()
         self.own: PeerId | None = None
         """The node in this process."""
+        self.on_departed: Callable[[PeerId], None] = lambda _: None
+        """Called with each node of `mark_departed`."""
 
     # --- nodes -----------------------------------------------------------------------------------
 
@@ -200,6 +202,7 @@ class FleetView:
         member = self.gossip.member(peer) if self.gossip is not None else None
         incarnation = member.incarnation if member is not None else int(now * MS_PER_S)
         self._departed[peer] = _Departure(incarnation, now + for_s)
+        self.on_departed(peer)
 
     def records(self) -> Iterable[NodeRecord]:
         """All nodes that announce to this process, or to a tracker on the same database."""
