@@ -131,6 +131,13 @@ class PeerBook:
         self.known.pop(swarm, None)
         self._next_due.pop(swarm, None)
 
+    def drop(self, swarm: int, peer: PeerId) -> None:
+        """Do not dial a peer for a swarm until a source names it again."""
+        peers = self.known.get(swarm, {})
+        for address in [address for address, entry in peers.items() if entry.id == peer]:
+            del peers[address]
+            self._next_due.pop(swarm, None)
+
     def due(self, swarm: int, now: float) -> list[KnownPeer]:
         """Addresses that may be dialled now, the most promising first. The caller changes when they
         are due next."""

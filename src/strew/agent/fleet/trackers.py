@@ -28,8 +28,9 @@ from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, Nudge, SendAnnounce
 from strew.discovery.announce.patterns import follows
-from strew.discovery.announce.protocol import LIVES_THERE, Handout, decoded
+from strew.discovery.announce.protocol import LIVES_THERE, Handout, MachineFacts, decoded
 from strew.discovery.announce.redirects import REFERRED_WITHIN_S
+from strew.discovery.announce.registry import IDLE_INTERVAL_S
 from strew.errors import (
     DeniedError,
     NotFoundError,
@@ -48,7 +49,7 @@ from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_active_name, is_pointer
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
-from strew.tasks import in_thread
+from strew.tasks import in_thread, next_beat
 
 STREAM_RETRY = Backoff(0.5, 15.0)
 """Waits before the stream of a tracker that went away is opened again, doubled each time."""
@@ -176,6 +177,8 @@ class Trackers:
         """Set when all trackers refuse the fleet key, and none ever let this machine in: waiting
         does not mend that."""
         self._denial_logged_s = -DENIAL_LOG_INTERVAL_S
+        self._resting_with: MachineFacts | None = None
+        """What the last announce said of this machine, if the node rested then."""
 
     def apply(self, settings: Settings) -> None:
         """Take over new settings."""
@@ -217,6 +220,17 @@ class Trackers:
         self._choose_streams()
         if self.names:
             self._driver.keep("site reports", self._site.keep)
+            self._driver.keep("machine reports", self._keep_facts)
+
+    async def _keep_facts(self) -> None:
+        """A resting node rarely announces, so make it report a change of its machine. Free space
+        changes all the time, and can wait. Runs until cancelled."""
+        while True:
+            await next_beat(IDLE_INTERVAL_S)
+            if (told := self._resting_with) is not None:
+                facts = self._machine.facts()
+                if msgspec.structs.replace(facts, free_bytes=told.free_bytes) != told:
+                    self._driver.tell(Nudge())
 
     def _choose_streams(self) -> None:
         """Of trackers that tell of the same names, listen only to the one that answers. If it dies,
@@ -249,6 +263,7 @@ class Trackers:
             machine=self._machine.facts(),
             stream=self._stream_ids.get(action.tracker, ""),
         )
+        self._resting_with = announce.machine if announce.rests else None
         try:
             handout = await self.client(action.tracker).announce(announce)
         except StrewError as error:
@@ -274,7 +289,7 @@ class Trackers:
             self._on_handout(handout)
             self._on_date(handout.date_s)
             self._heard_of_readers(action.tracker, handout.readers)
-            self._site.interval_s = handout.interval_s
+            self._site.interval_s = IDLE_INTERVAL_S if announce.rests else handout.interval_s
             self._driver.tell(AnnounceAnswered(action.tracker, handout))
 
     async def _on_denied(self, tracker: str, error: DeniedError) -> None:

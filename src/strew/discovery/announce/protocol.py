@@ -198,6 +198,9 @@ class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     stream is open, the tracker knows that the node is alive, and needs fewer announces."""
     site_links: SiteLinks | None = None
     """None from releases that know no sites."""
+    rests: bool = False
+    """Whether a sponsor watches over the node (strew.node.resting). It announces each change then,
+    and needs few other announces."""
 
 
 _PEERS_LIMIT = msgspec.Meta(max_length=PEERS_MAX)
