@@ -726,6 +726,8 @@ class Process:
             **self._state_handlers(gate, fleet),
             **pages,
         }
+        if self.gossiping is not None and tracker is None:
+            handlers |= self.gossiping.waking(handlers)
         if vault is not None:
             handlers |= self._access_handlers(gate, vault)
             handlers |= self._fellow_handlers(vault, handlers)

@@ -354,7 +354,8 @@ class Host:
         if node is None or node.gossip is None:
             return []
         own = age_of(node.gossip.me)
-        return sorted((other for other in node.gossip.members() if age_of(other) < own), key=age_of)
+        members = filter(node.gossip.reaches, node.gossip.members())
+        return sorted((other for other in members if age_of(other) < own), key=age_of)
 
     def trackers(self) -> list[NodeClient]:
         """The clients of all trackers, in the same order on every node."""

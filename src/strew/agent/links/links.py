@@ -60,6 +60,7 @@ from strew.protocol.messages import (
 )
 from strew.protocol.pacing import PACING_MESSAGES, Priority, Stripe
 from strew.protocol.packing import Form, Unpacks
+from strew.protocol.resting import LinkRests
 from strew.security.access.confinement import Confinement
 from strew.security.certificates.keyring import Keyring
 from strew.store.disk import DiskStore
@@ -144,6 +145,7 @@ class Links:
             Completed: self._completed,
             Recheck: self._recheck,
             Banned: self._banned,
+            LinkRests: self._set_resting,
         }
 
     async def close(self) -> None:
@@ -200,6 +202,11 @@ class Links:
         link = self.port.links.get(action.peer)
         if link is not None:
             self._sending.cancel(link, action.swarm, action.index)
+
+    def _set_resting(self, action: LinkRests) -> None:
+        link = self.port.links.get(action.peer)
+        if link is not None:
+            link.set_resting(action.is_resting)
 
     def _disconnect(self, action: Disconnect) -> None:
         link = self.port.links.get(action.peer)

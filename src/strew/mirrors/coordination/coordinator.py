@@ -225,7 +225,7 @@ async def answer_node(
         structs.replace(peer, host=reachable_host(peer.host, asker=asker, reached=reached))
         for peer in report.peers
     )
-    reachable = tuple(within_nat(peer, asker, member) for peer in peers)
+    reachable = tuple(within_nat(peer, asker, member, node.zone) for peer in peers)
     return json_response(structs.replace(report, peers=reachable))
 
 

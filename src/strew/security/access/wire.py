@@ -16,6 +16,7 @@ from strew.protocol import gateways, hidden, messages, packing
 from strew.protocol.codec import TYPE_BREAK, TYPE_CHUNK, TYPE_HELLO, TYPE_PROOF
 from strew.protocol.messages import Datagram, Wire
 from strew.protocol.pacing import PACING_MESSAGES
+from strew.protocol.resting import Rest
 
 
 class Proof(Enum):
@@ -65,6 +66,7 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
     hidden.ManifestWanted: Proof.LINK,
     hidden.NarrowPath: Proof.LINK,
     hidden.NewName: Proof.LINK,
+    Rest: Proof.LINK,
     hidden.ManifestPart: Proof.LINK,
     packing.Unpacks: Proof.LINK,
     **dict.fromkeys(PACING_MESSAGES, Proof.LINK),
