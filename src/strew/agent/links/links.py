@@ -65,6 +65,7 @@ from strew.protocol.messages import (
 from strew.protocol.pacing import PACING_MESSAGES, Priority, Stripe
 from strew.protocol.packing import Form, Unpacks
 from strew.protocol.paths import Attached, Stretched
+from strew.protocol.resting import LinkRests
 from strew.security.access.confinement import Confinement
 from strew.security.certificates.keyring import Keyring
 from strew.store.disk import DiskStore
@@ -156,6 +157,7 @@ class Links:
             Completed: self._completed,
             Recheck: self._recheck,
             Banned: self._banned,
+            LinkRests: self._set_resting,
         }
 
     def check_paths(self) -> None:
@@ -217,6 +219,11 @@ class Links:
         link = self.port.links.get(action.peer)
         if link is not None:
             self._sending.cancel(link, action.swarm, action.index)
+
+    def _set_resting(self, action: LinkRests) -> None:
+        link = self.port.links.get(action.peer)
+        if link is not None:
+            link.set_resting(action.is_resting)
 
     def _disconnect(self, action: Disconnect) -> None:
         link = self.port.links.get(action.peer)
