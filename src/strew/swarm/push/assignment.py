@@ -526,7 +526,8 @@ class Assignment:
             self._take_back(index, owner)
         lost = [i for i, holder, _ in self._reported if holder == owner]
         if not self._routes.current.is_star:  # an entry has many, and the older ones have left it
-            lost = lost[-PIPELINE_MAX * assigned_length(self._state, self._routes.current) :]
+            unsent_count = PIPELINE_MAX * assigned_length(self._state, self._routes.current)
+            lost = lost[-unsent_count:]
         self._reassign.extend(i for i in lost if self._elsewhere(i, owner) == 0)
         self._reported = deque(e for e in self._reported if e[1] != owner or e[0] not in lost)
         self._holds.pop(owner, None)
