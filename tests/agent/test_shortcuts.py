@@ -149,6 +149,21 @@ def test_one_copy_crosses_the_link_of_an_office_with_tunnels(office, count, flag
     assert not office.is_warned()
 
 
+def test_a_tracker_is_dialled_where_it_was_joined(office, patch):
+    """Its first address is outside the tunnel, and a firewall drops what is sent there."""
+    own_host = hosts.own_host
+
+    def first_host(*given, **more):
+        return "10.1.0.1" if (host := own_host(*given, **more)) == office.head.host else host
+
+    patch.setattr(hosts, "own_host", first_host)
+    office.add_desks(2)
+    office.open()
+    began_s = office.world.now
+    office.push(100_000)
+    assert office.world.now - began_s < 3.0
+
+
 def test_plain_payload_stays_in_the_tunnel(office):
     office.add_desks(2)
     office.open(f"{ZONE} --plain-payload")

@@ -472,6 +472,7 @@ class Process:
             is_tracker=tracker is not None,
             on_published=self.retention.named,
             on_handout=self._reach.on_handout,
+            as_joined=self._reach.as_joined,
             on_date=self.trusting.set_tracker_date,
             readers=self._readers if tracker is None else None,
         )

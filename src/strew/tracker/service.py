@@ -73,6 +73,7 @@ from strew.errors import (
 )
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
+from strew.protocol.addresses import is_routable, parse_ip
 from strew.protocol.envelope import is_name, subject_in
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature, is_renewal, is_withdrawn, rank
@@ -454,6 +455,9 @@ class Tracker:
                 )
                 for artifact, named in peers.items()
             }
+            me = gossip.member(self.fleet.own) if self.fleet.own else None
+            if me and is_routable(reached) and parse_ip(reached) != parse_ip(me.host):
+                reply = msgspec.structs.replace(reply, has_other_host=True)
         own, now = self.fleet.own, self.clock()
         version = self._readers.version
         reply = msgspec.structs.replace(reply, peers=peers, node=own, date_s=now, readers=version)

@@ -127,7 +127,8 @@ class Trackers:
         keeps_state: bool,
         is_tracker: bool,
         on_published: Callable[[Publication], None],
-        on_handout: Callable[[Handout], None],
+        on_handout: Callable[[str, Handout], None],
+        as_joined: Callable[[tuple[str, int]], Address],
         on_date: Callable[[float], None],
         readers: KnownTokens | None,
     ) -> None:
@@ -144,6 +145,7 @@ class Trackers:
         self._is_tracker = is_tracker
         self._on_published = on_published
         self._on_handout = on_handout
+        self._as_joined = as_joined
         self._on_date = on_date
         self.addresses = tuple(Address(*address) for address in addresses)
         """The configured trackers, and the one in this process."""
@@ -289,7 +291,7 @@ class Trackers:
             self._choose_streams()
             self._foreign.discard(action.tracker)
             self.plain_nodes.discard(action.tracker)
-            self._on_handout(handout)
+            self._on_handout(action.tracker, handout)
             self._on_date(handout.date_s)
             self._heard_of_readers(action.tracker, handout.readers)
             self._site.interval_s = IDLE_INTERVAL_S if announce.rests else handout.interval_s
@@ -499,13 +501,13 @@ class Trackers:
             return self._named_holders(transfer, node.me)
         trackers = [self.client(str(address)) for address in self.addresses]
         first = (*transfer.plan.sources, *((transfer.holder,) if transfer.holder else ()))
-        sources: list[NodeClient] = [self._connections.at(Address(*a)) for a in first]
+        sources: list[NodeClient] = [self._connections.at(self._as_joined(a)) for a in first]
         if transfer.plan.only_sources:
             return sources
         known = node.book.known.get(swarm_key_of(transfer.artifact), {})
-        peers = [Address(p.host, p.port) for p in known.values() if not p.failures]
+        peers = [(p.host, p.port) for p in known.values() if not p.failures]
         chosen = random.sample(peers, min(MANIFEST_PEERS_MAX, len(peers)))
-        clients = [self._connections.at(address) for address in chosen]
+        clients = [self._connections.at(self._as_joined(address)) for address in chosen]
         if len(peers) > LARGE_FLEET:
             return [*sources, *clients, *trackers]
         return [*sources, *trackers, *clients]

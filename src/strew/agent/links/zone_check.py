@@ -22,6 +22,7 @@ from strew.agent.observe.sampling import Sampler
 from strew.api.formats.values import Fallback
 from strew.discovery.announce.announcer import Nudge
 from strew.limits.bounded import BoundedMap
+from strew.logs import Logger
 from strew.net.paths import probed_rtt_s
 from strew.net.peer import PeerLink
 from strew.node.sites import EVEN_MAX_S
@@ -44,6 +45,8 @@ ANNOUNCE_WITHIN_S = 2.0
 REMEMBERED_MAX = 4096
 
 _WARNING = Fallback("zone", *STRETCHED_ZONE)
+
+_log = Logger(__name__)
 
 
 @dataclass(slots=True)
@@ -88,6 +91,8 @@ class ZoneCheck:
         """The dialler of a link has measured it, or its listener answers."""
         is_believed = link.dialled or link.is_stretched or self._is_at_rest()
         link.is_stretched = message.is_stretched and is_believed and self._is_long(link)
+        if link.is_stretched:
+            _log.info("a machine of this zone is far", host=link.host, rtt_s=round(link.rtt_s, 3))
         if not link.dialled:
             link.send(Stretched(0, link.is_stretched))
 

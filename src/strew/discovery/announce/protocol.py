@@ -218,7 +218,8 @@ class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     each one in `publications`. `seen` goes into the next announce to this tracker. `node` is the id
     of the node in the tracker's process and `date_s` its unix time; older trackers say neither.
     `readers` is the version of its read tokens (strew.security.access.node_tokens). For `nearby`
-    see strew.discovery.announce.nearby."""
+    see strew.discovery.announce.nearby. `has_other_host`: the announce has arrived at another
+    address of the tracker than its node gives in gossip, as through a tunnel."""
 
     lease_s: Seconds
     interval_s: Seconds
@@ -230,6 +231,7 @@ class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     date_s: float = 0.0
     readers: str = ""
     nearby: Annotated[tuple[Nearby, ...], msgspec.Meta(max_length=NEARBY_MAX)] = ()
+    has_other_host: bool = False
 
 
 class _Lists(msgspec.Struct):
