@@ -116,6 +116,13 @@ def test_push_lasts_for_some_of_its_usual_gaps() -> None:
     assert lasts_s(state, 1.099) == pytest.approx(PUSHING_MIN_S)
     for turn in range(100):
         state.on_push(range(1), 2.0 + 0.5 * turn)
+    assert lasts_s(state, 51.5) == pytest.approx(PUSHING_MAX_S)
+
+
+def test_push_that_is_slow_from_its_start_lasts_for_some_hops() -> None:
+    state = new_state()
+    for turn in range(100):
+        state.on_push(range(1), 2.0 + 0.5 * turn)
     assert lasts_s(state, 51.5) == pytest.approx(SILENT_HOPS * 0.5)
 
 

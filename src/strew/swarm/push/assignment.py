@@ -386,7 +386,7 @@ class Assignment:
         goes_on = (
             now < self._assigned_s + max(least_s, WITHHELD_ROUNDS * usual_s)
             or now < state.hop.pushed_s + on_its_way_s
-            or state.push_count > 1  # its own link is full
+            or (state.push_count > 1 and not state.hop.known)  # its own link is full
         )
         if has_plan and self._awaits_source and (self._idle > IDLE_RATIO or not goes_on):
             recent = [*self._assigned, *(index for index, _, _ in self._reported)]

@@ -79,6 +79,9 @@ NARROW_RATIO, NARROW_STAR_RATIO, NARROW_MIN = 0.01, 0.03, 12
 for a file of few chunks. It needs this many machines and chunks. Lower: more transfers have few
 senders for each machine, so that a slow or lost one costs more."""
 
+NARROW_SLOW_MAX = 3
+"""With this many slow machines, a small group returns to a star."""
+
 SUSPECTS_MAX = 32
 """Reported machines that are dialled at once. Reports of more are ignored: they come again."""
 
@@ -162,6 +165,8 @@ class PlanMembers:
         self._me = me
         self._chunk_count = chunk_count
         self._is_narrow = False
+        self._doubted: set[str] = set()
+        """The first few machines that anybody has found slow."""
         self._zones: dict[str, _Zone] = {zone: _Zone()}
         self._zone_of: dict[PeerId, str] = {}
         self._left_out: dict[PeerId, _LeftOut] = {}
@@ -265,6 +270,12 @@ class PlanMembers:
         self._left_out[peer] = _LeftOut(member, zone, now + seconds)
         return True
 
+    def doubt(self, peer: str) -> None:
+        """Note that a machine was found slow. A star copes better with several of these."""
+        if len(self._doubted) < NARROW_SLOW_MAX and peer in self._zone_of:
+            self._doubted.add(peer)
+            self.changed |= self._is_narrow and not self._needs_narrow_trees(is_early=False)
+
     def take_back(self, now: float) -> None:
         """Machines that were left out for long enough get a place again, unless they are gone."""
         due = [peer for peer, left_out in self._left_out.items() if left_out.until_s <= now]
@@ -301,6 +312,8 @@ class PlanMembers:
         because a change costs links, and the chunks that are on their way."""
         size = len(self)
         if size < 2 * STRIPES_MIN or all(zone.size < size for zone in self._zones.values()):
+            return False
+        if size <= STAR_MAX and len(self._doubted) >= NARROW_SLOW_MAX:
             return False
         if self._is_narrow or not is_early or min(size, self._chunk_count) < NARROW_MIN:
             return self._is_narrow
@@ -540,6 +553,7 @@ class Planner:
     def _count_slow(self, peer: str, now: float, reports: int = 1) -> None:
         """This many more machines found one too slow. With enough, the next plan leaves it out."""
         self._reports[peer] += reports
+        self._members.doubt(peer)
         few = self._members.left_out < LEFT_OUT_RATIO * len(self._members)
         if self._reports[peer] >= UNFIT_REPORTS and few:
             self._members.leave_out(PeerId(peer), now)

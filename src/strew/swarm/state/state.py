@@ -16,6 +16,7 @@ from collections.abc import Iterable, Sequence
 from strew.content.availability import Availability
 from strew.content.bitfield import Bitfield, bits_of_run
 from strew.protocol.messages import Action, CancelSend, PeerId, Role, Send, SendChunk, Wire
+from strew.swarm.layout import STRIPES_MIN
 from strew.swarm.state.frontier import Frontier
 from strew.swarm.state.incoming import Incoming
 from strew.swarm.state.neighbour import Neighbour, by_joining
@@ -43,10 +44,13 @@ PUSHING_ARRIVALS = 4
 """The upper bound is at least the time in which this many chunks arrive: over a thin link they
 begin in bursts. It is also at least `HopTime.silence_s`."""
 
-SLOW_GAP_S, SLOW_PUSH_SLOTS = 0.1, 6
+SLOW_GAP_S, SLOW_PUSH_SLOTS = 0.1, 12
 """With this time between two pushed chunks a swarm is *slow*. It then pushes to this many
 neighbours at once, and one chunk to each. Higher: their smallest windows overflow the link's queue,
-and messages wait for seconds. Lower: the uplink idles while one connection recovers."""
+and messages wait for seconds. Lower: slow receivers take all slots."""
+
+SLOW_NEIGHBOURS_MIN = 10
+"""Fewer neighbours overflow no queue, and with short queues one slow machine delays the others."""
 
 END_GAPS, END_MIN_S = 16, 0.05
 """Push is taken to end sooner once most stripes have reached the end of the file: all then wait for
@@ -150,7 +154,7 @@ class SwarmState:
     @property
     def is_slow(self) -> bool:
         """Whether pushed chunks follow each other so slowly that queues only delay them."""
-        return self.hop.gap_s > SLOW_GAP_S
+        return self.hop.link_gap_s > SLOW_GAP_S and len(self.neighbours) >= SLOW_NEIGHBOURS_MIN
 
     @property
     def pushes_max(self) -> int:
@@ -302,7 +306,7 @@ class SwarmState:
     @property
     def is_brief(self) -> bool:
         """Whether the transfer is over in a moment."""
-        return len(self.lengths) <= FEW_CHUNKS and not self.is_slow
+        return len(self.lengths) <= FEW_CHUNKS and self.hop.gap_s <= SLOW_GAP_S
 
     def set_unreliable(self, neighbours: Iterable[Neighbour], unreliable: bool) -> None:
         """Whether what these say they have keeps this node from asking others."""
@@ -441,7 +445,7 @@ class SwarmState:
         renewed as long as its cause lasts: credit would else wait for a machine that is frozen."""
         self.uplink.measure(now, self.sent_bytes)
         slow_pace = SLOW_SHARES * self.uplink.share_pace or math.inf
-        slow_pace = max(slow_pace, SLOW_HOPS * self.hop.seconds / max(1.0, self.average_bytes))
+        slow_pace = max(slow_pace, SLOW_HOPS * self._send_least_s / max(1.0, self.average_bytes))
         suspects = [
             neighbour
             for neighbour in self._receivers.values()
@@ -460,6 +464,13 @@ class SwarmState:
                     self.push_count -= neighbour.slot is Slot.PUSHING
                     neighbour.slot = Slot.DETACHED
 
+    @property
+    def _send_least_s(self) -> float:
+        """The time that any send may take. In a slow swarm that is the hop of a narrow tree. With
+        more, slow receivers would set the pace for all."""
+        hop = self.hop
+        return max(hop.late_s, STRIPES_MIN * hop.link_gap_s if self.is_slow else 0.0)
+
     def _is_send_late(self, receiver: Neighbour, now: float) -> bool:
         if not receiver.sending:
             return False
@@ -469,7 +480,7 @@ class SwarmState:
     def send_timeout_s(self, length_bytes: int) -> float:
         """The time after which the receiver of a chunk is slow."""
         pace, at_once = self.send_pace, max(1, self.slots.pushing)
-        timeout_s = SEND.seconds(max(pace.seconds(length_bytes, at_once), self.hop.seconds))
+        timeout_s = SEND.seconds(max(pace.seconds(length_bytes, at_once), self._send_least_s))
         return timeout_s if pace.known else max(timeout_s, UNTIMED_S * at_once)
 
 

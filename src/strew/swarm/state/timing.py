@@ -89,6 +89,10 @@ machine is gone, or that a download gets nothing."""
 GAP_MAX_S = 0.05
 """A gap between two pushes counts with at most this time, or `SILENT_HOPS`: a pause is no rate."""
 
+BEST_RATIO, BEST_GROWTH = 1.25, 1.02
+"""The gap counts with at most this multiple of its lowest value, which grows by the second factor
+with each push. Otherwise slow machines would lengthen the time that excuses them."""
+
 LATE_MAX_S, LATE_HALVES_S = 1.0, 5.0
 """A process that was late allows its peers the same, up to the first time. That halves in the
 second (local health, as in Dadgar, Phillips and Currey, "Lifeguard", DSN 2018)."""
@@ -141,12 +145,14 @@ class HopTime:
 
     __slots__ = (
         "_began_s",
+        "_best_gap_s",
         "_gaps",
-        "_late_s",
         "_looked_s",
         "_round_s",
         "_stripes",
         "gap_s",
+        "late_s",
+        "link_gap_s",
         "pushed_s",
         "seconds",
     )
@@ -154,12 +160,15 @@ class HopTime:
     def __init__(self) -> None:
         self.seconds = 0.0
         self.gap_s = 0.0
+        self.link_gap_s = 0.0
+        """The part of that gap which the link explains."""
+        self._best_gap_s = math.inf
         self.pushed_s = 0.0
         """The time of the last push; before the first, that of the plan."""
         self._began_s: float | None = None
         self._gaps = 0
         self._stripes = 1
-        self._round_s = self._late_s = self._looked_s = 0.0
+        self._round_s = self.late_s = self._looked_s = 0.0
 
     def on_plan(self, stripes: int, now: float) -> None:
         """Follow a plan. The wait for its first push is the first gap."""
@@ -178,14 +187,17 @@ class HopTime:
         if self._gaps > remembered:
             gap_s = min(gap_s, max(GAP_MAX_S, SILENT_HOPS * self.seconds))
         self.gap_s += (gap_s - self.gap_s) / min(float(self._gaps), remembered)
-        self._round_s = min(self._stripes * self.gap_s, now - self._began_s)
-        self.seconds = max(self._round_s, self._late_s)
+        if self._gaps >= remembered:
+            self._best_gap_s = min(max(self.gap_s, 1e-4), BEST_GROWTH * self._best_gap_s)
+        self.link_gap_s = min(self.gap_s, BEST_RATIO * self._best_gap_s)
+        self._round_s = min(self._stripes * self.link_gap_s, now - self._began_s)
+        self.seconds = max(self._round_s, self.late_s)
 
     def on_tick(self, late_s: float, now: float) -> None:
         """Note by how much this process has missed a timer."""
-        faded_s = self._late_s * math.exp2(min(0.0, self._looked_s - now) / LATE_HALVES_S)
-        self._late_s, self._looked_s = max(faded_s, min(late_s, LATE_MAX_S)), now
-        self.seconds = max(self._round_s, self._late_s)
+        faded_s = self.late_s * math.exp2(min(0.0, self._looked_s - now) / LATE_HALVES_S)
+        self.late_s, self._looked_s = max(faded_s, min(late_s, LATE_MAX_S)), now
+        self.seconds = max(self._round_s, self.late_s)
 
     @property
     def known(self) -> bool:
