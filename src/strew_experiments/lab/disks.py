@@ -12,7 +12,9 @@ from pathlib import Path
 
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
-from strew_experiments.lab.memory import usable_bytes
+
+MEMORY_RATIO = 0.6
+"""Share of the available memory that copies may fill. The rest is for processes and sockets."""
 
 MACHINE_BYTES = 32 << 20
 """What a machine writes besides its copy: the store's index, logs, a contender's files."""
@@ -20,6 +22,8 @@ MACHINE_BYTES = 32 << 20
 SOURCE_SPARE_BYTES = 16 << 30
 """Free space for nodes that read from a source, since they leave a part of their disk unused. It
 takes no memory."""
+
+_MEMORY = Path("/proc/meminfo")
 
 
 def copies_bytes(config: LabConfig) -> int:
@@ -29,7 +33,10 @@ def copies_bytes(config: LabConfig) -> int:
 
 def fits_in_memory(config: LabConfig) -> bool:
     """Whether the copies of a run fit in memory."""
-    return copies_bytes(config) <= usable_bytes()
+    for line in _MEMORY.read_text().splitlines():
+        if line.startswith("MemAvailable:"):
+            return copies_bytes(config) <= MEMORY_RATIO * int(line.split()[1]) * 1024
+    return False
 
 
 @contextmanager

@@ -77,10 +77,9 @@ class EnteredBytes:
     def update(self) -> None:
         """Count what has come since the last call."""
         for link, (artifact, _) in list(self._counted.items()):
-            leaves_site = link.is_far or link.is_stretched
-            if leaves_site:
+            if link.is_far:
                 self._counted[link] = (artifact, self._count(link, link.received_bytes))
-            if link.closed or not leaves_site:
+            if link.closed or not link.is_far:
                 del self._counted[link]
 
     def _count(self, link: PeerLink, until_bytes: int) -> int:
