@@ -25,7 +25,6 @@ class Source:
         self.files = dict(files)
         self.rate = rate
         self.sent_bytes = 0
-        self.last_s = 0.0
         self.requests: list[tuple[str, str, dict[str, str]]] = []
         self.pauses: dict[int, threading.Event] = {}
         self.headers: dict[str, str] = {}
@@ -180,6 +179,10 @@ class Source:
         request.send_header("Content-Length", "0")
         request.end_headers()
 
+    def _count(self, size_bytes: int) -> None:
+        with self._lock:
+            self.sent_bytes += size_bytes
+
     def _send(self, request: BaseHTTPRequestHandler, content: bytes, first: int, end: int) -> None:
         began_s, rate = time.monotonic(), self.rate
         at = first
@@ -194,13 +197,12 @@ class Source:
                 return
             if at in self.pauses:
                 self.pauses[at].wait()
+            self._count(upto - at)  # first, because a test may look as soon as it has the bytes
             try:
                 request.wfile.write(content[at:upto])
             except OSError:
+                self._count(at - upto)
                 return
-            with self._lock:
-                self.sent_bytes += upto - at
-                self.last_s = time.monotonic()
             at = upto
             if rate:
                 time.sleep(max(0.0, began_s + (at - first) / rate - time.monotonic()))

@@ -289,7 +289,7 @@ async def test_kept_bytes_that_differed_are_not_joined_with_their_replacement(
     source.refusing = refusing(500)
     assert (await node.push(source.url("/w.bin"))).stage == "failed"
     source.files["/w.bin"], source.sent_bytes = OTHER, 0
-    source.refusing = lambda *_: 500 * (source.sent_bytes > 1_000_000)
+    source.refusing = lambda _, first: 500 * (first > 1_000_000 and source.sent_bytes > 0)
     assert (await node.push(source.url("/w.bin"))).stage == "failed"
     assert 0 < recorded_bytes(node.store.folder) <= source.sent_bytes
 
@@ -363,9 +363,16 @@ async def test_a_file_begins_again_if_it_must(
 async def test_bytes_of_no_use_are_deleted(
     node: Node, source: Source, why: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    def refuse_near_the_end(path: str, first: int) -> int:
+        """The last ranges may be requested before the earlier ones are sent."""
+        if max(first, source.sent_bytes) <= 0.8 * SIZE_BYTES:
+            return 0
+        source.refusing = refusing(status, offset=0)
+        return status
+
     source.has_etag, status = why == "gone", 404 if why == "gone" else 500
     source.cuts = [] if why == "gone" else [CUT_BYTES]
-    source.refusing = lambda *asked: status if source.sent_bytes > 0.8 * SIZE_BYTES else 0
+    source.refusing = refuse_near_the_end
     assert (await node.push(source.url("/w.bin"))).stage == "failed"
     await node.until_clean()
     assert ("begins at the first byte" in capsys.readouterr().out) == (why == "no validator")
