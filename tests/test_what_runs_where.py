@@ -64,6 +64,23 @@ def test_a_machine_that_is_away_stays_in_the_count_until_it_is_forgotten(fleet: 
     assert status(fleet)[1].startswith("app 100% 1 1 of 1 - - ")
 
 
+def test_a_version_without_a_tag_is_not_called_current_in_metrics(fleet: Fleet) -> None:
+    fleet.node("first", *SIDE_BY_SIDE)
+    fleet.knows("first")
+    assert (push(fleet, "app:1", "old"), push(fleet, "app:1", "new")) == (0, 0)
+    assert wait_for(fleet, "rollback", "app")[0] == 0
+    nodes = [fleet.node("flat"), fleet.node("releases", *SIDE_BY_SIDE)]
+
+    def versions() -> list[tuple[str, ...]]:
+        return [
+            v for node in nodes for v in samples(node.api, "strew_active_version_info", "version")
+        ]
+
+    until(lambda: versions() == [("",)] * 2, "the version without a tag")
+    assert push(fleet, "app:2", "old") == 0
+    until(lambda: versions() == [("2",)] * 2, "its new tag")
+
+
 def test_a_node_without_a_tracker_remembers_what_a_member_answered_last(fleet: Fleet) -> None:
     asked, other = (fleet.node(name, *SIDE_BY_SIDE) for name in ("asked", "other"))
     fleet.knows("asked", "other")

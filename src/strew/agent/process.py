@@ -545,6 +545,7 @@ class Process:
             self.tell(DeploymentChanged(hooks.deployment))
         versions.pods = self._pods = OwnPods(versions, hooks.report_volumes)
         self.metrics.pods = lambda: self._pods.counts
+        self.metrics.names_of = lambda artifact: self.names.index().of_artifact(artifact)
         places: Places = FlatPlaces(into)
         activator = None
         if settings.layout == "releases":

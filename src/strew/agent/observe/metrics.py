@@ -37,6 +37,7 @@ from strew.net.limits import Buckets
 from strew.net.port import Port
 from strew.net.sealing import DatagramFault
 from strew.protocol.messages import Ban, Banned
+from strew.protocol.publication import Publication
 from strew.protocol.releases import Pods, Release
 from strew.security.trust.policy import RefusalKind
 from strew.settings.settings import Settings
@@ -139,7 +140,8 @@ class AgentMetrics:
         self.lagged = lag.observe
         self.installed: Callable[[], Iterable[Release]] = tuple
         """Gives the version in each place of a node that follows names."""
-        registry.register(ActiveVersions(lambda: self.installed()))
+        self.names_of: Callable[[ArtifactId], Iterable[Publication]] = lambda _: ()
+        registry.register(ActiveVersions(lambda: self.installed(), lambda one: self.names_of(one)))
         self.pods: Callable[[], Sequence[Pods]] = tuple
         """Gives the pods of a node's machine, by version."""
         registry.register(MountedVersions(lambda: self.pods()))

@@ -20,8 +20,9 @@ from strew.api.formats.volumes import pods_of
 from strew.api.handlers.fleet import may_read_all_tags
 from strew.api.server.gate import limit_of_caller
 from strew.api.server.turns import Turns
+from strew.content.digest import ArtifactId
 from strew.protocol.publication import Publication
-from strew.protocol.releases import VOLUMES_MAX, Pods, Release
+from strew.protocol.releases import VOLUMES_MAX, Pods, Release, is_pointer, version_in
 from strew.telemetry.steps import Steps
 
 NAMES_MAX: Final = 256
@@ -42,10 +43,16 @@ CHEAP_S: Final = 0.1
 
 
 class ActiveVersions(Collector):
-    """The versions that are in place on this machine; `releases` gives one for each place."""
+    """The versions that are in place on this machine; `releases` gives one for each place, and
+    `names_of` the names of an artifact."""
 
-    def __init__(self, releases: Callable[[], Iterable[Release]]) -> None:
+    def __init__(
+        self,
+        releases: Callable[[], Iterable[Release]],
+        names_of: Callable[[ArtifactId], Iterable[Publication]],
+    ) -> None:
         self._releases = releases
+        self._names_of = names_of
 
     def collect(self) -> Iterator[Metric]:
         """The newest version of each NAME, for the NAMEs that changed last."""
@@ -57,8 +64,15 @@ class ActiveVersions(Collector):
         newest = {release.name: release for release in sorted(self._releases(), key=_version)}
         for release in heapq.nlargest(NAMES_MAX, newest.values(), key=_version):
             if may_read_all_tags(release.name):
-                active.add_metric([release.name, release.tag, release.artifact], 1)
+                active.add_metric([release.name, self._tag_of(release), release.artifact], 1)
         yield active
+
+    def _tag_of(self, release: Release) -> str:
+        """A pointer is no version. What was installed by one has its oldest tag, or none."""
+        if not is_pointer(f"{release.name}:{release.tag}"):
+            return release.tag
+        version = version_in(release.name, self._names_of(release.artifact))
+        return version.reference.rpartition(":")[2] if version is not None else ""
 
 
 class MountedVersions(Collector):
