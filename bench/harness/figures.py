@@ -110,11 +110,6 @@ def _memory_bytes() -> int:
     return _meminfo("MemTotal")
 
 
-def available_bytes() -> int:
-    """Memory that is available without swapping."""
-    return _meminfo("MemAvailable")
-
-
 def _meminfo(key: str) -> int:
     for line in Path("/proc/meminfo").read_text().splitlines():
         if line.startswith(f"{key}:"):

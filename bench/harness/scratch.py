@@ -1,7 +1,7 @@
 """What cases share: options, a temporary folder, files of random bytes, warm memory."""
 
+import mmap
 import os
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,8 +11,8 @@ from tempfile import TemporaryDirectory
 
 from blake3 import blake3
 
-from bench.harness.ballast import SPACING_BYTES
-from bench.harness.figures import GIB, available_bytes
+from bench.harness.figures import GIB
+from strew_experiments.lab.memory import warmed
 
 BLOCK_BYTES = 4 << 20
 WARM_FACTOR = 2
@@ -20,9 +20,6 @@ WARM_FACTOR = 2
 
 WARM_BYTES_MAX = 12 << 30
 """Warming this much takes 40 s."""
-
-WARM_SHARE_MAX = 0.6
-"""Share of the available memory; the cases' processes need the rest."""
 
 
 @dataclass(slots=True)
@@ -37,7 +34,7 @@ class Bench:
     against: tuple[Path, ...] = ()
     """Interpreters with other builds of strew."""
     _warm_bytes: int = field(default=0, init=False)
-    _ballast: list[subprocess.Popen[bytes]] = field(default_factory=list, init=False)
+    _ballast: list[mmap.mmap] = field(default_factory=list, init=False)
 
     def say(self, text: str) -> None:
         """Print progress."""
@@ -57,28 +54,18 @@ class Bench:
             yield Path(name)
 
     def warm(self, size_bytes: int) -> None:
-        """Keep this much memory warm until the end of the run; see bench.harness.ballast."""
+        """Keep this much memory warm until the end of the run."""
         size_bytes = min(size_bytes, WARM_BYTES_MAX) - self._warm_bytes
-        size_bytes = min(size_bytes, int(WARM_SHARE_MAX * available_bytes()))
-        size_bytes -= size_bytes % SPACING_BYTES
         if size_bytes <= 0:
             return
         self.say(f"warming {size_bytes / GIB:.1f} GiB of memory")
-        self._warm_bytes += size_bytes
-        child = subprocess.Popen(
-            [sys.executable, str(Path(__file__).with_name("ballast.py")), str(size_bytes)],
-            stdin=subprocess.PIPE,  # closed by the kernel when this process ends
-            stdout=subprocess.PIPE,
-            start_new_session=True,
-        )
-        self._ballast.append(child)
-        assert child.stdout is not None
-        child.stdout.readline()
+        self._ballast.append(warmed(size_bytes))
+        self._warm_bytes += len(self._ballast[-1])
 
     def close(self) -> None:
         """Release the memory."""
-        for child in self._ballast:
-            child.communicate()
+        for memory in self._ballast:
+            memory.close()
         self._ballast.clear()
 
 

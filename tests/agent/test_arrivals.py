@@ -68,7 +68,7 @@ class Link:
         self.peer = peer
         self.data_loop = data_loop
         self.closed = False
-        self.is_far = False
+        self.is_far = self.is_stretched = False
 
 
 class Parts:

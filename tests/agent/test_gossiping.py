@@ -320,7 +320,7 @@ async def test_only_exchanges_with_other_members_without_datagrams_cause_a_warni
     clients = Mock()
     clients.at.return_value.exchange = AsyncMock(return_value=encode(response))
     driver = Mock(now=itertools.count().__next__, spawn=asyncio.create_task)
-    driver.node.me = me.id
+    driver.node.me, driver.node.gossip = me.id, None
     carrier = Gossiping(driver, KEY, clients, Mock(), (), dht_open=False)
     seal = Seal(KEY)
     for _ in range(3):

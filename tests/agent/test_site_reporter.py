@@ -18,6 +18,7 @@ ONE, OTHER = artifact_id("one"), artifact_id("other")
 class Link:
     received_bytes: int = 0
     is_far: bool = True
+    is_stretched: bool = False
     closed: bool = False
     zone: str = ""
 
@@ -42,7 +43,7 @@ def test_the_bytes_of_a_far_link_count_for_the_artifact_of_its_last_chunk() -> N
 def test_a_node_announces_early_only_what_changes_the_map() -> None:
     sites, links = Sites(""), {}
     driver: Any = SimpleNamespace(node=SimpleNamespace(me=peer_id(0), zone="", sites=sites))
-    sampler: Any = SimpleNamespace(entered_bytes={ONE: 7}.get)
+    sampler: Any = SimpleNamespace(crossed_bytes={ONE: (7, 3)}.get)
     reporter = SiteReporter(driver, links, sampler, 5000)
 
     def link(number: int, rtt_s: float) -> bool:
@@ -62,3 +63,4 @@ def test_a_node_announces_early_only_what_changes_the_map() -> None:
     assert sent.site_links is not None
     assert sent.site_links.rate_bytes_per_s == 5000
     assert (sent.site_links.near, sent.holdings[0].entered_bytes) == ((peer_id(7), peer_id(8)), 7)
+    assert sent.holdings[0].exited_bytes == 3

@@ -14,7 +14,7 @@ PROTOCOL = (DOCS / "protocol.md").read_text()
 
 
 def test_every_control_message_has_its_number_and_its_fields() -> None:
-    rows = re.findall(r"^\| (0x[12]\w) \| (\w+) \| ([^|]*)\|", PROTOCOL, re.MULTILINE)
+    rows = re.findall(r"^\| (0x[1-3]\w) \| (\w+) \| ([^|]*)\|", PROTOCOL, re.MULTILINE)
     documented = {
         int(number, 16): (name, re.findall(r"(\w+) (?:str|int|bin|bool|float|map|\[)", fields))
         for number, name, fields in rows

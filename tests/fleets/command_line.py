@@ -28,6 +28,11 @@ VARIABLES = {
 malloc takes huge pages and keeps what is freed, which saves page faults."""
 
 
+def restart_with_variables() -> None:
+    if os.environ.get("PYTHONHASHSEED") != "0":
+        os.execve(sys.executable, sys.orig_argv, os.environ | VARIABLES)
+
+
 def _seeds(text: str) -> list[int]:
     ranges = [[int(number) for number in part.split("-")] for part in text.split(",")]
     return [seed for ends in ranges for seed in range(ends[0], ends[-1] + 1)]
@@ -99,8 +104,7 @@ def main(
     often CI's seeds must judge each promise (`Fleet.judged`). `draw`, `run_class` and `story` are
     sent to other processes, so they must be defined in a module.
     """
-    if os.environ.get("PYTHONHASHSEED") != "0":
-        os.execve(sys.executable, sys.orig_argv, os.environ | VARIABLES)
+    restart_with_variables()
     given = _parse(module, parents)
     failed, virtual_s, processor_s, judgements = 0, 0.0, 0.0, Counter[str]()
     try_seed = partial(_try_seed, given, draw, story, run_class, module)

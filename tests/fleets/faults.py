@@ -85,6 +85,24 @@ class Faults:
             time.sleep(for_s)
             service.send_signal(signal.SIGCONT)
 
+    def busy(self, machines: list[str], stall_s: float, for_s: float) -> None:
+        """Other programs take the processors: about four times a second each service waits, for
+        `stall_s` on average. This is no disturbance, so it excuses nothing."""
+        end_s = self._fleet.now + for_s
+
+        def stall(host: Host) -> None:
+            while self._fleet.now < end_s:
+                time.sleep(self._rng.uniform(0.1, 0.4))
+                (service := host.service).send_signal(signal.SIGSTOP)
+                time.sleep(self._rng.expovariate(1 / stall_s))
+                service.send_signal(signal.SIGCONT)
+
+        threads = [threading.Thread(target=stall, args=(self._fleet.hosts[m],)) for m in machines]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+
     def partition(self, machines: list[str], one_way: bool, for_s: float) -> None:
         network, hosts = self._world.network, self._fleet.hosts
         apart = [hosts[name].machine for name in machines]

@@ -126,7 +126,8 @@ class Fleet:
             self.add(name, f"10.1.0.{number}", near, "serve")
         for number, name in enumerate(shape.node_names, 1):
             is_far = number > shape.nodes - shape.far_nodes
-            self.add(name, f"10.{1 + is_far}.1.{number}", far if is_far else near, "node")
+            address = f"10.{1 + is_far}.{1 + 2 * (number // 256)}.{number % 256}"
+            self.add(name, address, far if is_far else near, "node")
         self.add(LAPTOP, "10.1.0.100", near, "")
         for host in self.servers:
             self._configure(host)
@@ -212,7 +213,7 @@ class Fleet:
         """Start all services, and wait until they have met."""
         for host in self.servers:
             self.start_service(host)
-            time.sleep(0.2)
+            time.sleep(min(0.2, 5.0 / len(self.hosts)))
         time.sleep(2.0)
         if self.shape.is_strict or self.shape.will_lock:
             self.hosts[LAPTOP].env["STREW_TOKEN"] = self._new_token("publish")

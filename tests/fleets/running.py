@@ -19,6 +19,7 @@ from functools import cache
 from pathlib import Path
 from signal import signal as handle_real_signal  # the world replaces these two
 from time import process_time
+from typing import Any
 
 from strew.client.loading import without_collection
 from tests.arguments import derive_arguments_once
@@ -53,6 +54,7 @@ class Outcome:
     processor_s: float = 0.0
     judgements: Counter[str] = field(default_factory=Counter)
     log: list[str] = field(default_factory=list, repr=False)
+    findings: Any = None
 
 
 class Run:
@@ -61,6 +63,9 @@ class Run:
 
     FOLDER = "strew-fleet"
     """Runs with the same seed and the same name here wait for each other."""
+
+    findings: Any = None
+    """What a story has measured, for its `Outcome`."""
 
     def __init__(self, world: World, plan: Plan, log: Callable[[str], None]) -> None:
         fleet = self.fleet = Fleet(world, plan.shape, log)
@@ -175,6 +180,7 @@ def _run_here(plan: Plan, story: Story, run_class: type[Run], folder: Path, end:
             outcome.judgements = run.fleet.judgements
             logging.getLogger().handlers[:] = [_Standard(run.fleet)]
             run.watch(story)
+            outcome.findings = run.findings
             for violation in run.fleet.violations[:1]:
                 outcome.promise, outcome.violation = violation.promise, str(violation)
         except BaseException:

@@ -1,5 +1,6 @@
 """Further steps and settings that a share of the general seeds get: pods, full disks, large files
-and interruptions. Each trait has a generator of its own, so the usual steps of a seed stay."""
+and interruptions. Each trait has a generator of its own, so the usual steps of a seed stay. A few
+seeds are a crowd instead."""
 
 import random
 from collections.abc import Callable
@@ -12,9 +13,12 @@ from tests.fleets.records import RECOVERS_S
 KEEP_FREE_BYTES = 3_000_000
 LARGE_BYTES = 250_000
 FILLS_S = (9, 20)
+CROWD_EVERY = 79
 
 
 def draw_plan_with_traits(seed: int) -> Plan:
+    if seed % CROWD_EVERY == 0:
+        return _draw_crowd(seed)
     plan = draw_plan(seed)
     shape, steps = plan.shape, list(plan.steps.values())
 
@@ -29,6 +33,25 @@ def draw_plan_with_traits(seed: int) -> Plan:
         steps[-1] = replace(steps[-1], after_s=RECOVERS_S + max(FILLS_S) + 1.0)
     if random.Random(f"{seed} large").random() < 0.3:
         shape = replace(shape, large_bytes=LARGE_BYTES)
+    return Plan(seed, shape, dict(enumerate(steps)))
+
+
+def _draw_crowd(seed: int) -> Plan:
+    """More machines than a star has, on slow links, and many of them busy. One fails during the
+    push. Such a fleet costs as much as several others, so its history is short."""
+    rng = random.Random(f"{seed} crowd")
+    shape = Shape(nodes=rng.randint(25, 28), link_bytes_per_s=rng.choice((125e3, 250e3)))
+    shape.settings.update({name: {} for name in (*shape.tracker_names, *shape.node_names)})
+    size_bytes = rng.randint(1_500_000, 2_500_000)
+    content = Content(f"file of {size_bytes} B", {"": rng.randbytes(size_bytes)})
+    failing, *busy = rng.sample(shape.node_names, rng.choice((8, shape.nodes)))
+    stalls = {"machines": busy, "stall_s": rng.choice((0.1, 0.4)), "for_s": 15.0}
+    fault = rng.choice(("restart", "switch_off", "pause"))
+    steps = [
+        Step("busy", stalls, overlaps=True),
+        Step("push", {"version": "app:1", "content": content, "waits": True}, overlaps=True),
+        Step(fault, {"machine": failing, "for_s": rng.choice((2, 8))}, rng.uniform(1, 6)),
+    ]
     return Plan(seed, shape, dict(enumerate(steps)))
 
 

@@ -15,7 +15,7 @@ from functools import cache
 
 import pytest
 
-from strew_experiments.sim.fleet import CHANGED_RATIO, SimConfig
+from strew_experiments.sim.fleet import CHANGED_RATIO, Machine, SimConfig, SimFleet
 from strew_experiments.sim.result import SimResult
 from strew_experiments.sim.run import SWARM, simulate
 from strew_experiments.sim.scenarios import SCENARIOS
@@ -96,6 +96,16 @@ def test_every_working_machine_finishes_in_time(scenario: str, seed: int) -> Non
     assert result.duplicate_ratio < 0.05
     for class_result in result.classes:
         assert class_result.ratio_to_bound > 1.0
+
+
+@pytest.mark.parametrize(("nodes", "rate"), [(8, 6e6), (11, 25e4), (16, 25e4)])
+def test_slow_machines_do_not_set_the_pace_of_the_others(nodes: int, rate: float) -> None:
+    """Half of the machines need ten times as long."""
+    config = replace(SMALL, nodes=nodes, chunks=200, size_bytes=14_000_000, seed=2, limit_s=2000.0)
+    machines = [Machine() if number % 2 else Machine(0.1, 0.1) for number in range(nodes)]
+    fleet = SimFleet(replace(config, rate_bytes_per_s=rate), machines)
+    fleet.spread()
+    assert max(peer.done_s for peer in fleet.peers[1::2]) < 3 * config.size_bytes / rate
 
 
 @pytest.mark.parametrize("seed", [19, 130])

@@ -122,6 +122,18 @@ async def test_machines_that_have_left_are_not_named() -> None:
     assert 2 in ports(await table.ask(9, "follow")), "only its UDP is blocked"
 
 
+async def test_machines_that_have_told_the_tracker_are_named_only_after_their_return() -> None:
+    table = Table()
+    for node in (1, 2):
+        await table.ask(node, "have", held=HELD)
+    await table.ask(3, "follow")
+    for node in (2, 3):
+        table.leases.on_departed(id_of(node))
+    assert set(ports(await table.ask(9, "follow"))) == {1, 9}
+    await table.ask(2, "have")
+    assert set(ports(await table.ask(9, "follow"))) == {1, 2, 9}
+
+
 async def test_a_new_table_does_not_say_how_often_the_source_was_read() -> None:
     table = Table()
     await table.ask(1, "have", held=HELD)

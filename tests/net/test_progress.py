@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from strew.net.progress import (
-    IDLE_BUFFERS_RATIO,
     LATE_S,
     PROGRESS_BYTES_MIN,
     Receiver,
@@ -40,16 +39,8 @@ def slow_ones(*moved_bytes: int, fair: float | None = None, wanted: bool = False
     return [place for place, end in enumerate(ends) if end in found]
 
 
-def test_a_stalled_connection_beside_a_fast_one_is_too_slow() -> None:
-    assert slow_ones(QUICK, 5) == [1]
-
-
-def test_a_slow_connection_with_some_progress_is_not() -> None:
-    assert slow_ones(QUICK, PROGRESS_BYTES_MIN // IDLE_BUFFERS_RATIO) == []
-
-
-def test_if_all_are_slow_the_own_link_may_be_the_cause() -> None:
-    assert slow_ones(5, 5, 5000) == []
+def test_no_connection_is_too_slow_while_buffers_are_free() -> None:
+    assert slow_ones(QUICK, 5, 0) == []
 
 
 def test_without_free_buffers_all_slow_connections_are_found() -> None:
@@ -69,6 +60,7 @@ def test_a_connection_that_this_node_does_not_read_is_not_too_slow(when: str) ->
     progress.too_slow(0.0)
     quick.arrived_bytes = QUICK
     end.is_under_way = when != "now"
+    progress.buffers_wanted = True
     assert progress.too_slow(0.0) == []
 
 
@@ -77,6 +69,7 @@ def test_a_late_check_finds_nothing() -> None:
     progress._seen = {end: -1, quick: -1}
     progress.too_slow(0.0)
     quick.arrived_bytes = QUICK
+    progress.buffers_wanted = True
     assert progress.too_slow(2 * LATE_S) == []
 
 

@@ -1,6 +1,8 @@
 """Sealed frames: their bytes, what a change on the way does, and which form two nodes agree on."""
 
+import itertools
 import random
+from unittest.mock import Mock
 
 import pytest
 from cryptography.hazmat.primitives import hashes
@@ -10,6 +12,7 @@ from msgspec import structs
 
 from strew.net import sealed_slices
 from strew.net.port import Identity
+from strew.net.scratch import PIECE_BYTES
 from strew.net.sealed_slices import Secrets, SliceOpener, SliceSealer
 from strew.protocol.codec import (
     PAYLOAD_IN_TLS,
@@ -28,6 +31,12 @@ from tests.security.certificates.issued import Issuer
 SECRET = Secrets.of(b"d" * 32, b"l" * 32, dialled=True).sending
 
 
+@pytest.fixture(params=sorted({False, sealed_slices.AT_ONCE}))
+def any_library(request, monkeypatch):
+    """Also as with a version of cryptography that takes no slice in one call."""
+    monkeypatch.setattr(sealed_slices, "AT_ONCE", request.param)
+
+
 def sealed(stream, piece_bytes=1 << 20):
     sealer, out, found = SliceSealer(SECRET), memoryview(bytearray(2 * len(stream) + 99)), b""
     for start in range(0, len(stream), piece_bytes):
@@ -35,7 +44,7 @@ def sealed(stream, piece_bytes=1 << 20):
     return found
 
 
-def test_the_bytes_are_those_that_the_protocol_describes(monkeypatch):
+def test_the_bytes_are_those_that_the_protocol_describes(monkeypatch, any_library):
     monkeypatch.setattr(sealed_slices, "BYTES_PER_KEY", 70)
     frames = [slice_of(n, b"abc") for n in range(3)]
     secret, expected = b"dialler" + b"d" * 32 + b"l" * 32, b""
@@ -46,6 +55,11 @@ def test_the_bytes_are_those_that_the_protocol_describes(monkeypatch):
         for number, record in enumerate(records):
             expected += key.encrypt(number.to_bytes(12), record, None)
     assert sealed(b"".join(frames)) == expected
+    for ways in itertools.product((SliceSealer.seal, SliceSealer.seal_frame), repeat=len(frames)):
+        sealer, out, found = SliceSealer(SECRET), memoryview(bytearray(99)), b""
+        for seal, frame in zip(ways, frames, strict=True):
+            found += out[: seal(sealer, memoryview(frame), out)]
+        assert found == expected
 
 
 def test_each_direction_has_its_own_secret_even_with_equal_nonces():
@@ -54,7 +68,7 @@ def test_each_direction_has_its_own_secret_even_with_equal_nonces():
 
 
 @pytest.mark.parametrize("seed", range(20))
-async def test_slices_arrive_however_both_sides_cut_the_stream(seed, monkeypatch):
+async def test_slices_arrive_however_both_sides_cut_the_stream(seed, monkeypatch, any_library):
     monkeypatch.setattr(sealed_slices, "BYTES_PER_KEY", 500)
     rng = random.Random(seed)
     chunks = [rng.randbytes(rng.choice((1, 15, 16, 48, 700))) for _ in range(12)]
@@ -68,7 +82,7 @@ async def test_slices_arrive_however_both_sides_cut_the_stream(seed, monkeypatch
     assert (reader.sink.broken, reader.sink.lost) == ([99], [])
 
 
-async def test_any_changed_byte_ends_the_connection_before_its_slice_is_used():
+async def test_any_changed_byte_ends_the_connection_before_its_slice_is_used(any_library):
     wire = sealed(slice_of(1, b"payload"))
     for place in range(len(wire)):
         changed = bytearray(wire)
@@ -97,6 +111,20 @@ async def test_a_run_that_a_limit_makes_slow_is_decrypted_in_parts():
     reader.receiver.stop()
     assert len(reader.sink.slices) > 1
     assert b"".join(part for _, _, part in reader.sink.slices) == data
+
+
+async def test_a_chunk_of_one_piece_needs_no_context_at_either_end(
+    tmp_path, monkeypatch, any_library
+):
+    contexts, issuer = Mock(wraps=sealed_slices.Cipher), Issuer(tmp_path)
+    monkeypatch.setattr(sealed_slices, "Cipher", contexts)
+    low, high = [await Station(n, credentials=issuer.named(n)).listen() for n in (LOW, HIGH)]
+    data = random.Random(1).randbytes(PIECE_BYTES)
+    async with tapped(low, high):
+        low.link.send_chunk(header(1, len(data)), lambda: StoredChunk(data))
+        await until(lambda: high.owner.chunks)
+    assert high.owner.chunks == {1: data}
+    assert contexts.call_count == (0 if sealed_slices.AT_ONCE else 2)
 
 
 @pytest.mark.parametrize(

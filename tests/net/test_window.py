@@ -161,6 +161,17 @@ async def test_waiting_for_a_whole_slice_does_not_widen_the_window() -> None:
         assert [two.getsockopt(*option) for option in options] == before
 
 
+async def test_a_narrow_window_does_not_cut_a_chunk_into_several_wake_ups() -> None:
+    one, two = socket_pair(segment_bytes=8000)
+    with one, two:
+        two.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)  # as on a new connection
+        fits_buffers(two)
+        window = Window(two, Buckets.limited(None, None, lambda: 0.0), BufferPool())
+        window.fit()
+        window.expect(100_000)  # the usual `net.core.rmem_max` allows little more
+        assert two.getsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT) == 100_000
+
+
 def fits_buffers(sock: socket.socket) -> None:
     """Leave a socket's buffers to the kernel, where they can be held at all."""
     try:

@@ -733,16 +733,17 @@ def test_a_node_without_peers_announces_at_once() -> None:
 
 
 @pytest.mark.parametrize(
-    ("neighbours", "has_plan", "pushes", "asks"),
+    ("neighbours", "has_plan", "pushes", "others_have", "asks"),
     [
-        (24, True, True, False),
-        (PLANNED_NEIGHBOURS - 1, True, True, True),
-        (24, False, True, True),
-        (24, True, False, True),
+        (24, True, True, CHUNKS - 1, False),
+        (PLANNED_NEIGHBOURS - 1, True, True, 0, True),
+        (24, False, True, CHUNKS - 1, True),
+        (24, True, False, CHUNKS - 1, True),
+        (24, True, False, 1, False),
     ],
 )
 def test_a_node_that_many_peers_push_to_asks_for_no_more(
-    neighbours, has_plan, pushes, asks
+    neighbours, has_plan, pushes, others_have, asks
 ) -> None:
     play, sent = Play(), []
     play.handed()
@@ -755,6 +756,7 @@ def test_a_node_that_many_peers_push_to_asks_for_no_more(
     if has_plan:
         members = [PlanMember(ME, "10.0.0.5", 7301)]
         play.do(MessageReceived(names[0], Plan(KEY, 1, names[0], 8, [members], 0, 0)))
+    play.do(MessageReceived(names[-1], Have(KEY, list(range(others_have)))))
     for index in range(22):
         if pushes:
             play.do(ChunkArriving(names[0], KEY, index, Role.COPIED))

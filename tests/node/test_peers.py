@@ -206,3 +206,14 @@ def test_addresses_and_bans_are_bounded() -> None:
     for number in range(3 * BANS_MAX):
         known.banned.begin(PeerId(f"{number}"), Ban.STALLED, "", 61.0 * number, USUAL)
     assert len(known.banned) <= BANS_MAX
+
+
+def test_a_peer_that_ends_each_link_at_once_is_dialled_ever_more_rarely() -> None:
+    known, peer, address, dials = PeerBook(), PeerId("a"), ("10.0.0.1", 7301), 0
+    for now in range(60):
+        known.learn(1, address, peer, "", "gossip", now, now)
+        if known.due(1, now):
+            dials += 1
+            known.reached(address, peer)
+            known.lost(peer, now)
+    assert 5 <= dials <= 8

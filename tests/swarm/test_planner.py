@@ -16,6 +16,7 @@ from strew.swarm.layout import (
     HUGE_FANOUT,
     HUGE_MIN,
     STAR_MAX,
+    STRIPES_MIN,
     stripes_of,
 )
 from strew.swarm.push.planner import (
@@ -28,6 +29,7 @@ from strew.swarm.push.planner import (
     PlanMembers,
     Suspects,
 )
+from strew.swarm.push.routes import Route, is_valid
 from strew.swarm.push.targets import ABSENT_S
 from strew.swarm.state.neighbour import DOUBLINGS_MAX
 from tests.swarm.board import member
@@ -337,3 +339,33 @@ def test_few_suspects_are_dialled_at_once() -> None:
     assert dialled == [True] * SUSPECTS_MAX + [False] * 3
     suspects.take_gone(connected(), 10.0 + ABSENT_S)
     assert suspects.add(A, 20.0)
+
+
+def members_of_file(count: int, chunk_count: int) -> PlanMembers:
+    members = PlanMembers(PeerId("origin"), chunk_count=chunk_count)
+    for number in range(count):
+        members.add(PlanMember(f"m{number}", "10.0.0.1", 7301), "")
+    return members
+
+
+@pytest.mark.parametrize("count", [12, 13, 19, 24, 25, 42, 128])
+def test_narrow_trees_bring_each_chunk_to_each_machine_once(count: int) -> None:
+    plan, lengths = members_of_file(count, 50).make(1), (1,) * 50
+    origin = Route(plan, lengths)
+    copies = origin.copies_for({member.id for member in plan.groups[0] if member.id})
+    assert origin.stripes == STRIPES_MIN
+    assert all(is_valid(copy, peer) for peer, copy in copies.items())
+    routes = {peer: Route(copy, lengths) for peer, copy in copies.items()}
+    for index in range(50):
+        hops = [(origin.entry(origin.stripe_of[index]), True)]
+        for peer, passes_on in hops:
+            hops += routes[peer].receivers(index, bool) if passes_on else []
+        assert sorted(peer for peer, _ in hops) == sorted(copies)
+
+
+@pytest.mark.parametrize(
+    ("count", "chunk_count", "is_early"),
+    [(8, 50, True), (24, 1, True), (24, 999, True), (24, 50, False)],
+)
+def test_a_star_stays_where_narrow_trees_gain_little(count, chunk_count, is_early) -> None:
+    assert len(members_of_file(count, chunk_count).make(1, is_early=is_early).groups[0]) == count

@@ -454,10 +454,10 @@ def test_what_a_late_sender_has_is_requested_from_the_origin_at_once() -> None:
     assert board.neighbour("a").unreliable, "so not only the late chunk is requested there"
 
 
-def test_a_neighbour_is_banned_after_three_stalls() -> None:
+def test_a_neighbour_is_shunned_after_three_stalls() -> None:
     board, _ = stalled_board()
     board.wait(30.0)
-    assert board.drops[0] == ("a", Ban.STALLED)
+    assert (board.drops, board.swarm.shunned_count) == ([], 1)
     assert board.neighbour("a").stalls >= STALLS_MAX
 
 
@@ -471,17 +471,17 @@ def test_a_stalled_neighbour_is_kept_if_nobody_else_has_the_chunk() -> None:
     assert board.neighbour("a").stalls >= STALLS_MAX
 
 
-def test_no_peer_is_banned_if_all_stall() -> None:
+def test_no_peer_is_shunned_if_all_stall() -> None:
     board = Board(credit=2)
     for name in "abc":
         board.joins(name, ALL)
     for sender, chunk in requests_in(board.offers("a") + board.offers("b")):
         board.begins(sender, chunk)
     board.wait(60.0)
-    assert board.drops == []
+    assert board.swarm.shunned_count == 0
 
 
-def test_a_neighbour_that_stalls_while_others_send_is_banned() -> None:
+def test_a_neighbour_that_stalls_while_others_send_is_shunned() -> None:
     board = Board(credit=4)
     for name in "abc":
         board.joins(name, ALL)
@@ -494,7 +494,7 @@ def test_a_neighbour_that_stalls_while_others_send_is_banned() -> None:
         board.wait(3.0)
         [(_, chunk)] = requests_in(board.offers("c"))[:1] or [("c", 0)]
         board.brings("c", chunk)
-    assert {name for name, _ in board.drops} >= {"a", "b"}
+    assert min(board.neighbour(name).stalls for name in "ab") >= STALLS_MAX
 
 
 def test_no_stall_counts_before_the_pace_is_known() -> None:
@@ -561,14 +561,16 @@ def test_an_unanswered_request_is_repeated_elsewhere() -> None:
     assert requests_in(lines) == [("b", 1)]
 
 
-def test_a_neighbour_that_offers_and_never_sends_is_banned() -> None:
+def test_a_neighbour_that_offers_and_never_sends_is_asked_only_as_a_last_resort() -> None:
     board = Board()
     board.joins("a", ALL)
     board.joins("b", ALL)
     for _ in range(STALLS_MAX):
         assert len(requests_in(board.offers("a"))) == 1
         board.wait(REQUEST.spare_s + 0.2)
-    assert board.drops == [("a", Ban.STALLED)]
+    assert requests_in(board.offers("a")) == []
+    assert [name for name, _ in requests_in(board.leaves("b"))] == ["a"]
+    assert board.drops == []
 
 
 def test_a_lost_neighbours_chunks_are_requested_elsewhere() -> None:

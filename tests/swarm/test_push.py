@@ -96,6 +96,7 @@ def test_a_receiver_with_a_full_connection_is_skipped_and_served_later() -> None
             board.now += 0.01
             board.sent(neighbour, chunk)
             board.has(neighbour, chunk)
+        board.wait(0.05)  # a process that misses its timers is more patient
     lines = board.brings("o", 5, Role.OWNED)
     stuck = lines[0][0]
     assert lines[0].endswith("<< 5 copied")
@@ -288,8 +289,21 @@ def test_only_inner_nodes_are_told_to_pass_a_chunk_on() -> None:
     assert {name for name, role in roles.items() if role == "owned"} == {"8", "16", "24", "32"}
 
 
+def test_a_requested_chunk_is_not_passed_on_after_push_has_ended() -> None:
+    assert pushed(entry().brings("9", 8)) == []
+
+
+def test_a_target_whose_link_comes_late_gets_what_it_has_missed() -> None:
+    [(late, _), *_] = sent_to(inner().brings("0", 8, Role.OWNED))
+    board = inner()
+    board.leaves(late)
+    board.brings("0", 8, Role.OWNED)
+    assert sent_to(board.joins(late)) == [(late, 8)]
+
+
 def test_a_requested_chunk_returns_no_credit() -> None:
     board = entry()
+    board.brings("1", 1, Role.COPIED)
     lines = board.brings("9", 8)
     for name, chunk in sent_to(lines):
         lines += board.sent(name, chunk)
@@ -299,6 +313,7 @@ def test_a_requested_chunk_returns_no_credit() -> None:
 
 def test_a_given_chunk_of_its_own_stripe_that_is_here_was_passed_on_already() -> None:
     board = entry()
+    board.brings("1", 1, Role.COPIED)
     down = sent_to(board.brings("9", 8))
     assert len(down) == 7
     for name, chunk in down:

@@ -174,6 +174,7 @@ def test_a_run_reaches_the_machines_that_its_chunks_would_reach(machines: int) -
 
 def test_among_runs_a_requested_chunk_is_not_passed_on() -> None:
     board = in_tree(40, 0)
+    board.brings("n2", 30, Role.COPIED)
     assert received_by(board, board.brings("n1", 0))
     received_by(board, board.brings("o", 20, Role.OWNED, 3))
     assert not any(received_by(board, board.brings("n1", index)) for index in range(1, 20))

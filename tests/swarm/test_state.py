@@ -13,7 +13,14 @@ from strew.protocol.messages import PeerId, Role
 from strew.swarm.state.neighbour import PUSH_PAUSE_S, RECENT_SENDS, Neighbour
 from strew.swarm.state.slots import Slot, UploadSlots
 from strew.swarm.state.state import PUSHING_ARRIVALS, PUSHING_MAX_S, PUSHING_MIN_S, SwarmState
-from strew.swarm.state.timing import MEASURE_ROUNDS, SEND, SLOW_SHARES, TIMED_MIN, UNTIMED_S
+from strew.swarm.state.timing import (
+    MEASURE_ROUNDS,
+    SEND,
+    SILENT_HOPS,
+    SLOW_SHARES,
+    TIMED_MIN,
+    UNTIMED_S,
+)
 
 CHUNKS = 40
 
@@ -110,6 +117,13 @@ def test_push_lasts_for_some_of_its_usual_gaps() -> None:
     for turn in range(100):
         state.on_push(range(1), 2.0 + 0.5 * turn)
     assert lasts_s(state, 51.5) == pytest.approx(PUSHING_MAX_S)
+
+
+def test_push_that_is_slow_from_its_start_lasts_for_some_hops() -> None:
+    state = new_state()
+    for turn in range(100):
+        state.on_push(range(1), 2.0 + 0.5 * turn)
+    assert lasts_s(state, 51.5) == pytest.approx(SILENT_HOPS * 0.5)
 
 
 def test_over_a_thin_link_push_may_pause_for_longer() -> None:

@@ -59,3 +59,21 @@ def test_machines_that_begin_together_do_not_tell_together() -> None:
     assert max(waits) - min(waits) > SPREAD * pace.wait_s * 0.9
     assert sum(waits) / 100 == pytest.approx(pace.wait_s + TOGETHER_S / 2, rel=0.01)
     assert all((7.1 + wait) % TOGETHER_S == pytest.approx(0.0, abs=1e-6) for wait in waits)
+
+
+@pytest.mark.parametrize(("mbit", "least_s", "most_s"), [(2, 3.0, 6.0), (100, 0.4, 1.0)])
+def test_telemetry_gives_way_to_slow_payload(mbit: int, least_s: float, most_s: float) -> None:
+    interval = TelemetryInterval()
+    interval.update(24, 0.0)
+    for _ in range(50):
+        interval.note_rate(mbit * 1e6 / 8)
+    assert least_s <= interval.next_s(0.0) <= most_s
+    interval.update(0, 0.0)
+    assert interval.wait_s >= least_s, "a node that obeys is not silent"
+
+
+@pytest.mark.parametrize(("late_s", "announce_s"), [(0.0, 0.0), (0.5, 30.0)])
+def test_a_tracker_that_falls_behind_asks_for_fewer_announces(late_s, announce_s) -> None:
+    interval = TelemetryInterval()
+    interval.update(1000, late_s)
+    assert interval.announce_s == announce_s

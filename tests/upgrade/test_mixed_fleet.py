@@ -149,6 +149,23 @@ def test_released_nodes_get_the_right_bytes_of_packed_pushes(fleet: Mixed, tmp_p
             until(partial(has_content, path, content), f"{path} is installed", WITHIN_S)
 
 
+@pytest.mark.long
+def test_a_resting_node_gets_what_is_pushed_to_a_released_one(tmp_path, last):
+    with Members(tmp_path) as members:
+        by = [members.tracker("tracker", "--zone", "centre/all").at]
+        released = members.member("released", "--zone", "centre/all", by=by, wrapped=last)
+        members.member("till", "--zone", "shop/all", by=by, follow="app:*")
+
+        def has_long_lease() -> bool:
+            nodes = members.call("status", "--at", by[0]).final["nodes"]
+            return any(node["lease_s"] > 600 for node in nodes)
+
+        until(has_long_lease, "the till to rest", WITHIN_S)
+        (tmp_path / "app").write_bytes(b"prices")
+        members.publish(tmp_path / "app", "app:1", released)
+        until(partial(has_content, tmp_path / "till/app", b"prices"), "the version", WITHIN_S)
+
+
 def has_content(path: Path, content: bytes) -> bool:
     return path.exists() and path.read_bytes() == content
 

@@ -30,7 +30,7 @@ from prometheus_client import ProcessCollector
 
 import strew
 from strew.cli.main import main
-from strew.net import hosts
+from strew.net import hosts, switches
 from strew.store.system.cores import available_cores
 from tests.virtual import certificates, chance, clocks, loops, sockets, threads
 from tests.virtual.disks import Disks
@@ -172,6 +172,7 @@ class World:
             (gc, "callbacks"): [],  # those of killed processes would slow down all later tests
             (gc, "set_threshold"): lambda *_: None,
             (hosts, "interfaces"): lambda: [hosts.Interface("eth0", own().machine.host)],
+            (switches, "_table"): lambda _: [],
             (os, "getpid"): lambda: own().pid,
             (os, "chdir"): chdir,
             (os, "kill"): send,

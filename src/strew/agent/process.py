@@ -435,15 +435,21 @@ class Process:
             packs=self.packs,
             saves_in=settings.data_folder if self.saved_names is not None else None,
             confinement=self._confinement,
+            listen=settings.listen,
+            finds_peers=self.gossiping is not None,
+            fallbacks=self.fallbacks,
         )
         self.port, self.sampler = self._links.port, self._links.sampler
+        self.port.on_path_check = self._links.check_paths
         self.protection.on_change += (
             self.port.replace_links,
             lambda: self.tell(Nudge(TELL_WITHIN_S)),
         )
         self.link_manifests = self._links.link_manifests
         self._site = SiteReporter(self.driver, self.port.links, self.sampler, rates.site)
-        self._reach = Reach(self.driver, self.port, settings.listen, trackers)
+        self._reach = Reach(
+            self.driver, self.port, self._links.shortcuts, settings.listen, trackers
+        )
         watch = LinkWatch(
             self.identity.zone, self.port.links, pacer, self._reach.tracker, self.fallbacks
         )
@@ -466,6 +472,7 @@ class Process:
             is_tracker=tracker is not None,
             on_published=self.retention.named,
             on_handout=self._reach.on_handout,
+            as_joined=self._reach.as_joined,
             on_date=self.trusting.set_tracker_date,
             readers=self._readers if tracker is None else None,
         )
@@ -727,6 +734,8 @@ class Process:
             **self._state_handlers(gate, fleet),
             **pages,
         }
+        if self.gossiping is not None and tracker is None:
+            handlers |= self.gossiping.waking(handlers)
         if vault is not None:
             handlers |= self._access_handlers(gate, vault)
             handlers |= self._fellow_handlers(vault, handlers)

@@ -329,6 +329,11 @@ class Host:
         node = self._process.node
         return node.gossip.member(peer) if node is not None and node.gossip is not None else None
 
+    def on_departure(self, departed: Callable[[PeerId], None]) -> None:
+        """Have a function called with each node that tells this tracker that it leaves."""
+        if self._process.tracker is not None:
+            self._process.tracker.fleet.on_departed = departed
+
     @property
     def limits_downloads(self) -> bool:
         """Whether this machine or its site has a limit, which reading a source would ignore."""
@@ -354,12 +359,17 @@ class Host:
         if node is None or node.gossip is None:
             return []
         own = age_of(node.gossip.me)
-        return sorted((other for other in node.gossip.members() if age_of(other) < own), key=age_of)
+        members = filter(node.gossip.reaches, node.gossip.members())
+        return sorted((other for other in members if age_of(other) < own), key=age_of)
 
     def trackers(self) -> list[NodeClient]:
         """The clients of all trackers, in the same order on every node."""
         trackers = self._process.trackers
         return [trackers.client(address) for address in sorted(map(str, trackers.addresses))]
+
+    def is_plain_node(self, address: Address) -> bool:
+        """Whether one of `trackers` has turned out to be a node without a tracker."""
+        return str(address) in self._process.trackers.plain_nodes
 
     @property
     def tracker_connections(self) -> int:

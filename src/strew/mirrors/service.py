@@ -176,6 +176,7 @@ class _Running:
             settings, host.count_source_bytes, self._page, partial(find_file, host)
         )
         host.on_fleet_state(self.sources.repositories.forget_shared)
+        host.on_departure(leases.on_departed)
         self.hub = Hub(self.sources.repositories, self.send)
         self.reports = Reports(host, leases)
         self.migration = Migration(host, self.reports.add)

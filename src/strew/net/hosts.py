@@ -90,14 +90,19 @@ def first_host(
 def local_hosts(listen: Address) -> list[str]:
     """The addresses of a process that listens on all interfaces, without those of loopback.
     Internal ones are last."""
-    return [each.host for each in sorted(_listened(listen), key=lambda each: each.is_internal)]
+    return [
+        each.host for each in sorted(listened_interfaces(listen), key=lambda each: each.is_internal)
+    ]
 
 
 def announced_hosts(listen: Address, first: str) -> list[str]:
     """The addresses that other machines may try. `first` is the one towards the fleet."""
     hosts = [listen.host]
     if listen.host in ALL_INTERFACES:
-        hosts = [first, *(each.host for each in _listened(listen) if not each.is_internal)]
+        hosts = [
+            first,
+            *(each.host for each in listened_interfaces(listen) if not each.is_internal),
+        ]
     return list(filter(is_routable, dict.fromkeys(hosts)))
 
 
@@ -114,7 +119,8 @@ def ipv6_hosts() -> list[str]:
     return [each.host for each in interfaces() if ":" in each.host]
 
 
-def _listened(listen: Address) -> list[Interface]:
+def listened_interfaces(listen: Address) -> list[Interface]:
+    """The present addresses in the families of `listen`."""
     return [each for each in interfaces() if listen.host == ALL_V6 or ":" not in each.host]
 
 

@@ -152,13 +152,19 @@ STANDS_STILL_S = 120.0
 TCP_USER_TIMEOUT also to a closed window, although the receiver answers probes. Lower: links to
 working machines end; higher: such receivers keep upload slots longer."""
 
+PROBE_AFTER_S, RESTING_PROBE_AFTER_S = 10, 55
+"""Idle time before a keep-alive probe. On a resting link, heartbeats show that the peer lives, and
+probes only keep a NAT from forgetting the data connection."""
 
-def keep_alive(sock: socket.socket, user_timeout_s: float = STANDS_STILL_S) -> None:
+
+def keep_alive(
+    sock: socket.socket, user_timeout_s: float = STANDS_STILL_S, idle_s: int = PROBE_AFTER_S
+) -> None:
     """Close the connection if sent data is not accepted for `user_timeout_s`, or if it is idle and
     the other machine is lost."""
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 3), ("TCP_KEEPCNT", 3)):
+    for option, value in (("TCP_KEEPIDLE", idle_s), ("TCP_KEEPINTVL", 3), ("TCP_KEEPCNT", 3)):
         if hasattr(socket, option):
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
     sock.setsockopt(socket.IPPROTO_TCP, TCP_USER_TIMEOUT, int(user_timeout_s * 1000))

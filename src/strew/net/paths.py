@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import math
 import socket
 import struct
 import weakref
@@ -43,6 +44,12 @@ REMEMBERED_S = 3600.0
 seconds; higher: a repaired path stays 2 % slower."""
 
 HOSTS_MAX = 4096
+
+PROBES = 4
+"""Connections that measure a round trip. One alone may wait for ARP, or for Wi-Fi."""
+
+PROBE_S = 2.0
+"""Timeout of a connection that measures a round trip. It allows for one lost SYN."""
 
 _TCP_INFO = struct.Struct("=2xB49xII60xQ")
 """From TCP_INFO (linux/tcp.h): tcpi_retransmits, tcpi_last_data_recv and tcpi_last_ack_recv in
@@ -240,3 +247,17 @@ async def connected(
         else:
             return sock
     raise last_error or OSError(f"no address found for {host}")
+
+
+async def probed_rtt_s(host: str, port: int, short_s: float) -> float:
+    """The shortest round trip of a few new connections, which carry nothing. One of at most
+    `short_s` is enough. It is infinite if there is no answer, or if the kernel tells none."""
+    rtt_s = math.inf
+    with contextlib.suppress(OSError):
+        for _ in range(PROBES):
+            async with asyncio.timeout(PROBE_S):
+                with await connected(host, port, small_socket) as sock:
+                    rtt_s = min(rtt_s, min_rtt_s(sock) or math.inf)
+            if rtt_s <= short_s:
+                break
+    return rtt_s

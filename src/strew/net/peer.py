@@ -16,7 +16,14 @@ from typing import Protocol
 from strew.errors import ProtocolError
 from strew.net.congestion import packets_rtt_s
 from strew.net.data import DataConnection
-from strew.net.limits import LOST_AFTER_S, Buckets, CongestionControl, keep_alive
+from strew.net.limits import (
+    LOST_AFTER_S,
+    PROBE_AFTER_S,
+    RESTING_PROBE_AFTER_S,
+    Buckets,
+    CongestionControl,
+    keep_alive,
+)
 from strew.net.paths import (
     Stall,
     arrived_bytes,
@@ -176,6 +183,8 @@ class PeerLink:
         self.rate_limit: float | None = None
         """The limit of this link for all chunks that are sent, in bytes/s."""
         self._is_far = False
+        self.is_stretched = False
+        """Whether it leaves the site although the peer has the same zone; set by the owner."""
         self._congestion_control: CongestionControl | None = None
         self._encoder = encoder
         self._on_close = on_close
@@ -186,6 +195,7 @@ class PeerLink:
         self.is_narrow = False
         """Whether the peer has said that its large packets are lost."""
         self._stall: Stall | None = None
+        self._probe_after_s = PROBE_AFTER_S
 
     def attach(
         self,
@@ -270,6 +280,14 @@ class PeerLink:
             self.rtt_s = rtt_s
             self.owner.round_trip_fell(self)
 
+    def set_resting(self, is_resting: bool) -> None:
+        """Send few keep-alive probes, or as many as usual."""
+        self._probe_after_s = RESTING_PROBE_AFTER_S if is_resting else PROBE_AFTER_S
+        if self.sockets is not None and not self.closed:
+            with contextlib.suppress(OSError):  # a connection has just been closed
+                keep_alive(self.sockets[0], LOST_AFTER_S, self._probe_after_s)
+                keep_alive(self.sockets[1], idle_s=self._probe_after_s)
+
     def loses_large(self) -> bool:
         """Whether the path loses large packets, while small ones arrive. To be called
         repeatedly."""
@@ -282,7 +300,7 @@ class PeerLink:
         with contextlib.suppress(OSError):  # a connection has just been closed
             if not sent.retries:
                 self._stall = None
-                keep_alive(control, LOST_AFTER_S)
+                keep_alive(control, LOST_AFTER_S, self._probe_after_s)
             elif not sends_small(data) and (answered := sent_on(control)) is not None:
                 # Keep-alive probes make the peer answer on an idle control connection.
                 control.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)

@@ -220,6 +220,8 @@ class Port:
         self._path_timer: asyncio.TimerHandle | None = None
         self._tasks = Tasks()
         self.striping = Striping(lambda link: self._tasks.start(self._dial_stripe(link)))
+        self.on_path_check: Callable[[], None] = lambda: None
+        """Called each time that the round trips of the links have been measured."""
         self.on_failed_handshake: Callable[[str, StrewError], None] | None = None
         """Called with the address of an incoming peer connection that sent a Hello and then failed
         to prove the fleet key, and with the error. A peer with another fleet key closes the
@@ -488,6 +490,7 @@ class Port:
             link.lose(f"large packets are lost on the way to {link.host}")
             if link.port:  # a released version ignores that, and would dial with large segments
                 self._tasks.start(self._redial(link.host, link.port))
+        self.on_path_check()
 
     async def _redial(self, host: str, port: int) -> None:
         with contextlib.suppress(StrewError):  # the node dials lost peers again anyway

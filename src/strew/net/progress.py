@@ -2,9 +2,8 @@
 
 Each incoming chunk uses one of a limited number of buffers (strew.net.receiving), so forty
 peers that send a byte now and then would block all others. Every few seconds the progress of each
-connection is checked. A slow one is closed if no buffer is free, or if another connection is
-faster, which shows that this machine's own link is not the cause. For peers that are only a little
-slow, the swarm requests the chunk from another one (strew.swarm.pull.pull).
+connection is checked. A slow one is closed only if no buffer is free. Otherwise it harms nobody,
+and the swarm requests its chunk from another peer (strew.swarm.pull.pull).
 """
 
 from __future__ import annotations
@@ -19,10 +18,6 @@ lost packet can make a peer look slow; higher: it keeps its buffer longer."""
 PROGRESS_BYTES_MIN = 64 << 10
 """Minimum progress of a connection per interval while others wait for a buffer: 13 kB/s. Lower:
 fewer slow peers can take all buffers; higher: machines on slow links are cut off."""
-
-IDLE_BUFFERS_RATIO = 8
-"""If nobody waits for a buffer, an eighth of the minimum is enough. Even less counts as slow only
-while another connection is faster: when this machine's own link is full, all are slow."""
 
 LATE_S = 1.0
 """If a check is this late, its result is ignored: the event loop was blocked."""
@@ -99,11 +94,7 @@ class StallCheck:
             self._seen[receiver] = receiver.arrived_bytes if receiver.is_under_way else -1
         wanted, self.buffers_wanted = self.buffers_wanted, False
         least, self._least_bytes = self._least_bytes, self._next_least_bytes
-        if late_s > LATE_S:
+        if late_s > LATE_S or not wanted:
             return []
-        if not wanted:
-            if max(progress.values(), default=0) < least:
-                return []
-            least /= IDLE_BUFFERS_RATIO
         slow = (receiver for receiver, count in progress.items() if count < least)
         return [receiver for receiver in slow if receiver.is_under_way]

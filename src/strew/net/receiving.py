@@ -292,9 +292,8 @@ class ChunkReceiver(asyncio.BufferedProtocol):
                 self._head[:beyond] = buffer.view[end : end + beyond]
             if self._opener is not None:
                 sealed = self._pool.exchange(buffer)
-                self._opener.open_part(sealed[: header.slice_bytes], buffer.view)
                 try:
-                    self._opener.end_slice(bytes(sealed[header.slice_bytes : end]))
+                    self._opener.open_rest(sealed[:end], buffer.view)
                 except UnavailableError as error:
                     buffer.release()
                     self._end(error.message)

@@ -30,6 +30,10 @@ KEY_BYTES = 16
 BYTES_PER_KEY = 1 << 36
 """The first header after so many bytes has the next key. RFC 8446, section 5.5, allows 2^38.5."""
 
+AT_ONCE = hasattr(AESGCM, "decrypt_into")
+"""Whether this version of cryptography takes a whole slice in one call, without a copy. A context
+for parts gives the same bytes, but after a sleep it takes as long to make as 100 KB to encrypt."""
+
 _NONCE = struct.Struct(">4xQ")
 
 
@@ -100,6 +104,18 @@ class SliceSealer(_Records):
             data = data[count:]
         return filled
 
+    def seal_frame(self, frame: memoryview, out: memoryview) -> int:
+        """Like `seal`, for exactly one header and all of its slice, which is not empty."""
+        assert self._slice is None and not self._head
+        if not AT_ONCE:
+            return self.seal(frame, out)
+        head, payload = frame[:CHUNK_HEADER_BYTES], frame[CHUNK_HEADER_BYTES:]
+        start, end = CHUNK_HEADER_BYTES + TAG_BYTES, len(frame) + 2 * TAG_BYTES
+        nonce = self._header_nonce()  # first, as it may turn the key
+        self._whole.encrypt_into(nonce, head, None, out[:start])
+        self._whole.encrypt_into(self._nonce(len(payload)), payload, None, out[start:end])
+        return end
+
     def _seal_header(self) -> bytes:
         head, self._head = self._head, b""
         nonce = self._header_nonce()
@@ -117,7 +133,9 @@ class SliceOpener(_Records):
 
     def __init__(self, secret: bytes) -> None:
         super().__init__(secret)
+        self._slice_nonce = b""
         self._slice: AEADDecryptionContext | None = None
+        """Set once a part of the slice is decrypted."""
 
     def open_header(self, sealed: bytes) -> bytes:
         nonce = self._header_nonce()
@@ -128,17 +146,24 @@ class SliceOpener(_Records):
 
     def begin_slice(self, length_bytes: int) -> None:
         """Must follow each header that has a slice, also one that is not opened."""
-        self._slice = Cipher(self._algorithm, modes.GCM(self._nonce(length_bytes))).decryptor()
+        self._slice_nonce, self._slice = self._nonce(length_bytes), None
 
     def open_part(self, sealed: memoryview, out: memoryview) -> None:
-        """Decrypt the next bytes of the slice. Only `end_slice` proves them."""
-        assert self._slice is not None
+        """Decrypt the next bytes of the slice. Only `open_rest` proves them."""
+        if self._slice is None:
+            self._slice = Cipher(self._algorithm, modes.GCM(self._slice_nonce)).decryptor()
         self._slice.update_into(sealed, out)
 
-    def end_slice(self, tag: bytes) -> None:
-        assert self._slice is not None
+    def open_rest(self, sealed: memoryview, out: memoryview) -> None:
+        """Decrypt all that is left of the slice, and check the tag with which `sealed` ends."""
+        length_bytes = len(sealed) - TAG_BYTES
         try:
-            self._slice.finalize_with_tag(tag)
+            if AT_ONCE and self._slice is None:
+                self._whole.decrypt_into(self._slice_nonce, sealed, None, out[:length_bytes])
+            else:
+                self.open_part(sealed[:length_bytes], out)
+                assert self._slice is not None
+                self._slice.finalize_with_tag(bytes(sealed[length_bytes:]))
         except InvalidTag:
             raise _changed() from None
 

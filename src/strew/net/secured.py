@@ -219,6 +219,8 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
                     ended = not data
                     if data:
                         protocol.data_received(data)
+                        if not (self._incoming.pending or self._ssl.pending()):
+                            break  # another read would only make an exception
                 if ended:
                     self._on_close_notify(protocol)
         except ssl.SSLWantReadError:

@@ -63,7 +63,7 @@ class SecuredChunkSender(ChunkSender):
         data = view[: head_bytes + count]
         self._pending = b""
         if data:
-            self._write(data)
+            self._write(data, is_frame=head_bytes > 0 and count == self._slice_left)
         else:
             self._break_off(header)
         return count
@@ -73,20 +73,22 @@ class SecuredChunkSender(ChunkSender):
         self._write(memoryview(data)[:PIECE_BYTES])
         return min(len(data), PIECE_BYTES)
 
-    def _write(self, data: memoryview) -> None:
-        """Encrypt and send. What the socket does not take is kept for the next `_flush`."""
+    def _write(self, data: memoryview, *, is_frame: bool = False) -> None:
+        """Encrypt and send. What the socket does not take is kept for the next `_flush`.
+        `is_frame`: the data is a header with all of its slice."""
         if isinstance(self._cipher, SecuredTransport):
             self._cipher.write(data)
             with contextlib.suppress(BlockingIOError):
                 self._flush()
             return
-        sealed_bytes = self._cipher.seal(data, scratch.sealed)
-        rest = scratch.sealed[:sealed_bytes]
-        with contextlib.suppress(BlockingIOError):
-            sent_bytes = self._put(rest)
-            rest = rest[sent_bytes:]
-        if rest:
-            self._encrypted.append(memoryview(bytes(rest)))
+        sealed, cipher = scratch.sealed, self._cipher
+        sealed_bytes = cipher.seal_frame(data, sealed) if is_frame else cipher.seal(data, sealed)
+        try:
+            sent_bytes = self._put(sealed[:sealed_bytes])
+        except BlockingIOError:
+            sent_bytes = 0
+        if sent_bytes < sealed_bytes:
+            self._encrypted.append(memoryview(bytes(sealed[sent_bytes:sealed_bytes])))
 
     def _flush(self) -> None:
         """Write encrypted data to the socket. Raises BlockingIOError if it does not take all."""

@@ -47,6 +47,10 @@ FIT_EVERY_BYTES = 128 << 10
 WIDE_BYTES = 128 << 10
 """Windows of this size and above are left to the kernel."""
 
+LOCKED_BUFFER_BYTES = 1 << 20
+"""The receive buffer beside a narrower window, as far as `net.core.rmem_max` allows. A slice of up
+to half of this size arrives with one wake-up. Only what waits there takes memory."""
+
 RATE_MIN_BYTES_PER_S = 100e6 / 8
 """Rate assumed for a node at least. Lower: distant senders start slowly, as the first windows
 depend on the rate before."""
@@ -212,7 +216,7 @@ class Window:
             return
         self._is_buffer_locked = lock
         if lock and self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) < 2 * WIDE_BYTES:
-            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, WIDE_BYTES)
+            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, LOCKED_BUFFER_BYTES)
 
 
 class SourceWindows:

@@ -22,6 +22,9 @@ DIALS_MAX = 32
 """Dials under way at once. Machines of the plan are dialled beyond that: a second lost there delays
 all machines behind them."""
 
+STRAINED_DIALS_MAX = 1
+"""The same for a swarm on a slow link or a busy machine, once it has a few neighbours."""
+
 OTHER_DIALS_S = 0.3
 """Of two nodes named to each other the one with the lower id dials, and the other waits this
 long."""
@@ -164,6 +167,8 @@ class Dialler:
         if part is not None and has_mesh and part.relies_on_plan(now):
             missing = min(missing, PLANNED_NEIGHBOURS - len(part.swarm.neighbours))
         room = (min(missing, MESH_DIALS_MAX) if key == MESH else missing) - len(self._dialling)
+        if part is not None and _is_strained(part):
+            room = min(room, STRAINED_DIALS_MAX - len(self._dialling))
         dials: list[Dial] = []
         found: list[PeerId] = []
         due = self.book.due(key, now)
@@ -206,7 +211,12 @@ class Dialler:
             return max(0, EXPECTED_DIALS_MAX - linked_count) if known else 0
         if part.swarm.have.complete and not part.origin:
             return 0
-        return self._neighbours - len(part.swarm.neighbours)
+        return self._neighbours - len(part.swarm.neighbours) + part.swarm.shunned_count
+
+
+def _is_strained(part: Participation) -> bool:
+    """Whether further handshakes would take the time of chunks."""
+    return part.swarm.silence_s > RECHECK_S and len(part.swarm.neighbours) >= PLANNED_NEIGHBOURS
 
 
 def _identify(peers: Sequence[KnownPeer], linked: Mapping[PeerId, OpenLink]) -> None:

@@ -7,8 +7,9 @@ has.
 
 from __future__ import annotations
 
+import math
 import random
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from strew.content.digest import ArtifactId
 from strew.content.reference import parse_address
@@ -21,6 +22,7 @@ from strew.discovery.gossip.gossip import (
     Evicted,
     FollowsChanged,
     Moved,
+    News,
     SeedReturned,
     SeedsResolved,
     TrustChanged,
@@ -44,6 +46,8 @@ from strew.node.pending import (
     Remembered,
     Withdrawn,
 )
+from strew.node.resting import FleetWanted, Resting
+from strew.node.sites import Sites
 from strew.node.sources import SAMPLE, PeerSources
 from strew.protocol.hidden import NewName
 from strew.protocol.messages import (
@@ -70,6 +74,7 @@ from strew.protocol.messages import (
 )
 from strew.protocol.publication import Admits, Publication, is_withdrawn
 from strew.protocol.releases import DeploymentChanged
+from strew.protocol.resting import LinkRests, Rest
 from strew.protocol.zones import canonical
 
 DISCOVERY_EVENTS = (
@@ -94,6 +99,7 @@ DISCOVERY_EVENTS = (
     ExchangeRequested,
     ExchangeAnswered,
     ExchangeFailed,
+    FleetWanted,
 )
 """The events that `Discovery.handle` takes."""
 
@@ -141,7 +147,13 @@ class Discovery:
     what the node must do. Publications that `admits` rejects are ignored, whatever their source."""
 
     def __init__(
-        self, me: PeerId, rng: random.Random, sources: PeerSources, neighbours: int, admits: Admits
+        self,
+        me: PeerId,
+        rng: random.Random,
+        sources: PeerSources,
+        neighbours: int,
+        admits: Admits,
+        sites: Sites,
     ) -> None:
         self.sources = sources
         self.links: dict[PeerId, OpenLink] = {}
@@ -168,6 +180,12 @@ class Discovery:
         """When to look at the fetches again; None without any."""
         self._reports_progress = False
         """A listed swarm has been fetching since the last look."""
+        self._resting: Resting | None = None
+        """None without gossip."""
+        if sources.gossip is not None:
+            parts, trackers = self._parts.values(), self._tracker_nodes.values()
+            self._resting = Resting(sources.gossip, sites, self.links, parts, trackers, rng)
+        self._rests = False
 
     @property
     def book(self) -> PeerBook:
@@ -198,7 +216,11 @@ class Discovery:
             case DialDone() | DialFailed():
                 self._dialler.dial_ended(event, now)
                 return self._connect_all(now)
+            case FleetWanted():
+                return self._take(self._resting.stay_awake(now), now) if self._resting else []
             case _:
+                if self._resting is not None and isinstance(event, ExchangeRequested):
+                    self._resting.forget_stale(now)
                 return self._take(self.sources.handle(event, now), now)
 
     def report(self, now: float, *, urgent: bool = False, leaving: bool = False) -> list[Action]:
@@ -217,6 +239,7 @@ class Discovery:
             self._dialler.next_due_s(),
             self._pending.next_due_s(),
             self._invitations.next_due_s(),
+            self._resting.deadline() if self._resting is not None else None,
         )
         return min([due_s for due_s in due if due_s is not None], default=None)
 
@@ -230,6 +253,8 @@ class Discovery:
             actions += self.report(now)  # with the newest state
         actions += self._connect_all(now)
         actions += self._take(self.sources.handle(Tick(), now), now)
+        if self._resting is not None:
+            actions += self._take(self._resting.look(now, self.sample), now)
         for key in self._invitations.unanswered(now):
             actions += self._decline(key, now)
         return actions + self._pending.due(now)
@@ -293,8 +318,15 @@ class Discovery:
         """The random members to which a node of a large fleet keeps links."""
         return [member.id for member in self._mesh.sample] if self._mesh is not None else []
 
+    @property
+    def sponsored(self) -> Collection[PeerId]:
+        """The peers that rest with this node as their sponsor."""
+        return self._resting.sponsoring.silent_s if self._resting is not None else ()
+
     def keeps_link(self, peer: PeerId) -> bool:
-        """Whether a node of a large fleet would dial this peer again if their link ended."""
+        """Whether a link of a large fleet would be dialled again if it ended."""
+        if self._resting and (peer == self._resting.sponsor or peer in self.sponsored):
+            return True
         return self._mesh is not None and peer in self._mesh
 
     def dial_sources(self, part: Participation, now: float) -> list[Action]:
@@ -372,7 +404,29 @@ class Discovery:
         """A link ended. One of the mesh is replaced."""
         self.links.pop(peer, None)
         self.book.lost(peer, now)
-        return self.look_for_peers(MESH, now)
+        actions = self._take(self._resting.on_link_lost(peer, now), now) if self._resting else []
+        for key in self.book.known if self._spares(peer) else ():
+            if key not in self._parts or self._parts[key].swarm.have.complete:
+                self.book.drop(key, peer)
+        return actions + self.look_for_peers(MESH, now)
+
+    def on_rest(self, peer: PeerId, message: Rest, now: float) -> list[Action]:
+        """A resting node or a sponsor has sent a message."""
+        if self._resting is None or peer not in self.links:
+            return []
+        return self._take(self._resting.on_message(peer, message, now), now)
+
+    def _spares(self, peer: PeerId) -> bool:
+        return self._resting is not None and self._resting.spares(peer)
+
+    def _keep_rest(self, now: float) -> list[Action]:
+        """If this node has woken or begun to rest, it needs another mesh and another lease."""
+        gossip = self.sources.gossip
+        if gossip is None or self._rests == bool(gossip.me.sponsor):
+            return []
+        self._rests, self._mesh = not self._rests, None
+        self.book.forget(MESH)
+        return self._keep_mesh(gossip.members(), now) + self.report(now, urgent=True)
 
     def is_behind_nat(self, peer: PeerId) -> bool:
         """Whether a peer has connected from another address than it gives in gossip."""
@@ -384,7 +438,7 @@ class Discovery:
         """Gossip would reach these peers only when they ask."""
         if not 0 < len(publications) <= NEW_NAMES_MAX:
             return []
-        hidden = list(filter(self.is_behind_nat, self.links))
+        hidden = [p for p in self.links if self.is_behind_nat(p) and p not in self.sponsored]
         return [Send(peer, NewName(0, named)) for named in publications for peer in hidden]
 
     def on_new_name(self, publication: Publication, now: float) -> list[Action]:
@@ -519,7 +573,8 @@ class Discovery:
     def _peer_within_s(self) -> float:
         """How long a node waits for a peer to bring a new artifact, before it asks the origin or a
         tracker. The answers to a large fleet would fill the link that its first chunks need."""
-        return PLAN_WITHIN_S if self._mesh is not None else 0.0
+        is_large = self._mesh is not None or len(self.links) >= FEW_NEIGHBOURS
+        return PLAN_WITHIN_S if is_large else 0.0
 
     def _on_follows(self, event: FollowsChanged, now: float) -> list[Action]:
         """Tell all sources the new patterns, and fetch the known names that only these match."""
@@ -558,6 +613,8 @@ class Discovery:
         actions: list[Action] = []
         if handout.node and handout.node != self._me:
             self._tracker_nodes[tracker] = handout.node
+        elif handout.node and self._resting is not None:  # this process is a tracker
+            actions += self._take(self._resting.stay_awake(now, math.inf), now)
         for publication in filter(self._admits, handout.publications):
             if is_withdrawn(publication):
                 actions += [*self._spread(publication, now), Withdrawn(publication)]
@@ -594,6 +651,10 @@ class Discovery:
                     actions += self._on_name(action, now)
                 case MemberUpdated():
                     pass  # done
+                case News():
+                    actions += self._resting.on_news(action.rumours) if self._resting else []
+                case LinkRests():
+                    actions += [action, *self._keep_rest(now)]
                 case ProvidersFound():
                     actions += self._on_providers(action, now)
                 case MemberGone() if self._mesh and action.id in self._mesh:
@@ -613,7 +674,8 @@ class Discovery:
             return [Withdrawn(publication)]
         actions: list[Action] = []
         if self.sources.follows(publication.reference):
-            others = [h for h in update.holders if h.id != self._me]
+            holders = (Peer(h.id, h.host, h.port) for h in update.holders if h.id != self._me)
+            others = self.sources.dialable(holders)
             holder = (others[0].host, others[0].port) if others else None
             wait_s = self._peer_within_s + self._rng.uniform(0.0, self.sources.spread_s)
             actions += self._expect(publication, holder, now + wait_s)
@@ -639,8 +701,8 @@ class Discovery:
             return self._on_peers(MESH, tuple(map(_peer_of, members)), "gossip", now)
         if self._mesh is None:
             self._mesh = Mesh(gossip.me)
-            self._mesh.consider(gossip.members())
-        elif not self._mesh.consider(members):
+            self._mesh.consider(filter(gossip.reaches, gossip.members()))
+        elif not self._mesh.consider(filter(gossip.reaches, members)):
             return []
         self.book.forget(MESH)
         return self._on_peers(MESH, tuple(map(_peer_of, self._mesh.members)), "gossip", now)
@@ -672,6 +734,11 @@ class Discovery:
     def _on_peers(self, key: int, peers: Sequence[Peer], source: str, now: float) -> list[Action]:
         """A source names peers of a swarm that this node is in, or will be in soon."""
         part = self._parts.get(key)
+        peers = self.sources.dialable(peers)
+        if key == MESH:
+            peers = [peer for peer in peers if not self._spares(peer.id)]
+        elif part is not None and part.swarm.have.complete:
+            peers = [peer for peer in peers if not (peer.complete and self._spares(peer.id))]
         if not peers or not self._dialler.named(key, part, peers, source, now):
             return []
         if part is None or not part.origin:

@@ -67,6 +67,7 @@ from strew.protocol.messages import (
 )
 from strew.protocol.packing import BasesKnown
 from strew.protocol.publication import Admits, admit_all
+from strew.protocol.resting import Rest
 from strew.protocol.zones import canonical
 from strew.swarm.pull.pull import CREDIT_DEFAULT, STALL_DEFAULT_S
 from strew.swarm.state.slots import SLOTS_DEFAULT, UploadSlots
@@ -149,7 +150,7 @@ class Node:
             known=known,
             admits=admits,
         )
-        self._discovery = Discovery(me, rng, sources, neighbours, admits)
+        self._discovery = Discovery(me, rng, sources, neighbours, admits, self.sites)
         self._discovery_due_s: float | None = None
         """The last result of `Discovery.deadline`, which is too slow to call for each chunk."""
         self._out: list[Action] = []
@@ -325,7 +326,8 @@ class Node:
     def _close_idle(self, now: float) -> None:
         """Close idle links beyond the limit."""
         links = self._discovery.links
-        if len(links) <= IDLE_LINKS_MAX:
+        surplus = len(links) - len(self._discovery.sponsored) - IDLE_LINKS_MAX
+        if surplus <= 0:
             return
         busy = {peer for peer, link in links.items() if link.since_s > now - IDLE_AFTER_S}
         busy.update(filter(self._discovery.keeps_link, links))
@@ -336,7 +338,7 @@ class Node:
                 if not (part.swarm.have.complete and neighbour.have.complete):
                     busy.add(peer)
         idle = [peer for peer in links if peer not in busy]
-        for peer in idle[: len(links) - IDLE_LINKS_MAX]:
+        for peer in idle[:surplus]:
             self._out.append(Disconnect(peer, "idle"))
 
     # --- swarms ----------------------------------------------------------------------------------
@@ -541,6 +543,9 @@ class Node:
             if message.is_void and part is not None and event.peer in part.swarm.neighbours:
                 self._out.append(Voided(part.artifact))
             self._on_leave(event, now)
+        elif type(message) is Rest:
+            self._from_discovery(self._discovery.on_rest(event.peer, message, now), now)
+            self._look_ahead()
         elif type(message) is NewName:
             self._from_discovery(self._discovery.on_new_name(message.publication, now), now)
             self._look_ahead()

@@ -27,6 +27,10 @@ PLAN_WITHIN_S = 2.0
 """A fetch expects a plan for this long. Lower: on a busy fleet all machines dial many peers just
 when the plan needs its own links. Higher: a late machine stays longer with few senders."""
 
+BEGINS_S, PLANNED_BEGINS_S = 10.0, 30.0
+"""While its neighbours have next to nothing either, more of them would bring nothing. A fetch then
+waits this long for a plan, and this long for the plan's chunks."""
+
 PLANNED_NEIGHBOURS = 4
 """Neighbours that a node looks for while it relies on a plan, which brings it about twenty more.
 Each further link costs both ends a handshake when the transfer begins, and announcements."""
@@ -112,7 +116,7 @@ class Participation:
 
     def is_starved(self, now: float) -> bool:
         """Whether a fetch got nothing for a while, as of the last `check_progress`."""
-        return now - self._had_s >= STARVED_AFTER_S
+        return now - self._had_s >= max(STARVED_AFTER_S, self.swarm.silence_s)
 
     def check_progress(self, now: float) -> None:
         """Called regularly for a fetch. If it gets nothing because no peer has what is missing,
@@ -141,9 +145,14 @@ class Participation:
     def relies_on_plan(self, now: float) -> bool:
         """Whether a plan brings this node its chunks, or may soon do so. A plan connects only its
         own site: with few other links, sites would not find their gateways and each other."""
-        if self.origin or self.swarm.spans_sites or self.is_starved(now):
+        swarm = self.swarm
+        if self.origin or swarm.spans_sites:
             return False
-        return self.swarm.is_pushed_to or now < self.opened_s + PLAN_WITHIN_S
+        begins_s = self.opened_s + (PLANNED_BEGINS_S if swarm.is_pushed_to else BEGINS_S)
+        if now < begins_s and len(swarm.neighbours) >= PLANNED_NEIGHBOURS and swarm.is_beginning:
+            return True
+        is_planned = swarm.is_pushed_to or now < self.opened_s + PLAN_WITHIN_S
+        return is_planned and not self.is_starved(now)
 
     def wants_peers(self, now: float) -> bool:
         """Whether trackers are asked for peers of this swarm. A node that has enough neighbours and

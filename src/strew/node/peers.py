@@ -36,6 +36,10 @@ this time."""
 RETRY = Backoff(0.5, math.inf)
 """The wait after the first failure is twice this: the node may be starting."""
 
+REDIAL, SHORT_LINK_S = Backoff(0.5, 16.0), 2.0
+"""The wait after a link has ended. It doubles while links end within this time, as they do at a
+peer that has banned this node or has too many."""
+
 ADDRESSES_MAX = 4096
 """Addresses for each artifact: 1000 (strew.node.dialling) from each of several sources. Also the
 number of ignored addresses."""
@@ -61,6 +65,14 @@ class KnownPeer:
     failures: int = 0
     seed: bool = False
     postponed: bool = False
+    losses: int = 0
+    """Its links in a row that ended soon, and when the last did."""
+    lost_s: float = -math.inf
+
+    @property
+    def redial_s(self) -> float:
+        """When it may be dialled after its last link."""
+        return self.lost_s + REDIAL.pause_s(self.losses)
 
 
 @dataclass(slots=True)
@@ -116,7 +128,10 @@ class PeerBook:
         if source == PLAN or entry.source in INDIRECT:
             entry.source = source
         entry.seed = entry.seed or seed
-        entry.due_s = min(entry.due_s, due_s) if not entry.failures else entry.due_s
+        if not entry.failures:
+            entry.due_s = min(
+                entry.due_s, max(due_s, entry.redial_s) if entry.losses > 1 else due_s
+            )
         self._due_by(swarm, entry)
 
     def _due_by(self, swarm: int, entry: KnownPeer) -> None:
@@ -130,6 +145,13 @@ class PeerBook:
     def forget(self, swarm: int) -> None:
         self.known.pop(swarm, None)
         self._next_due.pop(swarm, None)
+
+    def drop(self, swarm: int, peer: PeerId) -> None:
+        """Do not dial a peer for a swarm until a source names it again."""
+        peers = self.known.get(swarm, {})
+        for address in [address for address, entry in peers.items() if entry.id == peer]:
+            del peers[address]
+            self._next_due.pop(swarm, None)
 
     def due(self, swarm: int, now: float) -> list[KnownPeer]:
         """Addresses that may be dialled now, the most promising first. The caller changes when they
@@ -210,7 +232,9 @@ class PeerBook:
             for entry in peers.values():
                 if entry.id == peer:
                     self._next_due.pop(swarm, None)
-                    entry.due_s = max(entry.due_s, now + RETRY.first_s)
+                    is_soon = now < entry.redial_s + SHORT_LINK_S
+                    entry.losses, entry.lost_s = entry.losses + 1 if is_soon else 1, now
+                    entry.due_s = max(entry.due_s, entry.redial_s)
 
     def bans(self, now: float) -> list[dict[str, Any]]:
         """See `Bans.snapshot`."""

@@ -14,6 +14,7 @@ the peers that it named stay known.
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import asdict
@@ -44,8 +45,16 @@ from strew.discovery.announce.protocol import (
     spread_of,
 )
 from strew.discovery.dht.contact import key_of, node_id_of
-from strew.discovery.dht.dht import ContactNamed, Dht, DhtSnapshot, Find, Provide, Withdraw
-from strew.discovery.dht.krpc import Krpc
+from strew.discovery.dht.dht import (
+    ContactNamed,
+    Dht,
+    DhtEvent,
+    DhtSnapshot,
+    Find,
+    Provide,
+    Withdraw,
+)
+from strew.discovery.dht.krpc import Krpc, Query
 from strew.discovery.gossip.gossip import (
     FollowsChanged,
     Gossip,
@@ -59,11 +68,14 @@ from strew.discovery.gossip.protocol import Held, Holder, Member, encoded_follow
 from strew.limits.bounded import BoundedMap
 from strew.node.participation import Participation
 from strew.node.peers import Address
+from strew.protocol.addresses import is_public, share_network
 from strew.protocol.messages import (
     Action,
     DatagramReceived,
     Event,
     Leaving,
+    PeerId,
+    SendDatagram,
     Tick,
     swarm_key_of,
 )
@@ -177,16 +189,34 @@ class PeerSources:
             actions += self._to_announcer(event, now)
             actions += self._provide(now)
         elif isinstance(event, DatagramReceived) and isinstance(event.message, Krpc):
-            return self._dht.handle(event, now) if self._dht is not None else []
+            return self._to_dht(event, now)
         if self.gossip is not None:
             actions += self.gossip.handle(event, now)  # type: ignore[arg-type]
         if self._dht is not None:
             for action in [a for a in actions if isinstance(a, MemberUpdated)]:
-                named = ContactNamed(action.member.host, action.member.port)
-                actions += self._dht.handle(named, now)
+                if not action.member.nat:
+                    actions += self._to_dht(
+                        ContactNamed(action.member.host, action.member.port), now
+                    )
             if isinstance(event, Tick):
-                actions += self._dht.handle(event, now)
+                actions += self._to_dht(event, now)
         return actions
+
+    def _to_dht(self, event: DhtEvent, now: float) -> list[Action]:
+        """Members that rest or are behind NAT stay out of the hash table. So it sends them nothing,
+        and does not spread their private addresses."""
+        dht, gossip = self._dht, self.gossip
+        if dht is None or gossip is None:
+            return dht.handle(event, now) if dht is not None else []
+        dht.is_passive = bool(gossip.me.sponsor or gossip.me.nat)
+        return [action for action in dht.handle(event, now) if self._is_welcome(action, gossip)]
+
+    def _is_welcome(self, action: Action, gossip: Gossip) -> bool:
+        if not (isinstance(action, SendDatagram) and isinstance(action.message, Query)):
+            return True
+        if gossip.is_quiet(action.host, action.port):
+            return False
+        return self.may_try(Peer(PeerId(""), action.host, action.port))
 
     def _to_announcer(self, event: AnnouncerEvent, now: float) -> list[Action]:
         actions = self._announcer.handle(event, now)
@@ -203,8 +233,8 @@ class PeerSources:
         due = [self.announce_due_s(), *self._provide_s.values()]
         if self.gossip is not None:
             due.append(self.gossip.deadline())
-        if self._dht is not None:
-            due.append(self._dht.deadline())
+        if self._dht is not None and (dht_due_s := self._dht.deadline()) < math.inf:
+            due.append(dht_due_s)
         return min([due_s for due_s in due if due_s is not None], default=None)
 
     def snapshot(self, now: float) -> dict[str, Any]:
@@ -260,6 +290,7 @@ class PeerSources:
             leaving=leaving,
             manifest_format=NEWEST_FORMAT,
             deployment=self.deployment,
+            rests=self.gossip is not None and bool(self.gossip.me.sponsor),
         )
         is_urgent, self._is_urgent = self._is_urgent, False
         self._reported_s, self._report_due_s = now, None
@@ -311,7 +342,7 @@ class PeerSources:
         actions: list[Action] = []
         for artifact in [held for held in self._provide_s if held not in complete]:
             del self._provide_s[artifact]
-            actions += self._dht.handle(Withdraw(key_of(artifact)), now)
+            actions += self._to_dht(Withdraw(key_of(artifact)), now)
         return actions
 
     def _provide(self, now: float) -> list[Action]:
@@ -320,7 +351,7 @@ class PeerSources:
             if due_s is not None and due_s <= now:
                 assert self._dht is not None
                 self._provide_s[artifact] = None
-                actions += self._dht.handle(Provide(key_of(artifact), self._me.port), now)
+                actions += self._to_dht(Provide(key_of(artifact), self._me.port), now)
         return actions
 
     # --- queries --------------------------------------------------------------------------------
@@ -400,7 +431,30 @@ class PeerSources:
         if self._dht is None or now < self._next_find_s.get(artifact, 0.0):
             return []
         self._next_find_s[artifact] = now + FIND_EVERY_S
-        return self._dht.handle(Find(key_of(artifact)), now)
+        return self._to_dht(Find(key_of(artifact)), now)
+
+    def may_try(self, peer: Peer) -> bool:
+        """Whether an address may be tried, whichever source has named it: it is no private address
+        of another site."""
+        gossip = self.gossip
+        if gossip is None or peer.others[-1:] == (gossip.me.nat,):  # see hosts_for
+            return True
+        me, member, nat = gossip.me, gossip.member(peer.id), gossip.seeds_nat
+        if member is not None and member.host == peer.host:
+            return gossip.reaches(member)
+        if nat in ("", peer.host) or is_public(peer.host):
+            return True
+        return share_network(nat, peer.zone, me.nat, me.zone)
+
+    def dialable(self, peers: Iterable[Peer]) -> list[Peer]:
+        """The peers that `may_try`. A seed behind NAT gets the address at which it has answered."""
+        found = []
+        for peer in peers:
+            if self.may_try(peer):
+                found.append(peer)
+            elif self.gossip is not None and (address := self.gossip.address_of(peer.id)):
+                found.append(Peer(peer.id, *address, peer.zone, peer.complete))
+        return found
 
     def is_here(self, address: Address) -> bool:
         """Whether this is the node's own address."""

@@ -3,6 +3,8 @@
 import ipaddress
 from functools import lru_cache
 
+from strew.protocol.zones import are_apart, canonical
+
 IPAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 CACHED_MAX = 32_768
@@ -25,6 +27,21 @@ def parse_ip(host: str) -> IPAddress | None:
 def is_loopback(host: str) -> bool:
     address = parse_ip(host)
     return address is not None and address.is_loopback
+
+
+@lru_cache(maxsize=CACHED_MAX)
+def is_public(host: str) -> bool:
+    """Whether `host` is an IP address that means the same machine everywhere."""
+    address = parse_ip(host)
+    return address is not None and address.is_global
+
+
+def share_network(nat: str, zone: str, other_nat: str, other_zone: str) -> bool:
+    """Whether two machines may try each other's private addresses, given the addresses of their
+    routers and their zones. A carrier's NAT gives one address to many sites."""
+    if zone and canonical(zone) == canonical(other_zone):
+        return True
+    return nat == other_nat and not are_apart(zone, other_zone)
 
 
 def is_same_machine(source: str, reached: str) -> bool:

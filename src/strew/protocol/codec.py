@@ -44,6 +44,8 @@ from strew.protocol.messages import (
 )
 from strew.protocol.pacing import Claims, Echo, Pace, Priority, Stripe
 from strew.protocol.packing import Unpacks
+from strew.protocol.paths import Attached, Stretched
+from strew.protocol.resting import Rest
 
 PREFACE = b"\x00strew\r\n"
 """First bytes of a peer connection. No HTTP request begins with a zero byte."""
@@ -104,7 +106,10 @@ _TYPES: dict[int, type[Wire]] = {
     0x2A: Echo,
     0x2B: Claims,
     0x2C: Unpacks,
+    0x2D: Rest,
     0x2F: Stripe,
+    0x38: Attached,
+    0x39: Stretched,
 }
 _NUMBERS = {kind: number for number, kind in _TYPES.items()}
 _DECODERS = {number: msgspec.msgpack.Decoder(kind) for number, kind in _TYPES.items()}

@@ -22,11 +22,13 @@ class NarrowPath(Wire, frozen=True, array_like=True, gc=False):
 
 class ManifestWanted(Wire, frozen=True, array_like=True, gc=False):
     """Send the part of this swarm's manifest that begins at `offset`. With `takes_packed`, the
-    answer may be all of it in packed form, also against the manifest of the swarm `base`."""
+    answer may be all of it in packed form, also against the manifest of the swarm `base`. A
+    manifest longer than `bytes_max` is not wanted, unless that is 0."""
 
     offset: int
     takes_packed: bool = False
     base: int = 0
+    bytes_max: int = 0
 
 
 class ManifestPart(Wire, frozen=True, array_like=True, gc=False):

@@ -22,6 +22,11 @@ def parent_of(zone: str) -> str:
     return "/".join(levels_of(zone)[:-1])
 
 
+def are_apart(one: str, other: str) -> bool:
+    """Whether two zones differ above the last level, which makes them different sites."""
+    return bool(one and other) and parent_of(canonical(one)) != parent_of(canonical(other))
+
+
 def shared_levels(one: str, other: str) -> int:
     """The number of levels, from the widest on, that two zones have in common."""
     count = 0

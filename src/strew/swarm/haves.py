@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from strew.protocol.messages import Have
 from strew.swarm.state.neighbour import Neighbour
-from strew.swarm.state.state import FEW_CHUNKS, SwarmState
+from strew.swarm.state.state import SwarmState
 
 BATCH_S, BATCH_S_PER_NEIGHBOUR = 0.1, 0.01
 """New chunks are collected for this time, or for this time for each neighbour if that is longer.
@@ -22,7 +22,8 @@ PUSHED_BATCH_S, PUSHED_BATCH_S_PER_NEIGHBOUR = 0.4, 0.025
 """Batches last longer while chunks come by push, when no peer waits for these messages."""
 
 BATCH_S_MAX = 1.0
-"""The longest time in either case."""
+"""The longest time in either case. No time of this module is shorter than a hop, though: on a slow
+link or a busy machine each chunk would cost a message to every neighbour."""
 
 BATCH_MAX = 256
 """Chunks after which a batch is sent at once."""
@@ -91,12 +92,13 @@ class Haves:
         is_full = done or stored - self._batched >= BATCH_MAX
         if self._sent < stored and (is_full or now - self._since_s >= self._batch_s(now)):
             self._batched, self._since_s = stored, now
-            if done or len(self._state.lengths) <= FEW_CHUNKS or not self._state.expected(now):
+            if done or self._state.is_brief or not self._state.expected(now):
                 self._sent = stored
                 self._send(seeds=False)
             else:
                 self._send_in_turns()
-        if self._sent_to_seeds < stored and (done or now - self._seeds_since_s >= TO_SEED_S):
+        to_seed_s = max(TO_SEED_S, self._state.hop.seconds)
+        if self._sent_to_seeds < stored and (done or now - self._seeds_since_s >= to_seed_s):
             self._sent_to_seeds = stored
             self._send(seeds=True)
             for neighbour in self._state.far.values():
@@ -124,12 +126,13 @@ class Haves:
     def _batch_s(self, now: float) -> float:
         """How long new chunks are collected."""
         state = self._state
-        if len(state.lengths) <= FEW_CHUNKS:
+        if state.is_brief:
             return 0.0
         least_s, per_neighbour_s = BATCH_S, BATCH_S_PER_NEIGHBOUR
         if state.pushing(now):
             least_s, per_neighbour_s = PUSHED_BATCH_S, PUSHED_BATCH_S_PER_NEIGHBOUR
-        return min(max(least_s, per_neighbour_s * len(state.neighbours)), BATCH_S_MAX)
+        batch_s = min(max(least_s, per_neighbour_s * len(state.neighbours)), BATCH_S_MAX)
+        return max(batch_s, state.hop.seconds)
 
     def _send(self, seeds: bool) -> None:
         for neighbour in self._state.neighbours.values():

@@ -180,14 +180,14 @@ class Receiving:
             self._on_new_chunk(index, now, from_swarm=from_swarm)
         if len(run) == 1:
             self._correct_pusher(event.index, event.peer)
-        self._pass_on(event.peer, run, new)
+        self._pass_on(event.peer, run, new, now)
 
-    def _pass_on(self, sender: PeerId, run: range, new: list[int]) -> None:
+    def _pass_on(self, sender: PeerId, run: range, new: list[int], now: float) -> None:
         """Tell `Forwarding` of the new chunks of a run, at once if all came to be passed on."""
         is_whole = len(new) == len(run) and all(self._pushed.get(i) == sender for i in run)
         for index in new:
             if index not in self._pushed:
-                self._push.on_fetched(index)
+                self._push.on_fetched(index, now)
                 continue
             self._push.last_pusher = sender
             upstream = self._pushed.pop(index)

@@ -76,7 +76,7 @@ from strew.swarm.handover import HandOver
 from strew.swarm.haves import Haves
 from strew.swarm.misbehaviour import Misbehaviour
 from strew.swarm.pull.filling import Filling
-from strew.swarm.pull.pull import CREDIT_DEFAULT, STALL_DEFAULT_S, Pull
+from strew.swarm.pull.pull import CREDIT_DEFAULT, STALL_DEFAULT_S, STALLS_MAX, Pull
 from strew.swarm.pull.serving import Serving
 from strew.swarm.push.push import Forwarding
 from strew.swarm.push.routes import Routes
@@ -220,14 +220,15 @@ class Swarm:
         answered. A swarm that was complete asks for nothing, even if it has lost chunks: the
         store's copy takes none until a repair has opened it, and that repair opens a new swarm."""
         state, slots = self._state, self._state.slots
-        while slots.free_to_push > 0:
+        while slots.free_to_push > 0 and state.push_count < state.pushes_max:
             if not (
                 self._push.backlog.send_one(now)
                 or (state.origin and self._planning.assignment.assign_one(now))
             ):
                 break
         if state.neighbours:
-            if slots.free <= 0 or state.withheld:
+            # in a slow swarm a few refusals cost less than two messages to every neighbour
+            if (slots.free <= 0 and not state.is_slow) or state.withheld:
                 self._serving.close()
             elif not self._push.is_busy:
                 self._serving.offer(now)
@@ -335,6 +336,21 @@ class Swarm:
         return self._planning.has_plan and not (self._state.origin or self._routes.left_out)
 
     @property
+    def silence_s(self) -> float:
+        """The time for which chunks may stay away although nothing has failed."""
+        return self._state.hop.silence_s
+
+    @property
+    def is_beginning(self) -> bool:
+        """See `SwarmState.is_beginning`."""
+        return self._state.is_beginning
+
+    @property
+    def shunned_count(self) -> int:
+        """The number of neighbours that have been late again and again."""
+        return len([n for n in self._state.neighbours.values() if n.stalls >= STALLS_MAX])
+
+    @property
     def spans_sites(self) -> bool:
         """Whether this node knows that machines of another site take part."""
         return bool(self._state.far or self._planning.election.gateway.node)
@@ -393,6 +409,7 @@ class Swarm:
     def _on_tick(self, event: Tick, now: float) -> None:
         state = self._state
         late_s = now - self._tick_s if self._tick_s is not None else 0.0
+        state.hop.on_tick(late_s, now)
         if late_s > TICK_S:
             state.shift_times(late_s)
             self._planning.assignment.shift_times(late_s)
@@ -451,7 +468,7 @@ class Swarm:
             return
         state.add_neighbour(neighbour)
         self._pull.readers.on_joined(neighbour, now)
-        self._push.backlog.look_again()
+        self._push.on_joined(neighbour.id)
         self._planning.on_joined(neighbour, now)
 
     def _on_new_origin(self, neighbour: Neighbour, event: NeighbourJoined) -> None:
@@ -551,6 +568,7 @@ class Swarm:
     def _on_plan(self, neighbour: Neighbour, message: Plan, now: float) -> None:
         if self.fit:
             self._planning.on_plan(neighbour, message, now)
+            self._state.hop.on_plan(self._routes.newest.stripes, now)
 
     # --- receiving -------------------------------------------------------------------------------
 

@@ -115,6 +115,8 @@ Bans = Mapping[PeerId, tuple[int, str]]
 class Board:
     def __init__(self, facts: Facts) -> None:
         self.facts = facts
+        self.announce_s = 0.0
+        """A busy tracker has asked the machines to announce at most this often."""
         self.called = facts.references[0] if facts.references else ""
         """The last name it had; empty during an upload."""
         self.rows: list[Row] = []
@@ -393,6 +395,7 @@ class Board:
         silent_s = min(row.silent_s(now), now - self.facts.named_unix_s)
         has_telemetry = row.telemetry is not None
         most_s = max(SILENT_ANNOUNCE_S, SILENT_PER_MACHINE_S * len(self.rows))
+        most_s = max(most_s, self.announce_s + SILENT_MIN_S)
         after_s = max(SILENT_MIN_S, SILENT_INTERVALS * wait_s) if has_telemetry else most_s
         return silent_s > min(after_s, most_s)
 

@@ -18,7 +18,8 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
     of their chunks that they have. `done_s_last` is None until all are done.
 
     `entered_bytes` came from other sites, duplicates included; `copies` is that over what the site
-    needed, None if unknown. `waits_for_link`: its machines keep up with what enters."""
+    needed, None if unknown. `exited_bytes` went to other sites. `waits_for_link`: its machines
+    keep up with what enters."""
 
     name: str
     has_origin: bool
@@ -28,6 +29,7 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
     received_bytes_per_s: float
     done_s_last: float | None
     entered_bytes: int
+    exited_bytes: int
     copies: float | None
     waits_for_link: bool
 
@@ -78,6 +80,7 @@ def _place(name: str, rows: list[MachineRow], size_bytes: int, chunk_count: int)
         received_bytes_per_s=sum(row.received_bytes_per_s for row in counted),
         done_s_last=max(times_s) if times_s and len(done) == len(counted) else None,
         entered_bytes=entered_bytes,
+        exited_bytes=sum(row.exited_bytes for row in rows),
         copies=round(entered_bytes / needed_bytes, 3) if is_known and name else None,
         waits_for_link=any(row.why == SITE_LINK and row.state == "fetching" for row in counted),
     )

@@ -146,6 +146,8 @@ class PayloadCounters(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=T
     fastest_entered_bytes_per_s: Rate = 0.0
     received_saved_bytes: Count = 0
     sent_saved_bytes: Count = 0
+    exited_bytes: Count = 0
+    """Sent to other sites, as measured on the links."""
 
     @property
     def fetched_bytes(self) -> int:

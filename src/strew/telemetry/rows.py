@@ -87,7 +87,8 @@ class Row:
     have_chunks: int = 0
     traffic: Traffic = NO_TRAFFIC
     entered_before: int = 0
-    """What it received from other sites before a restart set its counters back."""
+    exited_before: int = 0
+    """What it exchanged with other sites before a restart set its counters back."""
     reused_bytes: int = 0
     received_bytes_per_s: float = 0.0
     sent_bytes_per_s: float = 0.0
@@ -220,6 +221,8 @@ class Row:
         has_restarted = before is not None and telemetry.elapsed_s < before.elapsed_s
         if before is not None and has_restarted and telemetry.entered_bytes < before.entered_bytes:
             self.entered_before += before.entered_bytes
+        if before is not None and has_restarted and telemetry.exited_bytes < before.exited_bytes:
+            self.exited_before += before.exited_bytes
         self.telemetry_s = self.reported_s = now
         if telemetry.timeline is not None and not telemetry.failed and not telemetry.origin:
             ended_s = now - max(0.0, telemetry.elapsed_s - telemetry.timeline.elapsed_s)
@@ -290,6 +293,7 @@ class Row:
             entered_bytes=self.entered_bytes,
             received_saved_bytes=traffic.received_saved_bytes,
             sent_saved_bytes=traffic.sent_saved_bytes,
+            exited_bytes=self.exited_before + traffic.exited_bytes,
         )
 
     def done_s(self, published_s: float) -> float | None:

@@ -33,6 +33,13 @@ NOT_SHARING: Final = (
 )
 """Cause and remedy, for the log, `strew doctor` and `strew status`."""
 
+STRETCHED_ZONE: Final = (
+    "machines of one zone are too far apart for one site, so what they share crosses its link",
+    "give each place its own zone, and none to a machine that travels; if they are in one place, "
+    "let the nodes reach each other without the tunnel",
+)
+"""The same for a zone that round trips contradict."""
+
 _LISTED: Final = msgspec.Meta(max_length=16)
 """Leaves room for later releases to report more."""
 

@@ -28,6 +28,8 @@ class Traffic(msgspec.Struct, frozen=True):
     received_saved_bytes: Count = 0
     sent_saved_bytes: Count = 0
     """The parts of `received_bytes` and `sent_bytes` that packing kept off the links."""
+    exited_bytes: Count = 0
+    """Sent to other sites, after packing. The agent counts it too."""
 
 
 class Counts(Protocol):

@@ -140,6 +140,8 @@ class TransferStats:
         """The parts of `received_bytes` and `sent_bytes` that packing kept off the links."""
         self.entered_bytes = 0
         """Received from other sites, duplicates included."""
+        self.exited_bytes = 0
+        """Sent to other sites, after packing."""
         self.bad_chunks = 0
         self.store_s = 0.0
         """Time that the store spent on hashing, comparing and writing."""
@@ -323,6 +325,7 @@ class TransferStats:
             fastest_received_bytes_per_s=round(self._best_received.bytes_per_s),
             fastest_sent_bytes_per_s=round(self._best_sent.bytes_per_s),
             entered_bytes=self.entered_bytes,
+            exited_bytes=self.exited_bytes,
             entered_bytes_per_s=round(self._entering.received_bytes_per_s),
             fastest_entered_bytes_per_s=round(self._fastest_entered_bytes_per_s),
             down=down,

@@ -80,6 +80,7 @@ class MachineRow(msgspec.Struct, array_like=True, kw_only=True):
     """Received from other sites, duplicates included."""
     received_saved_bytes: int = 0
     sent_saved_bytes: int = 0
+    exited_bytes: int = 0
     """As in Traffic."""
 
 

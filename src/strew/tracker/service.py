@@ -73,6 +73,7 @@ from strew.errors import (
 )
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
+from strew.protocol.addresses import is_routable, parse_ip
 from strew.protocol.envelope import is_name, subject_in
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature, is_renewal, is_withdrawn, rank
@@ -131,6 +132,9 @@ RENEW_RETRY_S = 60.0
 RENEWED_AT_ONCE, RENEW_PAUSE_S = 100, 1.0
 """Names that are renewed in one transaction, and the pause before the next. Each node verifies each
 of them. At this rate that takes 3 % of a core, and 100,000 names take 20 minutes."""
+
+RECALLED_WITHIN_S = 4.0
+"""A living node whose event stream was ended opens another and announces within this time."""
 
 DEPARTED_S = 600.0
 """How long gossip is not believed about a node that announced that it leaves."""
@@ -221,6 +225,8 @@ class Tracker:
         """Names of other members that could not be kept, and the reason."""
         self._changed: dict[ArtifactId, None] = {}
         """Swarms that changed since their last event, the first one first."""
+        self._resting: set[PeerId] = set()
+        """The nodes that rested at their last announce, and have a long lease."""
         self._copies = OriginCopies(state.facts, clock)
         self.metrics = CollectorRegistry()
         self.gate = Gate(key, RequestMetrics(self.metrics), guard)
@@ -315,6 +321,7 @@ class Tracker:
                 if self._sync is not None:
                     self._sync.nodes.on_announce(write.record)
             elif isinstance(write, DropNode):
+                self._resting.discard(write.peer)
                 if isinstance(event, AnnounceReceived):  # else it may live on, out of reach
                     self.fleet.mark_departed(write.peer, DEPARTED_S)
                     if write.peer == event.announce.node and event.announce.deployment:
@@ -349,10 +356,20 @@ class Tracker:
         """A node that was restarted meanwhile announces again when its event stream opens."""
         for member in self.fleet.gossip.members() if self.fleet.gossip is not None else ():
             record = self.state.node(member.id) if member.state >= GONE else None
+            if record is not None:
+                self._recall(record)
             if record is None or record.is_elsewhere or self.feed.stream(record.stream) is not None:
                 continue
             if has_ended(record, member.state):
                 self._shorten_lease(record, self.clock())
+
+    def _recall(self, record: NodeRecord) -> bool:
+        """Make a resting node announce now, by ending its event stream. False if it is awake."""
+        if record.peer.id not in self._resting:
+            return False
+        if (stream := self.feed.stream(record.stream)) is not None:
+            stream.end()
+        return True
 
     def _shorten_lease(self, record: NodeRecord, until_s: float) -> None:
         if record.lease_until_s > until_s:
@@ -419,21 +436,41 @@ class Tracker:
         if stream is not None:
             stream.on_end = partial(self._stream_ended, announce.node, announce.stream)
         reply = self._decide(
-            AnnounceReceived(announce, source, reached, is_gone, stream is not None)
+            AnnounceReceived(
+                announce, source, reached, is_gone, stream is not None, self.observer.announce_s
+            )
         ).reply
         if isinstance(reply, Refused):
             raise refusal_of_decision(reply)
         assert isinstance(reply, Handout)
+        rests = announce.rests and not announce.leaving
+        (self._resting.add if rests else self._resting.discard)(announce.node)
+        nearby = tuple(near for near in reply.nearby if self._may_be_near(announce, near.peer))
+        reply = msgspec.structs.replace(reply, nearby=nearby)
         peers, gossip = reply.peers, self.fleet.gossip
         if gossip is not None:
             peers = {
-                artifact: tuple(within_nat(peer, host, gossip.member) for peer in named)
+                artifact: tuple(
+                    within_nat(peer, host, gossip.member, announce.zone) for peer in named
+                )
                 for artifact, named in peers.items()
             }
+            me = gossip.member(self.fleet.own) if self.fleet.own else None
+            if me and is_routable(reached) and parse_ip(reached) != parse_ip(me.host):
+                reply = msgspec.structs.replace(reply, has_other_host=True)
         own, now = self.fleet.own, self.clock()
         version = self._readers.version
         reply = msgspec.structs.replace(reply, peers=peers, node=own, date_s=now, readers=version)
         return reply, is_new
+
+    def _may_be_near(self, announce: Announce, peer: Peer) -> bool:
+        """Outside NAT, nearby machines may be anywhere if they have no zone, or if only one of them
+        rests. Their link would be dialled after each announce, and closed again as idle."""
+        if self.fleet.is_behind_nat(peer.id):
+            return True
+        member = self.fleet.member(peer.id)
+        rests = member is not None and bool(member.sponsor)
+        return rests == announce.rests and (bool(announce.zone) or not rests)
 
     def _stream_ended(self, node: PeerId, stream: str) -> None:
         """A node that listened was given a long lease. If it lives, it opens another stream within
@@ -444,7 +481,8 @@ class Tracker:
 
     async def _is_gone(self, announce: Announce, host: str) -> bool:
         """Whether a node that announces from a new address has left the old one: that machine
-        refuses connections to its port. Always true for the node in this process."""
+        refuses connections to its port, or it rested and cannot be made to announce. Always true
+        for the node in this process."""
         if announce.node == self._registry.own:
             return True
         if self._sync is not None and self._sync.nodes.is_elsewhere(announce.node):
@@ -452,6 +490,9 @@ class Tracker:
         known = self.state.node(announce.node)
         if known is None or known.peer.host == host:
             return False
+        if self._recall(known):
+            await asyncio.sleep(RECALLED_WITHIN_S)
+            return (self.state.node(announce.node) or known).heard_s == known.heard_s
         return await probe(known.peer.host, known.peer.port) == "refused"
 
     def telemetry(self, telemetry: Telemetry, source: str, reached: str) -> TelemetryWanted:
@@ -521,6 +562,7 @@ class Tracker:
     def left_elsewhere(self, peer: PeerId) -> None:
         """A node has left that announced to another tracker."""
         self.state.apply([DropNode(peer)])
+        self._resting.discard(peer)
         self.fleet.mark_departed(peer, DEPARTED_ELSEWHERE_S)
         self.observer.on_leave(peer)
 

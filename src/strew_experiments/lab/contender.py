@@ -69,8 +69,9 @@ class Contender(Protocol):
         """Distribute `source` from host 0 to all others, as `bench.config` says.
 
         Start processes with `bench.spawn` and leave them running: the bench ends them. Do all that
-        is possible before the clock starts (start-up, hashing, joining), and call `bench.mark()`
-        when the clock starts. Start a host with a `late_s` that long after the clock, the others
-        before. PartialError if a process ends too soon, UnavailableError if there is no progress.
+        is possible before the clock starts (start-up, hashing, joining, and last `bench.warm()`),
+        and call `bench.mark()` when the clock starts. Start a host with a `late_s` that long after
+        the clock, the others before. PartialError if a process ends too soon, UnavailableError if
+        there is no progress.
         """
         ...

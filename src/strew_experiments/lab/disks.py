@@ -12,9 +12,7 @@ from pathlib import Path
 
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
-
-MEMORY_RATIO = 0.6
-"""Share of the available memory that copies may fill. The rest is for processes and sockets."""
+from strew_experiments.lab.memory import usable_bytes
 
 MACHINE_BYTES = 32 << 20
 """What a machine writes besides its copy: the store's index, logs, a contender's files."""
@@ -22,8 +20,6 @@ MACHINE_BYTES = 32 << 20
 SOURCE_SPARE_BYTES = 16 << 30
 """Free space for nodes that read from a source, since they leave a part of their disk unused. It
 takes no memory."""
-
-_MEMORY = Path("/proc/meminfo")
 
 
 def copies_bytes(config: LabConfig) -> int:
@@ -33,10 +29,7 @@ def copies_bytes(config: LabConfig) -> int:
 
 def fits_in_memory(config: LabConfig) -> bool:
     """Whether the copies of a run fit in memory."""
-    for line in _MEMORY.read_text().splitlines():
-        if line.startswith("MemAvailable:"):
-            return copies_bytes(config) <= MEMORY_RATIO * int(line.split()[1]) * 1024
-    return False
+    return copies_bytes(config) <= usable_bytes()
 
 
 @contextmanager

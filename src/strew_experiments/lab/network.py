@@ -29,6 +29,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from strew.tasks import stoppable
 from strew_experiments.lab import namespaces, routers
 from strew_experiments.lab.config import (
     ETHERNET_BYTES,
@@ -38,6 +39,7 @@ from strew_experiments.lab.config import (
     LabConfig,
     goodput,
 )
+from strew_experiments.lab.memory import warmed
 from strew_experiments.lab.processes import Account
 
 PREFIX = "strewlab"
@@ -227,6 +229,12 @@ class Bench:
         """Count traffic from here, if payload may flow before `mark` can be called."""
         self._counted, self._crossed = self.counters(), self._crossed_so_far()
         self.counts_traffic.set()
+
+    async def warm(self) -> None:
+        """Warm the memory that the copies will take. Processes that start later take some of it."""
+        config = self.config
+        size_bytes = len(self.hosts) * config.way.copies * config.size_bytes
+        self.until_closed.enter_context(await stoppable(lambda step: warmed(size_bytes, step)))
 
     def mark(self) -> None:
         """The clock starts: count CPU time from here, and traffic unless it is counted already."""

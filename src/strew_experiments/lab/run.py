@@ -36,6 +36,9 @@ START_WITHIN_S = 60.0
 START_EACH_S = 3.0
 """Time for the start of all machines, on slow cores."""
 
+PREPARED_BYTES_PER_S = 100e6
+"""The slowest rate at which the memory for all copies is warmed."""
+
 UNSHAPED_WITHIN_S = 600.0
 """Timeout of a transfer without rates."""
 
@@ -167,6 +170,7 @@ async def _transfer(contender: Contender, bench: Bench, source: SourceFile) -> F
 def _limit_s(config: LabConfig) -> float:
     """Timeout of a run, with its start."""
     start_s = START_WITHIN_S + START_EACH_S * config.nodes
+    start_s += (config.nodes + 1) * config.size_bytes / PREPARED_BYTES_PER_S
     start_s += config.late_s_of(config.nodes)
     if config.kill is not None:
         start_s += config.kill.after_s

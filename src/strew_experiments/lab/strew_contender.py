@@ -41,7 +41,7 @@ from strew_experiments.lab.contender import FinishedTransfer, FirstByte
 from strew_experiments.lab.network import Bench, Host
 from strew_experiments.lab.programs.race import succeeded
 from strew_experiments.lab.source_server import SourceServer, serving
-from strew_experiments.lab.ways import IMAGE, PUBLISHED
+from strew_experiments.lab.ways import IMAGE, PUBLISHED, STORE
 
 FOLLOWED = "lab:*"
 
@@ -116,6 +116,7 @@ class _Fleet:
         self._build = contender.build
         self._way = bench.config.way
         self._file = file
+        self._stored = ""
         self._source = source
         self._bench = bench
         self._session = session
@@ -136,6 +137,7 @@ class _Fleet:
             early = [host for host in bench.machines if not host.late_s]
             await together(self._run(host, way.before) for host in early)
             self._source.count_anew()
+        await bench.warm()
         bench.count_traffic()  # payload moves before this process learns of the publication
         if way != PUBLISHED:
             bench.mark()
@@ -156,6 +158,8 @@ class _Fleet:
     async def _start_early_hosts(self) -> None:
         """Start the origin and the nodes that are not late, and wait until they are one fleet."""
         await self._started(self._bench.origin)
+        if self._way == PUBLISHED:
+            await self._store_at_origin()
         early = [host for host in self._bench.machines if not host.late_s]
         await together(self._started(host) for host in early)
         hosts = [self._bench.origin, *early]
@@ -169,6 +173,11 @@ class _Fleet:
             await self._until_linked(hosts)
         else:
             await self._until_settled()
+
+    async def _store_at_origin(self) -> None:
+        host = self._bench.origin
+        upload = await self._process(host, "upload", self._command(host, STORE)[1:])
+        self._stored = (await upload.event("result")).fields["artifact"]
 
     async def _until_settled(self) -> None:
         """Wait until the nodes have told each other of their start. That many processes need the
@@ -232,6 +241,7 @@ class _Fleet:
             registry = f"{self._address(host)}/{as_path(registry)}"
         fields = {
             "file": self._file,
+            "stored": self._stored,
             "at": self._origin,
             "source": "" if self._source is None else self._source.url,
             "mirror": f"http://{self._address(host)}",

@@ -3,6 +3,7 @@
 A command is a template with these fields:
 
     {file}      path of the file
+    {stored}    id of the file, which the origin has in its store
     {at}        HOST:PORT of the origin
     {source}    URL of the source outside the fleet (source_server.py)
     {mirror}    URL of the node on the command's machine
@@ -73,8 +74,8 @@ class Way:
         return 1 if self.is_push else 2 + bool(self.before)
 
 
-def _push(what: str) -> tuple[str, ...]:
-    return ("strew", "push", what, REFERENCE, "--at", "{at}")
+def _push(what: str, reference: str = REFERENCE) -> tuple[str, ...]:
+    return ("strew", "push", what, reference, "--at", "{at}")
 
 
 def _pull(tag: str, destination: str) -> tuple[str, ...]:
@@ -90,8 +91,12 @@ _MODEL = f"hf://{OWNER}/{MODEL}"
 _SHARDS = f"{{mirror}}/hf/{OWNER}/{MODEL}/resolve/main/part-[1-{SHARDS}].bin"
 _SAVE = ("--no-buffer", "--remote-name-all", "--create-dirs", "--output-dir")
 
-PUBLISHED = Way("published", "the publication", "origin", _push("{file}"))
-"""The only way whose clock does not start with the command, and that other programs have too."""
+PUBLISHED = Way("published", "the publication", "origin", _push("{stored}"))
+"""The only way whose clock does not start with the command, and that other programs have too. As
+with them, the origin has the file before."""
+
+STORE = _push("{file}", "stored:input")
+"""Gives the origin the file, under a name that no node follows."""
 
 WAYS = {
     way.name: way

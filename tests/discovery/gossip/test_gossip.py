@@ -396,7 +396,7 @@ def test_an_exchange_is_answered_in_the_same_call() -> None:
 
 
 def test_a_leaving_node_informs_some_members() -> None:
-    play = Play(count=20)
+    play = Play(count=2 * LEAVE_FANOUT)
     actions = play.do(Leaving())
     left = member(0, state=MemberState.LEFT, by=peer_id(0))
     assert len(actions) == LEAVE_FANOUT
@@ -405,6 +405,10 @@ def test_a_leaving_node_informs_some_members() -> None:
         assert action.message == Tidings(left, (left,))
     assert play.gossip.deadline() is None
     assert play.receive(Ping(member(1), 7)) == []
+
+
+def test_a_leaving_node_informs_all_of_a_small_fleet_because_most_may_leave_too() -> None:
+    assert len(Play(count=40).do(Leaving())) == 40
 
 
 def test_a_sample_has_living_members_only() -> None:

@@ -280,3 +280,14 @@ def test_the_score_stays_between_well_and_worst() -> None:
     assert (health.score, health.multiplier) == (HEALTH_MAX, HEALTH_MAX + 1)
     health.improve()
     assert health.score == HEALTH_MAX - 1
+
+
+def test_a_node_that_was_late_during_a_probe_suspects_nobody() -> None:
+    play = Play()
+    play.start()
+    play.now += PERIOD_S  # the answer waits in its socket
+    assert play.prober.advance(play.now) is None
+    assert play.health.score == 1
+    for _ in range(REPETITIONS + 1):
+        play.step()
+    assert len(play.failed) == 1

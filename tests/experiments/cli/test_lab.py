@@ -11,7 +11,7 @@ from xml.etree import ElementTree
 import pytest
 
 from strew.cli.main import EXIT_INTERRUPTED, EXIT_USAGE, main
-from strew_experiments.lab import disks, namespaces
+from strew_experiments.lab import memory, namespaces
 from strew_experiments.lab.leftovers import sweep
 from strew_experiments.lab.programs.chain import Chain
 from tests.cli.processes import Done, Running, environment, until
@@ -137,7 +137,7 @@ def running(folder: Path, *more: str) -> Running:
 def test_copies_that_memory_has_no_room_for_go_to_the_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(disks, "MEMORY_RATIO", 0.0)
+    monkeypatch.setattr(memory, "USABLE_RATIO", 0.0)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     assert main(["lab", "--nodes", "1", "--size", "1M", "--unshaped", "--contender", "chain"]) == 0
     assert "do not fit in memory and go to the disk" in capsys.readouterr().err

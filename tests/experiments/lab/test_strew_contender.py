@@ -9,9 +9,11 @@ from pathlib import Path
 import pytest
 
 from strew.settings.quantity import MIB
+from strew_experiments.demo.source import NAME
 from strew_experiments.lab.builds import find_build
 from strew_experiments.lab.config import Kill, LabConfig, Late
 from strew_experiments.lab.image import layer_ranges
+from strew_experiments.lab.network import Bench
 from strew_experiments.lab.result import LabResult
 from strew_experiments.lab.run import lab_source, measured
 from strew_experiments.lab.strew_contender import Strew
@@ -41,6 +43,21 @@ async def run(config: LabConfig, below: Path, contender: Strew | None = None) ->
     assert not processes_below(below)
     assert not os.listdir(below)
     return result
+
+
+async def test_the_origin_has_the_file_before_the_clock_starts(
+    temporary: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config, copies = LabConfig(nodes=1, size_bytes=MIB + 1), []
+
+    async def count_copies(bench: Bench) -> None:
+        for host in bench.hosts:
+            sizes = [path.stat().st_size for path in host.folder.rglob(NAME)]
+            copies.append(sizes.count(config.size_bytes))
+
+    monkeypatch.setattr(Bench, "warm", count_copies)  # the last step before the clock
+    result = await run(config, temporary)
+    assert (copies, result.clock) == ([1, 0], "publication")
 
 
 @pytest.mark.long

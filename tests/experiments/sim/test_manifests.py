@@ -17,8 +17,9 @@ CHUNKS = 20
 BYTES_PER_CHUNK = 720
 """So few chunks make a manifest as long as 400 real ones: it is long enough to refer callers."""
 
-THIN = SimConfig(nodes=16, chunks=CHUNKS, size_bytes=2_000_000, rate_bytes_per_s=1e6)
-FAST = SimConfig(nodes=16, chunks=CHUNKS, size_bytes=2_000_000, rate_bytes_per_s=625e6)
+THIN = SimConfig(nodes=11, chunks=CHUNKS, size_bytes=2_000_000, rate_bytes_per_s=1e6)
+FAST = SimConfig(nodes=11, chunks=CHUNKS, size_bytes=2_000_000, rate_bytes_per_s=625e6)
+"""Both fleets are stars, whose machines all ask the origin first."""
 
 
 OnSent = Callable[[SimFleet, Host], None]

@@ -7,6 +7,7 @@ import math
 import pytest
 
 from strew.swarm.push.runs import DELAY_S
+from strew.swarm.state.timing import TICK_S
 from strew_experiments.sim import bounds, peers
 from strew_experiments.sim.fleet import Machine, SimConfig, SimFleet
 from strew_experiments.sim.scenarios import SCENARIOS, is_wanted, kind_of
@@ -161,4 +162,5 @@ def test_runs_save_decisions_and_cost_little_time(name: str, monkeypatch) -> Non
     without.spread()
     assert len(with_runs.times_s) == len(without.times_s)
     assert with_runs.world.events < 0.85 * without.world.events
-    assert max(with_runs.times_s) < max(without.times_s) + DELAY_S
+    resolution_s = TICK_S * (name == "liars")  # that transfer ends after timeouts
+    assert max(with_runs.times_s) < max(without.times_s) + DELAY_S + resolution_s

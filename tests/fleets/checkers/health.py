@@ -1,5 +1,5 @@
-"""No process ends by itself, prints a traceback or reports an internal error (SECURITY.md), and no
-event loop spins."""
+"""No process ends by itself, prints a traceback or reports an internal error (SECURITY.md), no
+event loop spins, and no peer is banned but for wrong bytes."""
 
 import json
 
@@ -30,6 +30,8 @@ class Health:
             return
         fields = json.loads(line)
         self._fleet.judged("a line shows no crash")
+        if fields.get("event") == "peer banned" and fields["ban"] != "bad-chunks":
+            self._fleet.violated("ban", f"{where} banned {fields['host']}: {fields['reason']}")
         if "exception" in fields or fields.get("code") == "internal":
             text = fields.get("exception") or fields["message"]
             self._fleet.violated("crash", f"{where}: {fields.get('event', '')} {text}")

@@ -92,6 +92,10 @@ class NodeGossip:
             return None
         return gossip.me if peer == gossip.me.id else gossip.member(peer)
 
+    def is_hidden(self, peer: PeerId) -> bool:
+        gossip, member = self._gossip, self.member(peer)
+        return gossip is not None and member is not None and not gossip.reaches(member)
+
     def holdings(self, artifact: ArtifactId) -> list[Held]:
         gossip = self._gossip
         return gossip.holdings(swarm_key_of(artifact)) if gossip is not None else []
@@ -169,7 +173,7 @@ class NodeGossip:
         return [member for member, _ in holders]
 
     def _some_holders(self, artifact: ArtifactId) -> list[NodeClient]:
-        holders = self._holders(artifact)
+        holders = [member for member in self._holders(artifact) if not self.is_hidden(member.id)]
         chosen = random.sample(holders, min(HOLDERS_TRIED_MAX, len(holders)))
         return [self._clients.at(Address(member.host, member.port)) for member in chosen]
 
@@ -187,7 +191,7 @@ class NodeGossip:
         }
         if artifact not in self._recordings:
             own = self._sampler.timeline(artifact)
-            holders = self._holders(artifact)
+            holders = list(filter(gossip.reaches, self._holders(artifact)))
             result: asyncio.Future[Recording] = asyncio.get_running_loop().create_future()
 
             async def collect() -> None:

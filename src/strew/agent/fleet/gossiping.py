@@ -7,16 +7,20 @@ import contextlib
 import itertools
 import random
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
+
+from aiohttp import web
 
 from strew.agent.driver import Driver
 from strew.agent.fleet.udp_check import UdpCheck
 from strew.agent.observe.metrics import AgentMetrics
 from strew.api.client.client import Clients
+from strew.api.server.gate import Handler
 from strew.content.reference import Address
+from strew.discovery.announce.address import address_of
 from strew.discovery.dht import krpc
 from strew.discovery.gossip import protocol
 from strew.discovery.gossip.exchange import (
@@ -33,10 +37,14 @@ from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.net.datagram import DatagramPort, Kind, Label
 from strew.net.hosts import ALL_INTERFACES, own_host
+from strew.net.paths import is_own_address, min_rtt_s
 from strew.net.port import Port
 from strew.node import Moved, SeedsResolved
-from strew.protocol.addresses import is_dialable, is_loopback
+from strew.node.resting import FleetWanted
+from strew.node.sites import EVEN_MAX_S, NEAR_S
+from strew.protocol.addresses import is_dialable, is_loopback, is_public
 from strew.protocol.messages import Datagram, DatagramReceived, SendDatagram
+from strew.protocol.zones import are_apart
 from strew.security.access.wire import in_datagram
 from strew.security.certificates.identity import require_certified
 from strew.store.system.saved import SavedFile
@@ -59,6 +67,26 @@ TELLING_NODES = 8
 
 DECODED_AT_ONCE_BYTES = 64 << 10
 """Exchange messages up to this size are decoded on the event loop, in 5 ms."""
+
+ABOUT_THE_FLEET = frozenset(
+    (
+        "board",
+        "fetch",
+        "machine",
+        "gossip-nodes",
+        "gossip-swarm",
+        "members",
+        "nodes",
+        "releases",
+        "report",
+        "swarm",
+        "targets",
+    )
+)
+"""The operations of the API for which a node must know the members and their holdings."""
+
+WAKE_WITHIN_S, WAKE_LOOKS = 2.0, 40
+"""How long such a request waits for the exchange of a node that wakes, and how often it looks."""
 
 M = TypeVar("M", bound=Datagram)
 
@@ -111,6 +139,7 @@ class Gossiping:
         """The IP address that each seed last resolved to."""
         self.port = DatagramPort(key, kinds(dht_open=dht_open), self._on_datagram, driver.now)
         self._udp_check = UdpCheck()
+        self._awake_by_s = 0.0
         self._tokens = itertools.count()
         self._responses: dict[int, asyncio.Future[bytes]] = {}
         """For the exchanges that the node is to answer, by token."""
@@ -187,7 +216,9 @@ class Gossiping:
             self._driver.tell(ExchangeFailed(*address, error.message))
         else:
             self._note_exchange(answer)
-            self._driver.tell(ExchangeAnswered(*address, answer))
+            seen = answer.seen if isinstance(answer, protocol.Differences) else ""
+            nat = seen if is_dialable(seen) and not is_own_address(seen) else ""
+            self._driver.tell(ExchangeAnswered(*address, answer, nat))
 
     def answer(self, action: AnswerExchange) -> None:
         response = self._responses.get(action.token)
@@ -216,13 +247,43 @@ class Gossiping:
         response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._responses[token] = response
         try:
-            self._driver.tell(ExchangeRequested(token, message))
+            self._driver.tell(
+                ExchangeRequested(token, message, self._seen(message.sender, transport))
+            )
             async with asyncio.timeout(ANSWER_WITHIN_S):
                 return await response
         except TimeoutError:
             raise UnavailableError("this node has left the fleet") from None
         finally:
             del self._responses[token]
+
+    def _seen(self, sender: protocol.Member, transport: asyncio.BaseTransport | None) -> str:
+        """The address from which a connection comes, if that is in another site. A NAT within a
+        site, as before a service of Kubernetes, does not divide its network."""
+        node = self._driver.node
+        sock = transport.get_extra_info("socket") if transport is not None else None
+        if node is None or transport is None or sock is None:
+            return ""
+        host = address_of((transport.get_extra_info("peername") or ("",))[0], "")
+        is_long = min_rtt_s(sock) > (NEAR_S if is_public(host) else EVEN_MAX_S)
+        is_far = is_long or are_apart(node.zone, sender.zone)
+        return host if is_far and protocol.is_unicast(host) and not is_loopback(host) else ""
+
+    def waking(self, handlers: Mapping[str, Handler]) -> dict[str, Handler]:
+        """The handlers that are ABOUT_THE_FLEET, in a form that first wakes a resting node."""
+        return {op: partial(self._awake, h) for op, h in handlers.items() if op in ABOUT_THE_FLEET}
+
+    async def _awake(self, handler: Handler, request: web.Request) -> web.StreamResponse:
+        gossip = self._driver.node.gossip if self._driver.node is not None else None
+        if gossip is not None:
+            if gossip.me.sponsor:
+                self._awake_by_s = self._driver.now() + WAKE_WITHIN_S
+            self._driver.tell(FleetWanted())
+            for _ in range(WAKE_LOOKS):
+                if gossip.is_up_to_date or self._driver.now() >= self._awake_by_s:
+                    break
+                await asyncio.sleep(WAKE_WITHIN_S / WAKE_LOOKS)
+        return await handler(request)
 
     # --- blocked UDP -----------------------------------------------------------------------------
 
@@ -232,13 +293,24 @@ class Gossiping:
         node = self._driver.node
         if isinstance(message, protocol.Entries) or node is None or message.sender.id == node.me:
             return
+        if message.sender.sponsor or self._expects_silence():
+            return
         due_s = self._udp_check.on_exchange(self._driver.now())
         if due_s is not None:
             self._driver.spawn(self._warn_if_silent(due_s, message.sender))
 
+    def _expects_silence(self) -> bool:
+        """Whether this node rests, or all others do."""
+        gossip = self._driver.node.gossip if self._driver.node is not None else None
+        if gossip is None:
+            return False
+        return bool(gossip.me.sponsor) or 0 < gossip.living == len(gossip.sponsored)
+
     async def _warn_if_silent(self, due_s: float, partner: protocol.Member) -> None:
         await asyncio.sleep(due_s - self._driver.now())
-        if self._udp_check.take_warning(due_s):
+        if self._expects_silence():
+            self._udp_check.on_datagram()
+        elif self._udp_check.take_warning(due_s):
             port, address = self.port.port, Address(partner.host, partner.port)
             _log.warning(
                 "no UDP datagrams arrive, though members answer over TCP: "

@@ -13,7 +13,8 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from strew.agent.driver import Driver
-from strew.content.reference import Address
+from strew.agent.links.shortcuts import Shortcuts
+from strew.content.reference import Address, parse_address
 from strew.discovery.announce.announcer import Nudge
 from strew.discovery.announce.protocol import ADDRESSES_MAX, Handout, MachineFacts, Peer
 from strew.errors import StrewError, UnavailableError
@@ -41,10 +42,16 @@ class Reach:
     """Carries out the dials of a node that listens at `listen`."""
 
     def __init__(
-        self, driver: Driver, port: Port, listen: Address, trackers: Sequence[tuple[str, int]]
+        self,
+        driver: Driver,
+        port: Port,
+        shortcuts: Shortcuts,
+        listen: Address,
+        trackers: Sequence[tuple[str, int]],
     ) -> None:
         self._driver = driver
         self._port = port
+        self._shortcuts = shortcuts
         self._listen = listen
         self._trackers = [tracker for tracker in trackers if is_dialable(tracker[0])]
         self._peers: BoundedMap[tuple[str, int], Peer] = BoundedMap(PEERS_MAX)
@@ -54,6 +61,8 @@ class Reach:
         self._nearby: dict[PeerId, tuple[Peer, float]] = {}
         """Each with the time of its last announce."""
         self._tracker: PeerId | None = None
+        self._joined: dict[str, PeerId] = {}
+        """The node of each tracker that was joined at another address than its first."""
         self._failed_s: dict[PeerId, float] = {}
         """When the first of the failed dials to each nearby machine began."""
         self._unreached: tuple[str, ...] = ()
@@ -70,16 +79,18 @@ class Reach:
             _log.warning(ONLY_IPV4[0], remedy=ONLY_IPV4[1])
 
     def added_to(self, facts: MachineFacts) -> MachineFacts:
-        """Add the present addresses, and the machines that cannot be reached."""
+        """Add the present addresses, and the machines that are out of reach or too far away."""
         node = self._driver.node
         gossip = node.gossip if node is not None else None
         first = gossip.me.host if gossip is not None else own_host(self._listen, self._trackers)
         addresses = tuple(announced_hosts(self._listen, first)[:ADDRESSES_MAX])
         if self._unreached and self._is_sharing():
             self._unreached = ()
-        return replace(facts, addresses=addresses, unreached=self._unreached)
+        stretched = (link.host for link in self._port.links.values() if link.is_stretched)
+        distant = tuple(sorted(stretched)[:ADDRESSES_MAX])
+        return replace(facts, addresses=addresses, unreached=self._unreached, distant=distant)
 
-    def on_handout(self, handout: Handout) -> None:
+    def on_handout(self, tracker: str, handout: Handout) -> None:
         """A tracker has answered. Call this before the node dials the peers in the response."""
         now = self._driver.now()
         for peers in (*handout.peers.values(), [near.peer for near in handout.nearby]):
@@ -89,6 +100,9 @@ class Reach:
                 else:
                     self._peers.pop((peer.host, peer.port), None)
         self._tracker = handout.node
+        self._joined.pop(tracker, None)
+        if handout.has_other_host and handout.node:
+            self._joined[tracker] = handout.node
         self._nearby = {near.peer.id: (near.peer, now - near.silent_s) for near in handout.nearby}
         is_due = self._failed_s or any(peer not in self._port.links for peer in self._nearby)
         if is_due and (self._linking is None or self._linking.done()):
@@ -96,13 +110,26 @@ class Reach:
 
     # --- dials -----------------------------------------------------------------------------------
 
+    def as_joined(self, address: tuple[str, int]) -> Address:
+        """The address of `--join` in place of the one that a tracker's node gives in gossip. That
+        may be outside the user's tunnel, or behind a firewall. Other addresses stay."""
+        node = self._driver.node
+        gossip = node.gossip if node is not None else None
+        for tracker, peer in self._joined.items():
+            member = gossip.member(peer) if gossip is not None else None
+            if member is not None and (member.host, member.port) == address:
+                return parse_address(tracker)
+        return Address(*address)
+
     def dial(self, action: Dial) -> None:
         self._driver.spawn(self._dial_out(action.host, action.port))
 
     async def _dial_out(self, host: str, port: int) -> None:
         try:
-            if (known := self._peers.get((host, port))) is None:
-                peer = (await self._port.dial(host, port)).peer
+            if (joined := self.as_joined((host, port))) != (host, port):
+                peer = await self._node_at(*joined)
+            elif (known := self._peers.get((host, port))) is None:
+                peer = (await self._shortcuts.dial(host, port)).peer
             else:
                 peer = await self._dial_any(known)
         except StrewError as error:
@@ -141,7 +168,7 @@ class Reach:
         for link in self._port.links.values():
             if (link.host, link.port) == (host, port):
                 return link.peer
-        return (await self._port.dial(host, port)).peer
+        return (await self._shortcuts.dial(host, port)).peer
 
     # --- nearby machines -------------------------------------------------------------------------
 

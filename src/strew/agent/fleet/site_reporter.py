@@ -1,5 +1,5 @@
 """Adds to this node's announces what shows the fleet's sites: some near and far peers, and the
-bytes of each artifact that came from other sites."""
+bytes of each artifact that came from other sites or went to them."""
 
 from __future__ import annotations
 
@@ -64,12 +64,12 @@ class SiteReporter:
     def added_to(self, announce: Announce) -> Announce:
         """Add the report to an announce that is about to be sent."""
         self._announced = self.site_links()
-        holdings = tuple(map(self._with_entered, announce.holdings))
+        holdings = tuple(map(self._with_crossed, announce.holdings))
         return replace(announce, site_links=self._announced, holdings=holdings)
 
-    def _with_entered(self, holding: Holding) -> Holding:
-        entered_bytes = self._sampler.entered_bytes(holding.artifact)
-        return replace(holding, entered_bytes=entered_bytes) if entered_bytes else holding
+    def _with_crossed(self, holding: Holding) -> Holding:
+        entered_bytes, exited_bytes = self._sampler.crossed_bytes(holding.artifact)
+        return replace(holding, entered_bytes=entered_bytes, exited_bytes=exited_bytes)
 
     async def keep(self) -> Never:
         """Announce early when the last report would give a wrong map; runs until cancelled."""

@@ -28,8 +28,9 @@ from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, Nudge, SendAnnounce
 from strew.discovery.announce.patterns import follows
-from strew.discovery.announce.protocol import LIVES_THERE, Handout, decoded
+from strew.discovery.announce.protocol import LIVES_THERE, Handout, MachineFacts, decoded
 from strew.discovery.announce.redirects import REFERRED_WITHIN_S
+from strew.discovery.announce.registry import IDLE_INTERVAL_S
 from strew.errors import (
     DeniedError,
     NotFoundError,
@@ -48,7 +49,7 @@ from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_active_name, is_pointer
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
-from strew.tasks import in_thread
+from strew.tasks import in_thread, next_beat
 
 STREAM_RETRY = Backoff(0.5, 15.0)
 """Waits before the stream of a tracker that went away is opened again, doubled each time."""
@@ -126,7 +127,8 @@ class Trackers:
         keeps_state: bool,
         is_tracker: bool,
         on_published: Callable[[Publication], None],
-        on_handout: Callable[[Handout], None],
+        on_handout: Callable[[str, Handout], None],
+        as_joined: Callable[[tuple[str, int]], Address],
         on_date: Callable[[float], None],
         readers: KnownTokens | None,
     ) -> None:
@@ -143,6 +145,7 @@ class Trackers:
         self._is_tracker = is_tracker
         self._on_published = on_published
         self._on_handout = on_handout
+        self._as_joined = as_joined
         self._on_date = on_date
         self.addresses = tuple(Address(*address) for address in addresses)
         """The configured trackers, and the one in this process."""
@@ -167,6 +170,8 @@ class Trackers:
         self._denied_by: set[str] = set()
         self._foreign: set[str] = set()
         """Addresses at which something else than a tracker answers, such as a reverse proxy."""
+        self.plain_nodes: set[str] = set()
+        """Addresses at which a node without a tracker has answered last."""
         self._admitted = False
         self.is_denied = False
         """Whether a tracker has denied an announce, and none has accepted one since."""
@@ -176,6 +181,8 @@ class Trackers:
         """Set when all trackers refuse the fleet key, and none ever let this machine in: waiting
         does not mend that."""
         self._denial_logged_s = -DENIAL_LOG_INTERVAL_S
+        self._resting_with: MachineFacts | None = None
+        """What the last announce said of this machine, if the node rested then."""
 
     def apply(self, settings: Settings) -> None:
         """Take over new settings."""
@@ -217,6 +224,17 @@ class Trackers:
         self._choose_streams()
         if self.names:
             self._driver.keep("site reports", self._site.keep)
+            self._driver.keep("machine reports", self._keep_facts)
+
+    async def _keep_facts(self) -> None:
+        """A resting node rarely announces, so make it report a change of its machine. Free space
+        changes all the time, and can wait. Runs until cancelled."""
+        while True:
+            await next_beat(IDLE_INTERVAL_S)
+            if (told := self._resting_with) is not None:
+                facts = self._machine.facts()
+                if msgspec.structs.replace(facts, free_bytes=told.free_bytes) != told:
+                    self._driver.tell(Nudge())
 
     def _choose_streams(self) -> None:
         """Of trackers that tell of the same names, listen only to the one that answers. If it dies,
@@ -249,6 +267,7 @@ class Trackers:
             machine=self._machine.facts(),
             stream=self._stream_ids.get(action.tracker, ""),
         )
+        self._resting_with = announce.machine if announce.rests else None
         try:
             handout = await self.client(action.tracker).announce(announce)
         except StrewError as error:
@@ -271,10 +290,11 @@ class Trackers:
             self.answering, self.is_denied = action.tracker, False
             self._choose_streams()
             self._foreign.discard(action.tracker)
-            self._on_handout(handout)
+            self.plain_nodes.discard(action.tracker)
+            self._on_handout(action.tracker, handout)
             self._on_date(handout.date_s)
             self._heard_of_readers(action.tracker, handout.readers)
-            self._site.interval_s = handout.interval_s
+            self._site.interval_s = IDLE_INTERVAL_S if announce.rests else handout.interval_s
             self._driver.tell(AnnounceAnswered(action.tracker, handout))
 
     async def _on_denied(self, tracker: str, error: DeniedError) -> None:
@@ -344,6 +364,7 @@ class Trackers:
                         has_received = True
             except NotFoundError:
                 # a node without a tracker; one may be started in its place
+                self.plain_nodes.add(name)
                 failures = max(failures, STREAM_FAILURES_MAX + 1)
             except StrewError as error:
                 _log.info("event stream ended", tracker=name, reason=error.message)
@@ -368,6 +389,7 @@ class Trackers:
         self.streams_opened += 1
         self.on_stream(self.client(name).address)
         self._groups[name] = opened.group
+        self.plain_nodes.discard(name)
         self._heard_of_readers(name, opened.readers)
         self._choose_streams()
 
@@ -479,13 +501,13 @@ class Trackers:
             return self._named_holders(transfer, node.me)
         trackers = [self.client(str(address)) for address in self.addresses]
         first = (*transfer.plan.sources, *((transfer.holder,) if transfer.holder else ()))
-        sources: list[NodeClient] = [self._connections.at(Address(*a)) for a in first]
+        sources: list[NodeClient] = [self._connections.at(self._as_joined(a)) for a in first]
         if transfer.plan.only_sources:
             return sources
         known = node.book.known.get(swarm_key_of(transfer.artifact), {})
-        peers = [Address(p.host, p.port) for p in known.values() if not p.failures]
+        peers = [(p.host, p.port) for p in known.values() if not p.failures]
         chosen = random.sample(peers, min(MANIFEST_PEERS_MAX, len(peers)))
-        clients = [self._connections.at(address) for address in chosen]
+        clients = [self._connections.at(self._as_joined(address)) for address in chosen]
         if len(peers) > LARGE_FLEET:
             return [*sources, *clients, *trackers]
         return [*sources, *trackers, *clients]

@@ -195,7 +195,7 @@ class Arrivals:
         if manifest is None or self._driver.node is None:
             return False  # the swarm was closed meanwhile
         _check_length(manifest, header)
-        if link.is_far:
+        if link.is_far or link.is_stretched:
             count = self._sampler.entered.on_chunk
             link.data_loop.run_on_main(count, link, manifest.id, link.received_bytes)
         event = ChunkArriving(

@@ -13,9 +13,12 @@ from strew.agent.artifacts.repairs import Repairs
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.driver import Driver
+from strew.agent.fallbacks import Fallbacks
 from strew.agent.links.arrivals import Arrivals
 from strew.agent.links.manifests import LinkManifests
+from strew.agent.links.shortcuts import Shortcuts
 from strew.agent.links.storing import StoreThread
+from strew.agent.links.zone_check import ZoneCheck
 from strew.agent.observe.metrics import AgentMetrics
 from strew.agent.observe.sampling import Sampler
 from strew.agent.packs.making import RecordMaker
@@ -24,6 +27,7 @@ from strew.agent.packs.receiving import Unpacking
 from strew.agent.packs.sending import PackedSending
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
+from strew.content.reference import Address
 from strew.errors import NotFoundError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
@@ -60,6 +64,8 @@ from strew.protocol.messages import (
 )
 from strew.protocol.pacing import PACING_MESSAGES, Priority, Stripe
 from strew.protocol.packing import Form, Unpacks
+from strew.protocol.paths import Attached, Stretched
+from strew.protocol.resting import LinkRests
 from strew.security.access.confinement import Confinement
 from strew.security.certificates.keyring import Keyring
 from strew.store.disk import DiskStore
@@ -90,6 +96,9 @@ class Links:
         packs: Packs,
         saves_in: Path | None,
         confinement: Confinement | None,
+        listen: Address,
+        finds_peers: bool,
+        fallbacks: Fallbacks,
     ) -> None:
         self._confinement = confinement
         self._driver = driver
@@ -109,6 +118,10 @@ class Links:
         self.priorities = Priorities(driver, self.port.links, pacer.background, saves_in)
         self.sampler = Sampler(
             identity.node, driver, self.port, buckets, store, artifacts.transfers
+        )
+        self.shortcuts = Shortcuts(driver, self.port, listen, identity, finds_peers=finds_peers)
+        self._zone_check = ZoneCheck(
+            driver, identity.zone, self.port.links, fallbacks, self.sampler, self.shortcuts
         )
         self._packs = packs
         self.record_maker = RecordMaker(packs, driver, store, self.priorities.pack_mode)
@@ -144,7 +157,13 @@ class Links:
             Completed: self._completed,
             Recheck: self._recheck,
             Banned: self._banned,
+            LinkRests: self._set_resting,
         }
+
+    def check_paths(self) -> None:
+        """To be called each second."""
+        self.shortcuts.look()
+        self._zone_check.look()
 
     async def close(self) -> None:
         """End all links, and the threads that moved their payload."""
@@ -200,6 +219,11 @@ class Links:
         link = self.port.links.get(action.peer)
         if link is not None:
             self._sending.cancel(link, action.swarm, action.index)
+
+    def _set_resting(self, action: LinkRests) -> None:
+        link = self.port.links.get(action.peer)
+        if link is not None:
+            link.set_resting(action.is_resting)
 
     def _disconnect(self, action: Disconnect) -> None:
         link = self.port.links.get(action.peer)
@@ -273,6 +297,7 @@ class Links:
         self._driver.tell(event)
         if not link.closed:
             self._pacer.link_up(link)
+            self.shortcuts.link_up(link)
 
     def round_trip_fell(self, link: PeerLink) -> None:
         self._driver.tell(RoundTripFell(link.peer, link.rtt_s))
@@ -295,6 +320,10 @@ class Links:
             self.link_manifests.on_message(link, message, is_confined=self._confinement is not None)
         elif type(message) is Unpacks:
             self._packs.on_message(link, message)
+        elif type(message) is Attached:
+            self.shortcuts.on_message(link, message)
+        elif type(message) is Stretched:
+            self._zone_check.on_message(link, message)
         elif type(message) not in PACING_MESSAGES:
             self._driver.tell(MessageReceived(link.peer, message))
         elif type(message) is Stripe:
@@ -339,6 +368,8 @@ class Links:
             saved_bytes = manifest.wire_length(header.chunk) - header.total
         if manifest is not None and manifest.id not in self._swarms.unlisted:
             self.sampler.chunk_sent(manifest.id, header.total + saved_bytes, saved_bytes)
+            if link.is_far or link.is_stretched:
+                self.sampler.stats_of(manifest.id, fetches=False).exited_bytes += header.total
         rates = self._sending.run_rate(link, header.swarm), link.sending_rate
         self._driver.tell(ChunkSent(link.peer, header.swarm, header.chunk, saved_bytes, *rates))
 

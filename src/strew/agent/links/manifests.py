@@ -1,8 +1,9 @@
-"""Gets manifests from peers in other sites over their links, and gives them to others.
+"""Gets manifests from peers over their links, and gives them to others.
 
 Manifests usually travel over HTTP. But nobody outside can connect to a node behind NAT, so what was
 published or read there could not leave its site. And a new HTTP connection costs three round trips
-more than a link that is open, which a whole distant site would wait for.
+more than a link that is open, which a whole distant site would wait for. Within a site its
+handshake costs more than a small manifest.
 """
 
 from __future__ import annotations
@@ -30,6 +31,9 @@ PART_WITHIN_S = 20.0
 SHORTCUT_BYTES_MAX, SHORTCUT_WITHIN_S = 2 * PART_BYTES, 3.0
 """If HTTP can reach the peer, the link is used only for a manifest that is this small and quick.
 Trackers spread the requests for larger ones."""
+
+NEAR_BYTES_MAX = 16 << 10
+"""The same limit within a site, where one machine may have invited forty."""
 
 PACKING_PER_LINK_MAX = 8
 """The requests of one peer that may wait for packing. Further ones get the plain manifest."""
@@ -61,7 +65,7 @@ class LinkManifests:
     async def from_inviter(
         self, artifact: ArtifactId, base: Manifest | None = None, *, only_hidden: bool
     ) -> bytes:
-        """Get the manifest from a far peer that joined its swarm before this node. Returns no bytes
+        """Get the manifest from a peer that joined its swarm before this node. Returns no bytes
         if there is no such peer, or if it does not send the manifest. With `only_hidden`, only a
         peer that HTTP cannot reach is asked."""
         node = self._driver.node
@@ -70,9 +74,15 @@ class LinkManifests:
         try:
             if hidden := self.hidden(peers):
                 return await self.manifest(hidden[0], artifact, base=base)
-            if links and not only_hidden and all(link.is_far for link in links):
+            if node is not None and not all(link.is_far for link in links):
+                near = set(node.sites.peers(far=False))  # the first releases would not answer
+                links = [link for link in links if link.peer in near]
+            if links and not only_hidden:
+                wanted_max = 0 if links[0].is_far else NEAR_BYTES_MAX
                 async with asyncio.timeout(SHORTCUT_WITHIN_S):
-                    return await self.manifest(links[0], artifact, SHORTCUT_BYTES_MAX, base)
+                    return await self.manifest(
+                        links[0], artifact, SHORTCUT_BYTES_MAX, base, wanted_max
+                    )
         except (StrewError, TimeoutError) as error:
             _log.debug("a link did not bring the manifest", artifact=artifact, reason=str(error))
         return b""
@@ -83,12 +93,15 @@ class LinkManifests:
         artifact: ArtifactId,
         bytes_max: int = MANIFEST_BYTES_MAX,
         base: Manifest | None = None,
+        wanted_max: int = 0,
     ) -> bytes:
         """Get the exact bytes of a manifest. Raises NotFoundError if the peer lacks it,
         UnavailableError if the peer does not answer, and IntegrityError if the bytes do not match
-        the id. At most `bytes_max` travel, perhaps as a patch against `base`."""
+        the id. At most `bytes_max` travel, perhaps as a patch against `base`. For `wanted_max`, see
+        `ManifestWanted.bytes_max`."""
         raw, swarm, base_id = bytearray(), swarm_key_of(artifact), base.id if base else None
-        first = ManifestWanted(swarm, 0, HAS_ZSTD, swarm_key_of(base_id) if base_id else 0)
+        base_key = swarm_key_of(base_id) if base_id else 0
+        first = ManifestWanted(swarm, 0, HAS_ZSTD, base_key, wanted_max)
         part = await self._part(link, first)
         if part.data and is_packed(part.data) and not fits(part.data, base_id):
             part = await self._part(link, first)  # that was the answer to another task
@@ -133,7 +146,7 @@ class LinkManifests:
 
     def _answer(self, link: PeerLink, wanted: ManifestWanted, base: Manifest | None) -> None:
         manifest = self._manifests.get(wanted.swarm)
-        if manifest is None or wanted.offset < 0:
+        if manifest is None or wanted.offset < 0 or 0 < wanted.bytes_max < len(manifest.raw):
             link.send(_part_of(b"", wanted))
         elif (
             wanted.takes_packed

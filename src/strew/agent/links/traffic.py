@@ -77,9 +77,10 @@ class EnteredBytes:
     def update(self) -> None:
         """Count what has come since the last call."""
         for link, (artifact, _) in list(self._counted.items()):
-            if link.is_far:
+            leaves_site = link.is_far or link.is_stretched
+            if leaves_site:
                 self._counted[link] = (artifact, self._count(link, link.received_bytes))
-            if link.closed or not link.is_far:
+            if link.closed or not leaves_site:
                 del self._counted[link]
 
     def _count(self, link: PeerLink, until_bytes: int) -> int:

@@ -353,10 +353,10 @@ class Sampler:
         if stats is not None:
             stats.entered_bytes += length_bytes
 
-    def entered_bytes(self, artifact: ArtifactId) -> int:
-        """What came from other sites, duplicates included."""
+    def crossed_bytes(self, artifact: ArtifactId) -> tuple[int, int]:
+        """What came from other sites, duplicates included, and what went to them."""
         stats = self.all_stats.get(artifact)
-        return stats.entered_bytes if stats is not None else 0
+        return (stats.entered_bytes, stats.exited_bytes) if stats is not None else (0, 0)
 
     def bytes_by_source(self, artifact: ArtifactId) -> dict[str, int]:
         """Payload received so far, by source."""

@@ -77,7 +77,7 @@ def _report(member: Member, strangers: frozenset[str]) -> MemberReport:
         port=member.port,
         zone=member.zone,
         state=_STATES[member.state],
-        by=member.by,
+        by="" if member.sponsor else member.by,
         met=member.id not in strangers,
         follows=member.follows,
         since_s=member.incarnation / 1000.0,

@@ -46,7 +46,7 @@ from strew.protocol.prefetches import is_image_name, is_mirror_pattern
 from strew.protocol.publication import Publication
 from strew.protocol.releases import reworded
 from strew.settings.quantity import format_duration, format_rate, format_size
-from strew.telemetry.site_map import NOT_SHARING
+from strew.telemetry.site_map import NOT_SHARING, STRETCHED_ZONE
 from strew.telemetry.traffic import link_rates
 from strew.telemetry.view import MachineRow
 from strew.version import rank
@@ -140,7 +140,7 @@ def _overview(fleet: FleetStatus) -> list[str]:
     heard = [node for node in fleet.nodes if node.id not in silent]
     lines = release_lines(fleet.releases)
     lines += _fleet([*away, *nodes]) + _versions(heard) + _idle_mirrors(fleet.nodes)
-    lines += _not_sharing(fleet.nodes)
+    lines += _not_sharing(fleet.nodes) + _wrong_zones(fleet.nodes)
     lines += _in_clear(fleet)
     lines += _identities(fleet) + _lifetimes(fleet)
     lines += volume_lines(fleet.pods)
@@ -222,6 +222,14 @@ def _not_sharing(nodes: list[NodeReport]) -> list[str]:
     """Which machines reach no other of their site; empty if all do."""
     alone = [node for node in nodes if node.machine and node.machine.unreached]
     return ["", f"no sharing on {_where(alone)}: {'; '.join(NOT_SHARING)}"] if alone else []
+
+
+def _wrong_zones(nodes: list[NodeReport]) -> list[str]:
+    """Which machines are far from others of their zone; empty if none is. A machine that has
+    travelled is far from the most, so it is named first."""
+    counts = {node.id: len(node.machine.distant) for node in nodes if node.machine}
+    apart = sorted((n for n in nodes if counts.get(n.id)), key=lambda node: -counts[node.id])
+    return ["", f"check the zone on {_where(apart)}: {'; '.join(STRETCHED_ZONE)}"] if apart else []
 
 
 def _in_clear(fleet: FleetStatus) -> list[str]:

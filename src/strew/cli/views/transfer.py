@@ -369,13 +369,15 @@ def site_table(sites: Sequence[Place]) -> list[str]:
             f"{site.done} of {site.total}" if site.total else "-",
             f"{100 * site.part:.1f} %",
             ratio(site.copies),
+            size(site.entered_bytes) if site.entered_bytes else "-",
+            size(site.exited_bytes) if site.exited_bytes else "-",
             "-" if site.done_s_last is None else duration(site.done_s_last),
         )
         for site in sites
     ]
     return table(
-        [("SITE", "DONE", "HAS", "ENTERED", "LAST"), *rows],
-        right=("DONE", "HAS", "ENTERED", "LAST"),
+        [("SITE", "DONE", "HAS", "ENTERED", "IN", "OUT", "LAST"), *rows],
+        right=("DONE", "HAS", "ENTERED", "IN", "OUT", "LAST"),
         cuts=("SITE",),
         notes=["its machines wait for its link" if site.waits_for_link else "" for site in sites],
     )

@@ -186,4 +186,5 @@ def _row(node: SwarmNode, zone_index: int) -> MachineRow:
         entered_bytes=node.entered_bytes,
         received_saved_bytes=node.received_saved_bytes,
         sent_saved_bytes=node.sent_saved_bytes,
+        exited_bytes=node.exited_bytes,
     )

@@ -14,9 +14,16 @@ import msgspec
 
 from strew.discovery.announce.protocol import Handout, Peer
 from strew.discovery.gossip.protocol import Member
-from strew.protocol.addresses import is_dialable, is_loopback, is_same_machine, parse_ip
+from strew.protocol.addresses import (
+    is_dialable,
+    is_loopback,
+    is_public,
+    is_same_machine,
+    parse_ip,
+    share_network,
+)
 from strew.protocol.messages import PeerId
-from strew.protocol.zones import canonical
+from strew.protocol.zones import are_apart
 
 if TYPE_CHECKING:
     from strew.discovery.announce.records import NodeRecord
@@ -60,25 +67,25 @@ def hosts_for(asker: NodeRecord, node: NodeRecord, reached: str) -> tuple[str, .
     seen = reachable_host(peer.host, asker=asker.peer.host, reached=reached)
     hosts = (seen, *own)
     if is_behind_nat(peer.host, own):
-        if peer.host == asker.peer.host:
+        if not share_network(peer.host, peer.zone, asker.peer.host, asker.peer.zone):
+            hosts = (seen, *filter(is_public, own))
+        elif peer.host == asker.peer.host:
             hosts = (*own, seen)
-        elif not peer.zone or canonical(peer.zone) != canonical(asker.peer.zone):
-            hosts = (seen, *filter(_is_public, own))
     itself = asker.addresses if asker.peer.port == peer.port else ()
     return tuple(host for host in dict.fromkeys(hosts) if host == seen or host not in itself)
 
 
-def _is_public(host: str) -> bool:
-    address = parse_ip(host)
-    return address is not None and address.is_global
-
-
-def within_nat(peer: Peer, asker: str, member: Callable[[PeerId], Member | None]) -> Peer:
+def within_nat(
+    peer: Peer, asker: str, member: Callable[[PeerId], Member | None], zone: str = ""
+) -> Peer:
     """A peer that connects from the same address as the machine `asker`, with the address that it
     gives in gossip. Both are behind one NAT then, and reach each other only at such addresses. This
-    serves where no announced addresses are at hand, as for released versions."""
+    serves where no announced addresses are at hand, as for released versions. `zone` is that of
+    the asker."""
     found = member(peer.id) if peer.host == asker and not is_loopback(asker) else None
     if found is None or is_loopback(found.host) or not is_dialable(found.host):
+        return peer
+    if are_apart(zone, peer.zone):
         return peer
     return msgspec.structs.replace(peer, host=found.host, port=found.port)
 

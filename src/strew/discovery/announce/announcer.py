@@ -18,7 +18,7 @@ import msgspec
 
 from strew.discovery.announce.protocol import Announce, Handout
 from strew.discovery.announce.rate_limit import full_bucket
-from strew.discovery.announce.registry import UNHEARD_LEASE_S
+from strew.discovery.announce.registry import IDLE_INTERVAL_S, UNHEARD_LEASE_S
 from strew.limits.backoff import Backoff
 from strew.protocol.messages import Action, Event, Tick
 
@@ -201,6 +201,8 @@ class Announcer:
         # during an outage only the backoff decides when to retry
         if urgent and self._failures == 0:
             self._schedule(now)
+        elif announce.rests and announce != earlier:
+            self._schedule(now + IDLE_INTERVAL_S)
 
     def _schedule(self, at_s: float) -> None:
         """Schedule the next announce for `at_s` at the latest."""

@@ -168,6 +168,8 @@ class MachineFacts(msgspec.Struct, frozen=True, kw_only=True):
     """Where it listens, the address towards the fleet first. Empty from released versions."""
     unreached: Hosts = ()
     """The nearby machines, if they are running and it has a link to none of them."""
+    distant: Hosts = ()
+    """Machines of its zone whose round trip is too long for one site."""
 
 
 class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -198,6 +200,9 @@ class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     stream is open, the tracker knows that the node is alive, and needs fewer announces."""
     site_links: SiteLinks | None = None
     """None from releases that know no sites."""
+    rests: bool = False
+    """Whether a sponsor watches over the node (strew.node.resting). It announces each change then,
+    and needs few other announces."""
 
 
 _PEERS_LIMIT = msgspec.Meta(max_length=PEERS_MAX)
@@ -213,7 +218,8 @@ class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     each one in `publications`. `seen` goes into the next announce to this tracker. `node` is the id
     of the node in the tracker's process and `date_s` its unix time; older trackers say neither.
     `readers` is the version of its read tokens (strew.security.access.node_tokens). For `nearby`
-    see strew.discovery.announce.nearby."""
+    see strew.discovery.announce.nearby. `has_other_host`: the announce has arrived at another
+    address of the tracker than its node gives in gossip, as through a tunnel."""
 
     lease_s: Seconds
     interval_s: Seconds
@@ -225,6 +231,7 @@ class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     date_s: float = 0.0
     readers: str = ""
     nearby: Annotated[tuple[Nearby, ...], msgspec.Meta(max_length=NEARBY_MAX)] = ()
+    has_other_host: bool = False
 
 
 class _Lists(msgspec.Struct):

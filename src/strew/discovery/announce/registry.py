@@ -21,7 +21,7 @@ from collections.abc import Iterable
 import msgspec
 
 from strew.content.digest import ArtifactId
-from strew.discovery.announce.address import address_of, hosts_for
+from strew.discovery.announce.address import address_of, hosts_for, is_behind_nat
 from strew.discovery.announce.naming import (
     PublishAsked,
     RecordGiven,
@@ -83,7 +83,11 @@ same, up to this limit. Lower: idle nodes cause more load; higher: dead nodes ar
 LISTENING_PER_NODE_S = 0.2
 LISTENING_INTERVAL_MAX_S = 600.0
 """Growth and limit for nodes with an open event stream. The stream shows that they are alive, so
-this only limits how outdated the free space of their disks can be."""
+this only limits how outdated the free space of their disks can be. A resting node gets the
+limit."""
+
+LINKED_WITHIN_S = 4 * IDLE_INTERVAL_S
+"""By then a new node has a link within its site, or has reported that it reaches nobody there."""
 
 LEASE_INTERVALS = 3
 """Length of a lease in intervals: two announces in a row may be lost."""
@@ -119,13 +123,14 @@ assert ANNOUNCE_EVERY_S <= FETCHING_INTERVAL_S < IDLE_INTERVAL_S
 class AnnounceReceived(msgspec.Struct, frozen=True):
     """An announce. `source` and `reached` are the remote and the local address of its connection.
     `is_gone`: the port at the node's previous address is closed. `listens`: its event stream is
-    open."""
+    open. `least_interval_s`: the tracker is too busy for a shorter interval."""
 
     announce: Announce
     source: str
     reached: str = ""
     is_gone: bool = False
     listens: bool = False
+    least_interval_s: float = 0.0
 
 
 class LeasesDue(msgspec.Struct, frozen=True):
@@ -186,6 +191,10 @@ class Registry:
         if not more:
             is_busy = bool(news or announce.wants) or _is_fetching(announce)
             interval_s = _interval_of(nodes, is_busy=is_busy, listens=event.listens)
+            if _is_fetching(announce) and not announce.wants:
+                interval_s = max(interval_s, event.least_interval_s)
+            if event.listens and not is_busy and _is_at_rest(announce, known, view, now):
+                interval_s = LISTENING_INTERVAL_MAX_S
         record = record_after(
             announce,
             host,
@@ -343,6 +352,18 @@ def _news_for(
 
 def _is_fetching(announce: Announce) -> bool:
     return any(holding.state == "fetching" for holding in announce.holdings)
+
+
+def _is_at_rest(
+    announce: Announce, known: NodeRecord | None, view: RegistryView, now: float
+) -> bool:
+    """A node that has no link to the machines of its site tries again after each announce."""
+    if not announce.rests or known is None or (announce.machine and announce.machine.unreached):
+        return False
+    if announce.site_links is not None and announce.site_links.near:
+        return True
+    has_site = announce.zone or is_behind_nat(known.peer.host, known.addresses)
+    return not (has_site and now < known.since_s + LINKED_WITHIN_S and view.nearby(known))
 
 
 def _interval_of(nodes: int, *, is_busy: bool, listens: bool) -> float:

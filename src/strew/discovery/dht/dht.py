@@ -15,6 +15,7 @@ network partition.
 The hash table only supplies addresses: a peer proves its membership when a connection is opened.
 """
 
+import math
 import random
 from collections import deque
 from collections.abc import Iterable
@@ -178,6 +179,9 @@ class Dht:
         self._rng = rng
         self._port = port
         self._read_only = read_only
+        self.is_passive = False
+        """Set while other nodes should not know this one. It then only searches, and answers only
+        read-only nodes, which pass no addresses on."""
         self._seeds = [seed for seed in seeds if reachable(*seed)][:SEEDS_MAX]
         self._named: BoundedMap[Address, None] = BoundedMap(NAMED_MAX)
         self._greeted: BoundedMap[Address, None] = BoundedMap(GREETED_MAX)
@@ -226,6 +230,8 @@ class Dht:
 
     def deadline(self) -> float:
         """When a Tick is needed."""
+        if self.is_passive:
+            return self._queries.deadline() or math.inf
         deadline_s = self._upkeep_s
         if self._joined:
             deadline_s = min(deadline_s, self._self_lookup_s)
@@ -258,6 +264,8 @@ class Dht:
         match message:
             case Query() | UnknownQuery() if self._read_only:
                 pass  # others then do not add this node (BEP 43)
+            case Query(read_only=False) if self.is_passive:
+                pass
             case Query():
                 self._answer(message, address, now)
             case UnknownQuery():
@@ -346,7 +354,7 @@ class Dht:
         if not reachable(*address):
             return
         self._named[address] = None
-        is_busy = len(self._queries) >= PINGED_MAX
+        is_busy = self.is_passive or len(self._queries) >= PINGED_MAX
         if len(self._table) < ENOUGH_CONTACTS and not (is_busy or self._queries.awaits(address)):
             self._ping(address, None, now)
 
@@ -366,6 +374,15 @@ class Dht:
     def _advance(self, now: float) -> None:
         for pending in self._queries.overdue(now):
             self._on_overdue(pending, now)
+        if not self.is_passive:
+            self._maintain(now)
+        while self._finds and self._count(Purpose.FIND) < FINDS_PARALLEL_MAX:
+            self._begin(self._finds.popleft(), now)
+        if self._background and now >= self._background_s and not self.is_passive:
+            self._background_s = now + BACKGROUND_EVERY_S
+            self._begin(self._background.popleft(), now)
+
+    def _maintain(self, now: float) -> None:
         if not self._joined and now >= self._join_s and not self._joining():
             self._begin(self._search(Purpose.JOIN, self._me, now), now)
         if now >= self._upkeep_s:
@@ -374,11 +391,6 @@ class Dht:
             self._schedule_self_lookup(now)
             self._background.append(self._search(Purpose.JOIN, self._me, now))
             self._providers.expire_all(now)
-        while self._finds and self._count(Purpose.FIND) < FINDS_PARALLEL_MAX:
-            self._begin(self._finds.popleft(), now)
-        if self._background and now >= self._background_s:
-            self._background_s = now + BACKGROUND_EVERY_S
-            self._begin(self._background.popleft(), now)
 
     def _on_overdue(self, pending: PendingQuery, now: float) -> None:
         """A query is late, or has failed."""
@@ -414,7 +426,7 @@ class Dht:
         self._self_lookup_s = now + wait_s * self._rng.uniform(0.5, 1.0)
 
     def _publish_due(self, now: float) -> None:
-        if not self._joined:
+        if not self._joined or self.is_passive:
             return
         for key in self._publishing.take_due(now):
             self._background.append(self._search(Purpose.PROVIDE, key, now))
@@ -434,7 +446,7 @@ class Dht:
         self._table.touch(search.target, now)
         contacts = self._table.closest(search.target)
         addresses: list[Address] = []
-        if not self._joined:
+        if not self._joined or self.is_passive:
             addresses = self._bootstrap_addresses()
         elif search.purpose is Purpose.JOIN:
             known = list(self._named) or self._seeds  # seeds last: every node uses them

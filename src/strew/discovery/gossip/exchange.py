@@ -95,16 +95,21 @@ class AnswerExchange(Action, frozen=True):
 
 
 class ExchangeRequested(Event, frozen=True):
-    """Another node's message. The AnswerExchange is among the returned actions."""
+    """Another node's message. The AnswerExchange is among the returned actions. `seen` is the
+    address from which it came, if that is in another site."""
 
     token: int
     message: ExchangeMessage
+    seen: str = ""
 
 
 class ExchangeAnswered(Event, frozen=True):
+    """`nat` is the address at which the other node has seen this one, if that is a router's."""
+
     host: str
     port: int
     message: ExchangeMessage
+    nat: str = ""
 
 
 class ExchangeFailed(Event, frozen=True):
@@ -140,12 +145,18 @@ class Schedule:
         """Whether any node has answered since the start."""
         self._returned: Address | None = None
         """A dead member that has returned, and is the next partner."""
+        self._first: list[Address] = []
+        """Partners to try without a pause, until one answers."""
+        self.is_up_to_date = False
+        """Whether an exchange has succeeded since the start or the last `catch_up`."""
 
     def next_s(self) -> float:
         """When `advance` must be called."""
         if self._partner is not None:
             return self._answer_by_s
-        if not self._membership.living and not self._seeds:
+        if self._first:
+            return self._due_s
+        if self._membership.me.sponsor or not (self._membership.living or self._seeds):
             return math.inf
         return min(self._due_s, self._last_datagram_s + SILENCE_S)
 
@@ -159,6 +170,15 @@ class Schedule:
         """A dead member or a seed has returned: exchange with it next."""
         self._returned = address
         self._due_s = now
+
+    def catch_up(self, partners: Iterable[Address], now: float) -> None:
+        """Exchange now, with the first of these nodes that answers. A resting node begins no other
+        exchanges."""
+        self._first, self._due_s, self.is_up_to_date = list(partners), now, False
+
+    def is_seed(self, address: Address) -> bool:
+        """Whether this is the address of a seed."""
+        return address in self._seeds
 
     def set_seeds(self, seeds: Sequence[Address], now: float) -> None:
         """Replace the seeds. New ones are contacted like those that were known at the start."""
@@ -191,6 +211,8 @@ class Schedule:
         return partner
 
     def _choose_partner(self) -> Address | None:
+        if self._first:
+            return self._first.pop(0)
         returned, self._returned = self._returned, None
         if returned is not None:
             return returned
@@ -201,7 +223,7 @@ class Schedule:
             seeds = self._not_members(self._seeds) if self._started % SEED_EVERY == 0 else []
         if seeds and (self._failures % 2 == 0 or not self._membership.living):
             return self._in_turn(seeds)
-        for member in self._membership.pick(1):
+        for member in filter(self._membership.reaches, self._membership.pick(1)):
             return (member.host, member.port)
         return self._in_turn(self._seeds) if self._seeds else None
 
@@ -229,7 +251,8 @@ class Schedule:
         pause_s = PERIOD_S if self.joined else SECOND_S
         self._untried = self._not_members([s for s in self._untried if s != self._partner])
         self._partner = None
-        self.joined = True
+        self.joined = self.is_up_to_date = True
+        self._first.clear()
         self._failures = 0
         if self._untried:
             pause_s = NEXT_SEED_S
@@ -246,7 +269,7 @@ class Schedule:
         if self.joined:
             self._untried = [seed for seed in self._untried if seed != address]
         rounds, rest = divmod(self._failures, 1 if self.joined else max(1, len(self._seeds)))
-        if rest:
+        if rest or self._first:
             self._due_s = now
             return
         self._due_s = now + BACKOFF.pause_s(rounds, self._rng)

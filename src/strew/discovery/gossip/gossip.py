@@ -10,13 +10,15 @@ Three things happen in parallel:
 Gossip only distributes information. The node gets members and names as actions, and decides what to
 download and which peers to connect to.
 
-A deadline that is missed by seconds means that the process was suspended. The timeouts of suspects
-are then extended by the length of the pause, and an exchange fetches what was missed."""
+If this process misses a deadline, the timeouts of suspects are extended by that time. If that is
+seconds, it was suspended, and an exchange fetches what was missed.
+
+While this node has a sponsor (strew.node.resting), it only answers. Its rumours leave as `News`."""
 
 import math
 import random
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
 import msgspec
 
@@ -33,7 +35,7 @@ from strew.discovery.gossip.holdings import Holdings, HoldingsUpdated, OwnHoldin
 from strew.discovery.gossip.membership import GONE, Membership
 from strew.discovery.gossip.names import Names
 from strew.discovery.gossip.outbox import Outbox, RumourQueue, SendOrder
-from strew.discovery.gossip.probing import PERIOD_S, Health, Prober, Suspicions
+from strew.discovery.gossip.probing import LATE_S, PERIOD_S, Health, Prober, Suspicions
 from strew.discovery.gossip.protocol import (
     Ack,
     Address,
@@ -49,11 +51,14 @@ from strew.discovery.gossip.protocol import (
     Named,
     Ping,
     PingRequest,
+    Rumours,
     Summary,
     encoded_follows,
     named,
 )
 from strew.discovery.gossip.rumour_handler import FANOUT, RumourHandler
+from strew.limits.bounded import BoundedMap
+from strew.protocol.addresses import is_public
 from strew.protocol.messages import (
     Action,
     Datagram,
@@ -70,9 +75,9 @@ from strew.protocol.publication import Admits, Publication, admit_all
 RUMOUR_INTERVAL_S = 0.2
 """Interval for sending urgent rumours (memberlist: GossipInterval)."""
 
-LEAVE_FANOUT = 8
-"""Members that are notified directly when this node leaves. One would be enough if no datagram were
-lost."""
+LEAVE_FANOUT = 64
+"""Members that are notified directly when this node leaves. Lower: if most of a fleet leaves at
+once, no member that stays hears of it; higher: more datagrams at each stop."""
 
 MOVED_FANOUT = 8
 """Members that are notified directly of a new address."""
@@ -86,6 +91,12 @@ all members together."""
 
 _DONE = object()
 """Returned in place of a step when all entries of an exchange are applied."""
+
+RESTART_LEAP = 100
+"""A restart raises an incarnation by more than this, as that is a time in milliseconds."""
+
+SEEDS_MAX = 64
+"""Seeds whose ids are remembered."""
 
 PAUSE_S = 2.0
 """If a deadline is missed by more than this, the process was suspended."""
@@ -134,8 +145,44 @@ class Evicted(Event, frozen=True):
     since_ms: int
 
 
+class Sponsored(Event, frozen=True):
+    """This node rests with a sponsor. Without one it wakes, and turns to `partners` first."""
+
+    sponsor: str
+    partners: tuple[PeerId, ...] = ()
+
+
+class Relayed(Event, frozen=True):
+    """Rumours have come over the link between a resting node and its sponsor."""
+
+    rumours: Rumours
+
+
+class Unheard(Event, frozen=True):
+    """This node is no longer the sponsor of a member."""
+
+    peer: PeerId
+
+
+class Compare(Event, frozen=True):
+    """Begin an exchange with a member, which has another `names_sum`."""
+
+    peer: PeerId
+    names_sum: int
+
+
+class News(Action, frozen=True):
+    """New rumours, for links between resting nodes and their sponsors."""
+
+    rumours: Rumours
+
+
 GossipEvent = (
     DatagramReceived
+    | Sponsored
+    | Relayed
+    | Unheard
+    | Compare
     | ExchangeRequested
     | ExchangeAnswered
     | ExchangeFailed
@@ -215,6 +262,13 @@ class Gossip:
         self._left = False
         self._unapplied: deque[Iterator[None]] = deque()
         """Exchanges of which not all entries are applied."""
+        self.tells_news = False
+        """Whether `News` are among the actions."""
+        self._compared: tuple[int, int] | None = None
+        """Both sums of names at the last `Compare`."""
+        self._seed_addresses: BoundedMap[PeerId, Address] = BoundedMap(SEEDS_MAX)
+        self._located_by: Address | None = None
+        """The seed that has seen this node behind NAT."""
         self._queue.push(me.id, me, SendOrder.FIRST)
         self._due_s = self._next_s(now)
 
@@ -226,15 +280,17 @@ class Gossip:
             return []
         if now - self._due_s > PAUSE_S:
             self._after_pause(now - self._due_s, now)
+        elif now - self._due_s > LATE_S:
+            self._suspicions.pause(now - self._due_s)
         match event:
             case DatagramReceived(host=host, port=port, message=message):
                 self._on_datagram(host, port, message, now)
             case Tick():
                 self._apply_more()
-            case ExchangeRequested(token=token, message=message):
-                self._on_exchange_request(token, message, now)
-            case ExchangeAnswered(host=host, port=port, message=message):
-                self._on_exchange_answer((host, port), message, now)
+            case ExchangeRequested():
+                self._on_exchange_request(event, now)
+            case ExchangeAnswered():
+                self._on_exchange_answer(event, now)
             case ExchangeFailed(host=host, port=port):
                 self._schedule.failed((host, port), now)
             case PublicationAdded(publication=publication, holders=holders):
@@ -244,6 +300,7 @@ class Gossip:
                     self._rumour_handler.send_own(held)
             case TrustChanged():
                 self._rumour_handler.check_trust()
+                self._compared = None
                 self._schedule.start_now(now)
             case FollowsChanged(follows=follows):
                 if self._membership.follow(encoded_follows(follows)):
@@ -258,10 +315,25 @@ class Gossip:
                 self._rumour_handler.evict(peer, since_ms)
             case Leaving():
                 return self._leave()
+            case _:
+                self._on_rest(event, now)
         if now >= self._due_s:
             self._advance(now)
         self._due_s = self._next_s(now)
+        return self._take()
+
+    def _take(self) -> list[Action]:
+        if news := self._queue.news:
+            if self.tells_news:
+                self._outbox.actions.append(News(tuple(news)))
+            news.clear()
+            if self.me.sponsor:
+                self._queue.clear()
         return self._outbox.take()
+
+    def keep_only(self, peers: Container[str]) -> None:
+        """Forget all other living members. The actions come with those of the next event."""
+        self._rumour_handler.keep_only(peers)
 
     def deadline(self) -> float | None:
         """When a Tick is needed, if at all."""
@@ -273,7 +345,7 @@ class Gossip:
             joined=self._schedule.joined,
             living=self._membership.living,
             strangers=len(self._membership.strangers),
-            suspects=len(self._suspicions),
+            suspects=0 if self.me.sponsor else len(self._suspicions),
             tombstones=self._membership.tombstones,
             health=self._health.score,
             rtt_s=self._prober.rtt_s,
@@ -313,6 +385,51 @@ class Gossip:
     def member(self, peer: PeerId) -> Member | None:
         """The entry of a member, even if dead."""
         return self._membership.table.get(peer)
+
+    def reaches(self, member: Member) -> bool:
+        """Whether the address that a member gives may be tried from here."""
+        return self._membership.reaches(member)
+
+    def address_of(self, peer: PeerId) -> Address | None:
+        """Where a member can be dialled, if anywhere. A seed may have a forwarded port."""
+        member = self.member(peer)
+        if member is not None and self.reaches(member):
+            return member.host, member.port
+        return self._seed_addresses.get(peer)
+
+    @property
+    def seeds_nat(self) -> str:
+        """The address behind which the site of the seeds is hidden from this node, if it is."""
+        return self._membership.seeds_nat
+
+    def is_quiet(self, host: str, port: int) -> bool:
+        """Whether an address is that of a resting member, or of the router of a member."""
+        return self._membership.is_quiet(host, port)
+
+    def pick(self, count: int) -> list[Member]:
+        """Up to `count` random members of those that this node gossips with."""
+        return self._membership.pick(count)
+
+    @property
+    def sponsored(self) -> list[PeerId]:
+        """The members that name this node as their sponsor."""
+        return list(self._membership.sponsored.get(self.me.id, ()))
+
+    @property
+    def is_up_to_date(self) -> bool:
+        """Whether an exchange has succeeded since this node started or woke."""
+        return self._schedule.is_up_to_date
+
+    @property
+    def names_sum(self) -> int:
+        """The sum of the digests of all names, modulo 2^63."""
+        return sum(self._names.digests.sums()) % (1 << 63)
+
+    def may_lack_names(self, names_sum: int) -> bool:
+        """Whether an exchange with a member that has this sum can change anything. The sums of
+        members that trust different keys never agree."""
+        is_known = self._compared == (names_sum, self.names_sum) and self.is_up_to_date
+        return names_sum != self.names_sum and not is_known
 
     def holdings(self, swarm: SwarmKey) -> list[Held]:
         """What each node has of an artifact, including this one."""
@@ -361,6 +478,8 @@ class Gossip:
             self._send_s = now + RUMOUR_INTERVAL_S * self._rng.random()
         if self._unapplied:
             return now
+        if self.me.sponsor:
+            return min(self._schedule.next_s(), self._own.next_s(self._membership.living))
         return min(
             self._send_s,
             self._ping_dead_s,
@@ -372,8 +491,18 @@ class Gossip:
 
     def _advance(self, now: float) -> None:
         """Run all timers that are due."""
+        is_awake = not self.me.sponsor
+        if is_awake:
+            self._probe_and_send(now)
+        for held in self._own.due(self._membership.living, now):
+            self._rumour_handler.send_own(held)
+        if is_awake and now >= self._ping_dead_s:
+            self._ping_dead(now)
+        self._begin_exchange(now)
+
+    def _probe_and_send(self, now: float) -> None:
         failed = self._prober.advance(now)
-        if failed is not None:
+        if failed is not None and not self._membership.is_apart(failed.id):
             self._rumour_handler.accuse(failed.id, MemberState.SUSPECT, now)
         for peer, is_dead in self._suspicions.due(now):
             suspect = self._membership.table[peer]
@@ -382,14 +511,12 @@ class Gossip:
             else:
                 self._outbox.ping(suspect, self._prober.number())
         if now >= self._send_s:
-            self._outbox.send_queued(self._membership.pick(FANOUT))
+            receivers = self._membership.pick(FANOUT)
+            self._outbox.send_queued(receivers)
+            if not receivers and 0 < self.living == len(self.sponsored):
+                self._queue.clear()  # nobody waits for them
             has_more = self._queue.has_urgent and self._membership.living
             self._send_s = now + RUMOUR_INTERVAL_S if has_more else math.inf
-        for held in self._own.due(self._membership.living, now):
-            self._rumour_handler.send_own(held)
-        if now >= self._ping_dead_s:
-            self._ping_dead(now)
-        self._begin_exchange(now)
 
     def _on_moved(self, host: str, now: float) -> None:
         """Send the new address to some members at once, before others declare this node dead."""
@@ -397,6 +524,8 @@ class Gossip:
             self._queue.push(self.me.id, self.me, SendOrder.FIRST)
             self._outbox.send(self._membership.pick(MOVED_FANOUT), (self.me,))
             self._schedule.start_now(now)
+            if self._located_by is not None:
+                self._schedule.returned(self._located_by, now)
 
     def _ping_dead(self, now: float) -> None:
         self._membership.forget_old(now)
@@ -412,6 +541,41 @@ class Gossip:
         self._prober.pause(now)
         self._schedule.start_now(now)
 
+    # --- resting --------------------------------------------------------------------------------
+
+    def _on_rest(self, event: Sponsored | Relayed | Unheard | Compare, now: float) -> None:
+        match event:
+            case Sponsored():
+                self._on_sponsored(event, now)
+            case Relayed(rumours=rumours):
+                for rumour in rumours:
+                    if isinstance(rumour, Named):  # it need not go back to the sponsor
+                        self._rumour_handler.apply_named(rumour, forward=not self.me.sponsor)
+                    else:
+                        self._rumour_handler.apply(rumour, now)
+            case Unheard(peer=peer):
+                if peer in self._membership.sponsored.get(self.me.id, ()):
+                    self._rumour_handler.accuse(peer, MemberState.SUSPECT, now)
+            case Compare(peer=peer, names_sum=names_sum):
+                self._compared = names_sum, self.names_sum
+                self._catch_up((peer,), now)
+
+    def _on_sponsored(self, event: Sponsored, now: float) -> None:
+        self._membership.change(by=event.sponsor)
+        self._queue.push(self.me.id, self.me, SendOrder.FIRST)
+        self._prober.pause(now)
+        self._health.score = 0
+        if event.sponsor:
+            self._queue.news += self._own.sent.values()
+        else:
+            self._suspicions.restart(now)
+            self._send_s, self._ping_dead_s = now, now + PING_DEAD_S
+            self._catch_up(event.partners, now)
+
+    def _catch_up(self, partners: Iterable[PeerId], now: float) -> None:
+        addresses = (self._seed_addresses.get(p) or self.address_of(p) for p in partners)
+        self._schedule.catch_up(filter(None, addresses), now)
+
     # --- datagrams ------------------------------------------------------------------------------
 
     def _on_datagram(self, host: str, port: int, message: Datagram, now: float) -> None:
@@ -423,11 +587,14 @@ class Gossip:
             return
         self._schedule.reset_silence(now)
         membership = self._membership
-        if membership.table.get(sender.id) is not sender:
+        rumours = message.rumours
+        if host != sender.host and self._is_unplaced(sender):  # its exchange will admit it
+            rumours = tuple(rumour for rumour in rumours if rumour != sender)
+        elif membership.table.get(sender.id) is not sender:
             self._update_sender(sender, (host, port), now)
         if sender.id in membership.strangers and (host, port) == (sender.host, sender.port):
             membership.meet(sender.id)
-        for rumour in message.rumours:
+        for rumour in rumours:
             self._rumour_handler.apply(rumour, now)
         match message:
             case Ping():
@@ -439,11 +606,20 @@ class Gossip:
             case Nack():
                 self._prober.on_nack(message)
 
+    def _is_unplaced(self, sender: Member) -> bool:
+        """Whether a member may have just started behind NAT, which it does not know then."""
+        known = self.member(sender.id)
+        if known is None or sender.nat:
+            return not sender.nat
+        return bool(known.nat) and sender.incarnation > known.incarnation + RESTART_LEAP
+
     def _update_sender(self, sender: Member, source: Address, now: float) -> None:
         """Apply the sender's claim about itself, which counts more if it comes from its address."""
         known = self._membership.table.get(sender.id)
         direct = source == (sender.host, sender.port)
         self._rumour_handler.apply_member(sender, now, direct=direct)
+        if direct:
+            self._membership.hear(sender)
         was_dead = known is not None and known.state >= GONE
         if was_dead and direct and self._membership.table.get(sender.id) is sender:
             self._schedule.returned((sender.host, sender.port), now)
@@ -458,23 +634,29 @@ class Gossip:
         if not self._schedule.joined:
             self._outbox.ping_address(*partner, self._prober.number())
 
-    def _on_exchange_request(self, token: int, message: ExchangeMessage, now: float) -> None:
-        self._rumour_handler.apply_member(message.sender, now)
+    def _on_exchange_request(self, event: ExchangeRequested, now: float) -> None:
+        message, sender = event.message, event.message.sender
+        if event.seen not in ("", sender.host) and self._is_unplaced(sender):
+            sender = msgspec.structs.replace(sender, nat=event.seen)
+        self._rumour_handler.apply_member(sender, now)
         answer: ExchangeMessage
         if self._membership.is_evicted(message.sender):
             answer = Entries(self.me)
         elif isinstance(message, Summary):
-            answer = self._table_sync.differences(message)
+            answer = msgspec.structs.replace(self._table_sync.differences(message), seen=event.seen)
         elif isinstance(message, Entries):
             self._apply(message, now)
             answer = self._table_sync.wanted(message.wanted)
         else:
             answer = Entries(self.me)  # Differences is a response, and needs none
-        self._outbox.actions.append(AnswerExchange(token, answer))
+        self._outbox.actions.append(AnswerExchange(event.token, answer))
 
-    def _on_exchange_answer(self, source: Address, message: ExchangeMessage, now: float) -> None:
+    def _on_exchange_answer(self, event: ExchangeAnswered, now: float) -> None:
+        source, message = (event.host, event.port), event.message
         if not self._schedule.awaits(source):
             return
+        if isinstance(message, Differences) and self._schedule.is_seed(source):
+            self._locate(source, message.sender, event.nat)
         self._update_sender(message.sender, source, now)
         if isinstance(message, Summary):
             self._schedule.failed(source, now)
@@ -485,6 +667,17 @@ class Gossip:
             if isinstance(message, Entries):
                 self._apply(message, now)
             self._schedule.done(now)
+
+    def _locate(self, address: Address, seed: Member, nat: str) -> None:
+        """A seed has said whether this node is behind NAT. One in the same site cannot see that.
+        If the way there also leads over the internet or a forwarded port, the private addresses of
+        its site mean nothing here."""
+        self._seed_addresses[seed.id] = address
+        if nat or address == self._located_by:
+            self._located_by, host = address, address[0]
+            is_hidden = bool(nat) and (host != seed.host or is_public(host))
+            if self._membership.locate(nat, host if is_hidden else ""):
+                self._queue.push(self.me.id, self.me, SendOrder.FIRST)
 
     def _apply(self, entries: Entries, now: float) -> None:
         """Apply the first entries now, and the rest when time passes."""
@@ -499,6 +692,7 @@ class Gossip:
 
     def _leave(self) -> list[Action]:
         self._membership.leave()
-        self._outbox.send(self._membership.pick(LEAVE_FANOUT), (self.me,))
+        self._outbox.send(self._membership.pick_many(LEAVE_FANOUT), (self.me,))
         self._left = True
-        return self._outbox.take()
+        self._queue.news.append(self.me)
+        return self._take()

@@ -16,22 +16,30 @@ ones that they heard of first, the rest would get no rumours. So a new member re
 that is farthest from this node (`distance`), if the new one is nearer. A member that sends a
 datagram replaces any tombstone or stranger, and then keeps its place.
 
+Members are *apart* if this node neither probes them nor sends them rumours: those that rest with a
+living sponsor, and for a node behind NAT those that it cannot reach.
+
 The table holds the received objects, without a record of its own, because simulations have
 thousands of tables in one process.
 """
 
 import heapq
 import random
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
+from typing import Any
+
+from msgspec.structs import replace
 
 from strew.discovery.gossip.digests import Sums, distance, member_digest, sums_of_living
 from strew.discovery.gossip.protocol import (
     INCARNATION_MAX,
+    Address,
     Member,
     MemberState,
     claim_of,
     version_of,
 )
+from strew.protocol.addresses import is_public, share_network
 from strew.protocol.messages import Action, PeerId
 
 MEMBERS_MAX = 20_000
@@ -108,6 +116,11 @@ class Rotation:
                 return member
         return None
 
+    def sample(self, count: int) -> list[Member]:
+        """This many different random members, or all. It looks at each member."""
+        members = [member for peer in dict.fromkeys(self._ids) if (member := self._find(peer))]
+        return self._rng.sample(members, min(count, len(members)))
+
     def _begin_round(self) -> None:
         self._ids = [peer for peer in dict.fromkeys(self._ids) if self._find(peer) is not None]
         self._position = 0
@@ -156,6 +169,85 @@ class Membership:
         """A heap of strangers, the farthest first. Some may be outdated. None until needed."""
         self._met = Rotation(list(self.table), rng, self._find_met)
         self._unmet = Rotation([], rng, self._find_stranger)
+        self.seeds_nat = ""
+        """The address behind which the site of the seeds is hidden from this node, if it is."""
+        self._apart: set[PeerId] = set()
+        self._heard_at: dict[PeerId, str] = {}
+        self.sponsored: dict[str, dict[PeerId, None]] = {}
+        """The resting members, by their sponsor."""
+        self._quiet: dict[Address, int] = {}
+        """The number of members at each address that `is_quiet`. A router has the port 0."""
+
+    # --- addresses ------------------------------------------------------------------------------
+
+    def reaches(self, member: Member) -> bool:
+        """Whether the address of a member may be tried. A private address of another site belongs
+        to some other machine here."""
+        nat, me = member.nat or self.seeds_nat, self.me
+        if not nat or is_public(member.host) or share_network(nat, member.zone, me.nat, me.zone):
+            return True
+        return member.id == me.id or self._heard_at.get(member.id) == member.host
+
+    def hear(self, member: Member) -> None:
+        """A member has sent something from its own address, so that address leads to it."""
+        if member.id in self.table and not self.reaches(member):
+            self._heard_at[member.id] = member.host
+            self._sort(self.table[member.id])
+
+    def is_apart(self, peer: PeerId) -> bool:
+        """Whether this node does not probe a member."""
+        return peer in self._apart
+
+    def is_quiet(self, host: str, port: int) -> bool:
+        """Whether an address is that of a resting member, or of the router of a member."""
+        return (host, port) in self._quiet or (host, 0) in self._quiet
+
+    def locate(self, nat: str, seeds_nat: str) -> bool:
+        """Set the routers between this node and its seeds; False if its entry is unchanged."""
+        if (nat, seeds_nat) == (self.me.nat, self.seeds_nat):
+            return False
+        self.seeds_nat, has_changed = seeds_nat, self.change(nat=nat)
+        for member in self.alive():
+            self._sort(member)
+        return has_changed
+
+    def _sort(self, member: Member) -> None:
+        """Decide whether a member is apart."""
+        sponsor = self.me if member.by == self.me.id else self.table.get(PeerId(member.by))
+        rests = bool(member.sponsor) and sponsor is not None and sponsor.state < GONE
+        if rests or (self.me.nat and not self.reaches(member)):
+            self._apart.add(member.id)
+        elif member.id in self._apart:
+            self._apart.remove(member.id)
+            (self._unmet if member.id in self.strangers else self._met).add(member.id)
+
+    def _index(self, member: Member, step: int) -> None:
+        """An entry was added to the table (1) or removed from it (-1)."""
+        if member.sponsor or member.nat:
+            address = (member.nat, 0) if member.nat else (member.host, member.port)
+            if count := self._quiet.pop(address, 0) + step:
+                self._quiet[address] = count
+        if member.sponsor and step > 0:
+            self.sponsored.setdefault(member.by, {})[member.id] = None
+        elif member.by in self.sponsored:
+            self.sponsored[member.by].pop(member.id, None)
+            if not self.sponsored[member.by]:
+                del self.sponsored[member.by]
+
+    def _on_entry(self, peer: PeerId, before: Member | None) -> None:
+        """The table has another entry for a member, or none any more."""
+        after = self.table.get(peer)
+        self._count(before, after)
+        if before is not None:
+            self._index(before, -1)
+        if after is None:
+            self._apart.discard(peer)
+            self._heard_at.pop(peer, None)
+        else:
+            self._index(after, 1)
+            self._sort(after)
+        for other in self.sponsored.get(peer, ()):
+            self._sort(self.table[other])
 
     # --- claims ---------------------------------------------------------------------------------
 
@@ -190,7 +282,7 @@ class Membership:
         if known is None or not self.is_evicted(known):
             return
         del self.table[peer]
-        self._count(known, None)
+        self._on_entry(peer, known)
         self.strangers.pop(peer, None)
         if self._died_s.pop(peer, None) is None:
             self.living -= 1
@@ -211,7 +303,7 @@ class Membership:
             return False
         self.table[claim.id] = claim
         self.living += 1
-        self._count(None, claim)
+        self._on_entry(claim.id, None)
         self._place(claim.id, direct=direct)
         self.changes.append(MemberUpdated(claim))
         return True
@@ -229,7 +321,7 @@ class Membership:
 
     def _replace(self, known: Member, claim: Member, now: float, *, direct: bool) -> None:
         self.table[claim.id] = claim
-        self._count(known, claim)
+        self._on_entry(claim.id, known)
         if claim.state >= GONE:
             if known.state < GONE:
                 self.living -= 1
@@ -242,7 +334,7 @@ class Membership:
             del self._died_s[claim.id]
             self._place(claim.id, direct=direct)
             self.changes.append(MemberUpdated(claim))
-        elif _facts(claim) != _facts(known):
+        elif _facts(claim) != _facts(known) or claim.nat != known.nat:
             self.changes.append(MemberUpdated(claim))
 
     def _refute(self, claim: Member) -> bool:
@@ -258,31 +350,24 @@ class Membership:
             self.refused += 1  # other nodes reject this claim as well
             return False
         self.refutations += 1
-        self.me = Member(
-            me.id, me.host, me.port, me.zone, me.follows, claim.incarnation + 1, MemberState.ALIVE
-        )
+        self.me = replace(me, incarnation=claim.incarnation + 1)
         self._count(me, self.me)
         return True
 
     def move(self, host: str) -> bool:
         """Set this node's address; False if it is unchanged."""
-        me = self.me
-        if host == me.host or me.state == MemberState.LEFT:
-            return False
-        self.me = Member(
-            me.id, host, me.port, me.zone, me.follows, me.incarnation + 1, MemberState.ALIVE
-        )
-        self._count(me, self.me)
-        return True
+        return self.change(host=host)
 
     def follow(self, follows: tuple[str, ...]) -> bool:
         """Set the patterns that this node follows; False if they are unchanged."""
+        return self.change(follows=follows)
+
+    def change(self, **fields: Any) -> bool:
+        """Set fields of this node's entry; False if they are unchanged."""
         me = self.me
-        if follows == me.follows or me.state == MemberState.LEFT:
+        if replace(me, **fields) == me or me.state == MemberState.LEFT:
             return False
-        self.me = Member(
-            me.id, me.host, me.port, me.zone, follows, me.incarnation + 1, MemberState.ALIVE
-        )
+        self.me = replace(me, incarnation=me.incarnation + 1, **fields)
         self._count(me, self.me)
         return True
 
@@ -323,7 +408,7 @@ class Membership:
     def _forget_oldest_tombstone(self) -> None:
         peer = next(iter(self._died_s))
         del self._died_s[peer]
-        del self.table[peer]
+        self._on_entry(peer, self.table.pop(peer))
 
     def _make_room(self) -> bool:
         if self._died_s:
@@ -346,22 +431,27 @@ class Membership:
         self._drop(heapq.heappop(self._far)[1])
         return True
 
-    def _drop(self, stranger: PeerId) -> None:
-        del self.strangers[stranger]
-        self._count(self.table.pop(stranger), None)
+    def keep_only(self, peers: Container[str]) -> None:
+        """Forget all other living members."""
+        for member in [member for member in self.alive() if member.id not in peers]:
+            self._drop(member.id)
+
+    def _drop(self, peer: PeerId) -> None:
+        self.strangers.pop(peer, None)
+        self._on_entry(peer, self.table.pop(peer))
         self.living -= 1
-        self.changes.append(MemberGone(stranger, MemberState.DEAD))
+        self.changes.append(MemberGone(peer, MemberState.DEAD))
 
     # --- selection ------------------------------------------------------------------------------
 
     def _find_met(self, peer: PeerId) -> Member | None:
         member = self.table.get(peer)
-        if member is None or member.state >= GONE or peer in self.strangers:
+        if member is None or member.state >= GONE or peer in self.strangers or peer in self._apart:
             return None
         return member
 
     def _find_stranger(self, peer: PeerId) -> Member | None:
-        return self.table.get(peer) if peer in self.strangers else None
+        return self.table.get(peer) if peer in self.strangers and peer not in self._apart else None
 
     def _rotations(self) -> tuple[Rotation, Rotation]:
         """The rotation to use now, and the alternative if it is empty. The share of strangers is
@@ -391,6 +481,12 @@ class Membership:
                 if len(picked) == count:
                     break
         return picked
+
+    def pick_many(self, count: int) -> list[Member]:
+        """This many different living members, or all, where `pick` would miss some. Strangers come
+        last."""
+        met = self._met.sample(count)
+        return met + self._unmet.sample(count - len(met))
 
     def pick_dead(self) -> Member | None:
         """A random member that died or left, to check whether it has returned. A tracker that is

@@ -86,6 +86,13 @@ class RumourQueue:
             [{} for _ in range(SENT_MAX)] for _ in SendOrder
         ]
         self._counts = [0 for _ in SendOrder]
+        self.news: list[Rumour] = []
+        """All that was pushed; the caller takes it out."""
+
+    def clear(self) -> None:
+        """Drop all waiting rumours."""
+        for waiting in list(self._by_subject.values()):
+            self._remove(waiting)
 
     def __len__(self) -> int:
         return len(self._by_subject)
@@ -98,6 +105,7 @@ class RumourQueue:
     def push(self, subject: str, rumour: Rumour, priority: SendOrder, sent: int = 0) -> None:
         """Add a rumour, replacing an older one on `subject`. `sent`: how often it was sent already.
         Rumours that are too long for a datagram are ignored."""
+        self.news.append(rumour)
         earlier = self._by_subject.get(subject)
         if earlier is not None:
             self._remove(earlier)
@@ -171,7 +179,7 @@ class Outbox:
     def ping(self, member: Member, number: int, *, repeated: bool = False) -> None:
         """Ping a member; `repeated`: it did not answer an earlier ping."""
         rumours = self._piggybacked(member, counts=not repeated)
-        self._send(member.host, member.port, Ping(self._membership.me, number, rumours))
+        self._send_to(member, Ping(self._membership.me, number, rumours))
 
     def ping_address(self, host: str, port: int, number: int) -> None:
         """Ping an address at which no member is known."""
@@ -180,7 +188,7 @@ class Outbox:
     def request_ping(self, relay: Member, number: int, target: PeerId) -> None:
         """Ask a member to ping another one."""
         message = PingRequest(self._membership.me, number, target, self._piggybacked(relay))
-        self._send(relay.host, relay.port, message)
+        self._send_to(relay, message)
 
     def ack(self, host: str, port: int, number: int, sender: Member) -> None:
         """Answer a ping. If it did not come from the sender's address, its source may be forged.
@@ -202,7 +210,7 @@ class Outbox:
     def send(self, members: list[Member], rumours: Rumours) -> None:
         message = Tidings(self._membership.me, rumours)
         for member in members:
-            self._send(member.host, member.port, message)
+            self._send_to(member, message)
 
     def send_queued(self, members: list[Member]) -> None:
         """Send waiting rumours to some members."""
@@ -230,6 +238,10 @@ class Outbox:
             self._measured = self._membership.me
             self._room_bytes = _room(self._measured)
         return self._room_bytes
+
+    def _send_to(self, member: Member, message: Datagram) -> None:
+        if not self._membership.me.sponsor and self._membership.reaches(member):
+            self._send(member.host, member.port, message)
 
     def _send(self, host: str, port: int, message: Datagram) -> None:
         self.actions.append(SendDatagram(host, port, message))

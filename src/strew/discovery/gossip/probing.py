@@ -11,7 +11,8 @@ repeated pings would load them further.
 
 *Health* (Lifeguard, section IV-A). The problem may also be the probing node. Its score rises when a
 probe fails and the relays do not answer either, and when it has to refute a suspicion. It falls
-with each answer. Intervals and timeouts are multiplied by the score.
+with each answer. Intervals and timeouts are multiplied by the score. A node that runs late during a
+probe may not have read the answer, so that probe makes nobody suspect.
 
 *Suspicions* (Lifeguard, section IV-B) start with a long timeout. Each independent accuser shortens
 it logarithmically, down to a minimum. A dead machine is soon accused by several members; a member
@@ -42,6 +43,9 @@ fit into one interval."""
 
 TIMEOUT_MAX_S = 1.0
 """Maximum timeout of a ping."""
+
+LATE_S = TIMEOUT_MIN_S / 2
+"""A node that misses a deadline by more than this is late itself."""
 
 RELAYS = 3
 """Members asked to ping one that does not answer, each time (SWIM's k)."""
@@ -164,12 +168,18 @@ class Suspicions:
         return math.inf
 
     def pause(self, paused_s: float) -> None:
-        """Extend all deadlines after the process was suspended: it missed refutations."""
+        """Extend all deadlines after the process was late: it may have missed refutations."""
         for suspicion in self._by_id.values():
             suspicion.started_s += paused_s
             suspicion.deadline_s += paused_s
         self._heap = [(s.deadline_s, peer) for peer, s in self._by_id.items()]
         heapq.heapify(self._heap)
+
+    def restart(self, now: float) -> None:
+        """Give all suspects their whole timeout again, after a time without rumours."""
+        for peer, suspicion in self._by_id.items():
+            self._move_deadline(peer, suspicion, now + suspicion.deadline_s - suspicion.started_s)
+            suspicion.started_s, suspicion.pinged = now, False
 
     def _move_deadline(self, peer: PeerId, suspicion: Suspicion, deadline_s: float) -> None:
         suspicion.deadline_s = deadline_s
@@ -217,6 +227,8 @@ class _Probe:
         self.requests = 0
         """Number of pings requested from relays."""
         self.nacks = 0
+        self.was_late = False
+        """Whether this node has missed one of its deadlines."""
 
 
 @dataclass(slots=True, eq=False)
@@ -283,6 +295,7 @@ class Prober:
         failed: Member | None = None
         probe = self._probe
         if probe is not None and now >= probe.next_s:
+            probe.was_late |= now - probe.next_s > LATE_S
             if now < probe.ends_s:
                 self._repeat(probe, now)
             else:
@@ -314,11 +327,11 @@ class Prober:
             probe.requests += 1
             self._outbox.request_ping(relay, number, target.id)
 
-    def _fail(self, probe: _Probe) -> Member:
+    def _fail(self, probe: _Probe) -> Member | None:
         self._probe, self._failed = None, probe
-        if 2 * probe.nacks <= probe.requests:  # the relays do not answer either
+        if probe.was_late or 2 * probe.nacks <= probe.requests:  # or the relays are silent too
             self._health.worsen()
-        return probe.target
+        return None if probe.was_late else probe.target
 
     # --- answers --------------------------------------------------------------------------------
 

@@ -101,7 +101,8 @@ class Member(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
 
     Only the member increases its `incarnation`: to the time in milliseconds when its process
     starts, and by one to refute a claim. `by` is the accuser of a SUSPECT or DEAD member; several
-    accusers shorten a suspicion. `follows` are patterns of names."""
+    accusers shorten a suspicion. `follows` are patterns of names. `nat` is the address at which
+    another site sees it, if that is a router's. Released versions do not pass that on."""
 
     id: PeerText
     host: HostText
@@ -111,6 +112,12 @@ class Member(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     incarnation: Incarnation = 0
     state: MemberState = MemberState.ALIVE
     by: PeerTextOrNone = ""
+    nat: HostText = ""
+
+    @property
+    def sponsor(self) -> str:
+        """The member that says that this one is alive, while it rests (strew.node.resting)."""
+        return "" if self.state else self.by
 
 
 class Holder(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -219,12 +226,14 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
 
 
 class Differences(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Response to a Summary: digests of the entries in buckets whose sums differ."""
+    """Response to a Summary: digests of the entries in buckets whose sums differ. `seen` is the
+    address from which the Summary came, if that is in another site."""
 
     sender: Member
     members: Digests
     names: Digests
     holdings: Digests
+    seen: HostText = ""
 
     @property
     def none(self) -> bool:
@@ -409,6 +418,7 @@ def claim_of(member: Member, state: MemberState, by: PeerId | str = "") -> Membe
         member.incarnation,
         state,
         by,
+        member.nat,
     )
 
 
@@ -439,7 +449,7 @@ def wire_bytes(rumour: Rumour) -> int:
     """An upper bound of the encoded size of a rumour."""
     if type(rumour) is Member:
         size = _MEMBER_BYTES + _text_bytes(rumour.host) + _text_bytes(rumour.zone)
-        size += _text_bytes(rumour.by)
+        size += _text_bytes(rumour.by) + _text_bytes(rumour.nat)
         for pattern in rumour.follows:
             size += _text_bytes(pattern)
         return size

@@ -8,7 +8,7 @@ members at once.
 Publications without a trusted signature (`admits`) are dropped first: a forged one with a high
 version would hide the true one."""
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 from strew.discovery.gossip.holdings import Holdings, OwnHoldings
 from strew.discovery.gossip.membership import GONE, MemberGone, Membership
@@ -118,6 +118,11 @@ class RumourHandler:
     def evict(self, peer: PeerId, since: int) -> None:
         """Delete an evicted member. Other members get the eviction from its own record."""
         self._membership.evict(peer, since)
+        self._take_changes()
+
+    def keep_only(self, peers: Container[str]) -> None:
+        """Forget all other living members, with their holdings."""
+        self._membership.keep_only(peers)
         self._take_changes()
 
     def _suspect(self, claim: Member, now: float) -> bool:

@@ -146,6 +146,8 @@ class Coordinator:
         me = request.node.id
         question = structs.replace(request, of_tracker=True)
         for tracker in self._host.trackers():
+            if self._host.is_plain_node(tracker.address):
+                continue  # it is asked as a member, unless it has left
             report = await self._try(tracker, question)
             if report is not None:
                 peers = (peer for peer in report.peers if is_dialable(peer.host) and peer.id != me)
@@ -225,7 +227,7 @@ async def answer_node(
         structs.replace(peer, host=reachable_host(peer.host, asker=asker, reached=reached))
         for peer in report.peers
     )
-    reachable = tuple(within_nat(peer, asker, member) for peer in peers)
+    reachable = tuple(within_nat(peer, asker, member, node.zone) for peer in peers)
     return json_response(structs.replace(report, peers=reachable))
 
 

@@ -188,7 +188,7 @@ class Leases:
         self._now = now
         self._member = member
         self._heard_s: BoundedMap[str, float] = BoundedMap(NODES_MAX)
-        """When each node has sent its last request."""
+        """When each node has sent its last request, unless it has left since."""
         self._is_tracker = is_tracker
         self._is_strict = is_strict
         self._entries: dict[str, _Entry] = {}
@@ -213,6 +213,11 @@ class Leases:
             return structs.replace(await self._on_question(request), table=self._name)
         self._note_stored(request)
         return structs.replace(report, table=self._name)
+
+    def on_departed(self, node: PeerId) -> None:
+        """Name a node no more until it asks again. Gossip may take long to say that it has left, if
+        the members that it has told leave too."""
+        self._heard_s.pop(node, None)
 
     def offer(self, key: str, *, is_current: bool) -> tuple[SourceRecord | None, list[Peer]] | None:
         """A content with the nodes that have it or get it, for a node of release 49a1eb0. No record
@@ -343,10 +348,11 @@ class Leases:
         ]
 
     def _is_present(self, seed: Peer) -> bool:
-        state = self._state_of(seed)
-        silent_s = self._now() - self._heard_s.get(seed.id, -math.inf)
-        limit_s = DEAD_S if state is MemberState.DEAD else ABSENT_S
-        return state is not MemberState.LEFT and silent_s <= limit_s
+        limit_s = DEAD_S if self._state_of(seed) is MemberState.DEAD else ABSENT_S
+        return not self._has_left(seed) and self._now() - self._heard_s[seed.id] <= limit_s
+
+    def _has_left(self, peer: Peer) -> bool:
+        return peer.id not in self._heard_s or self._state_of(peer) is MemberState.LEFT
 
     def _state_of(self, peer: Peer) -> MemberState | None:
         member = self._member(PeerId(peer.id))
@@ -363,7 +369,7 @@ class Leases:
         named = {peer.id for peer in peers}.union(lost)
         latest = itertools.islice(reversed(entry.participants.values()), NEIGHBOURS)
         others = (peer for peer in latest if peer.id not in named)
-        return peers + [peer for peer in others if self._state_of(peer) is not MemberState.LEFT]
+        return peers + [peer for peer in others if not self._has_left(peer)]
 
     # --- reports ---------------------------------------------------------------------------------
 

@@ -12,10 +12,11 @@ from typing import Final, get_args
 
 from strew.discovery.dht import krpc
 from strew.discovery.gossip import protocol
-from strew.protocol import gateways, hidden, messages, packing
+from strew.protocol import gateways, hidden, messages, packing, paths
 from strew.protocol.codec import TYPE_BREAK, TYPE_CHUNK, TYPE_HELLO, TYPE_PROOF
 from strew.protocol.messages import Datagram, Wire
 from strew.protocol.pacing import PACING_MESSAGES
+from strew.protocol.resting import Rest
 
 
 class Proof(Enum):
@@ -65,8 +66,11 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
     hidden.ManifestWanted: Proof.LINK,
     hidden.NarrowPath: Proof.LINK,
     hidden.NewName: Proof.LINK,
+    Rest: Proof.LINK,
     hidden.ManifestPart: Proof.LINK,
     packing.Unpacks: Proof.LINK,
+    paths.Attached: Proof.LINK,
+    paths.Stretched: Proof.LINK,
     **dict.fromkeys(PACING_MESSAGES, Proof.LINK),
 }
 """Messages on a control connection."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 from itertools import islice
 
 from strew.content.bitfield import indexes_of, random_index
-from strew.protocol.messages import Ban, Cancel, Drop, PeerId, Renew, Request
+from strew.protocol.messages import Cancel, PeerId, Renew, Request
 from strew.swarm.pull.readers import Readers
 from strew.swarm.pull.zone_share import ZoneShare
 from strew.swarm.state.incoming import Delivery
@@ -46,8 +46,10 @@ STALL_DEFAULT_S = 5.0
 """An arriving chunk is late after this, whatever its expected time; over a slow link, when it is
 time for a second request."""
 
-STALLS_MAX = 3
-"""Late chunks in a row after which a neighbour is banned, if another one has the chunk."""
+STALLS_MAX, SHUNNED_S = 3, 60.0
+"""After this many late chunks in a row a neighbour is *shunned* for this long: it is asked only for
+chunks that no reliable one has. It is not banned, because a busy machine looks the same, and a new
+link would give both ends more work."""
 
 REFUSALS_MAX = 16
 """Refusals in a row after which a neighbour is unreliable. An honest one refuses when others were
@@ -278,6 +280,9 @@ class Pull:
         excluded = self._excluded(now)[_kind(neighbour)]
         for delivery in self._incoming.from_sender(neighbour):
             excluded |= 1 << delivery.index  # if it is late, then not from the same neighbour
+        if _is_shunned(neighbour, now):
+            for other in self._state.neighbours.values():
+                excluded |= 0 if other.unreliable else other.have.bits
         wanted = neighbour.have.bits ^ (neighbour.have.bits & excluded)
         if not wanted:
             return None
@@ -371,7 +376,7 @@ class Pull:
                     since_s = max(arrival.since_s, now - self._stall_max_s)
                     for of_run in [each for each in arrivals if each.since_s == arrival.since_s]:
                         incoming.mark_late(of_run, now)
-                    if self._count_stall(sender, arrival.index, since_s) and not arrival.requested:
+                    if self._count_stall(sender, since_s, now) and not arrival.requested:
                         late_pushers.append(sender)
                     break
             self.renew(sender, now)
@@ -392,7 +397,7 @@ class Pull:
         if arriving:
             sender.renewed = True  # it waited for that one to end
         else:
-            self._count_stall(sender, index, request.since_s)
+            self._count_stall(sender, request.since_s, now)
 
     def _detect_idle_download(self, now: float) -> None:
         """If nothing is under way for a while, ask any neighbour. None is at fault while the
@@ -400,28 +405,27 @@ class Pull:
         state = self._state
         if self._incoming.in_flight or self._busy_s is None or state.unavailable == state.missing:
             self._busy_s = now
-        elif now - self._busy_s > IDLE_AFTER_S:
+        elif now - self._busy_s > max(IDLE_AFTER_S, state.hop.silence_s):
             self._busy_s = now
             self._unrestricted_until_s = now + UNRESTRICTED_S
             state.set_unreliable(state.neighbours.values(), True)  # until they send something
 
     def _expected_s(self, neighbour: Neighbour, index: int) -> float:
         """How long this neighbour should take to send a chunk: no longer than any may take."""
-        length_bytes = self._state.lengths[index]
-        if neighbour.received_pace > 0.0:
-            return min(neighbour.received_pace * length_bytes, self._arrival_timeout_s(index))
-        return self._state.arrival_pace.seconds(length_bytes)
+        state, length_bytes = self._state, self._state.lengths[index]
+        own_s = min(neighbour.received_pace * length_bytes, self._arrival_timeout_s(index))
+        return max(own_s or state.arrival_pace.seconds(length_bytes), state.hop.seconds)
 
     def _arrival_timeout_s(self, index: int) -> float:
         """The time after which an arriving chunk is late."""
         pace, at_once = self._state.arrival_pace, self._incoming.arrival_count
         if not pace.known:
-            return self._stall_max_s * max(1, at_once)
-        expected_s = pace.seconds(self._state.lengths[index], at_once)
+            return max(self._stall_max_s * max(1, at_once), self._state.hop.silence_s)
+        expected_s = max(pace.seconds(self._state.lengths[index], at_once), self._state.hop.seconds)
         longest_s = max(self._stall_max_s, SECOND_REQUEST.seconds(expected_s))
         return min(REQUEST.seconds(expected_s), longest_s)
 
-    def _count_stall(self, neighbour: Neighbour, index: int, since_s: float) -> bool:
+    def _count_stall(self, neighbour: Neighbour, since_s: float, now: float) -> bool:
         """The neighbour did not send in time. If chunks are arriving from others and none of them
         came either, this node's own link may be slow, and nothing is counted: False."""
         state, incoming = self._state, self._incoming
@@ -432,10 +436,8 @@ class Pull:
         ):
             return False
         neighbour.stalls += 1
+        neighbour.stalled_s = now
         state.set_unreliable((neighbour,), True)
-        others = any(n is not neighbour and index in n.have for n in state.neighbours.values())
-        if neighbour.stalls >= STALLS_MAX and others:
-            state.actions.append(Drop(neighbour.id, Ban.STALLED, "stalled"))
         return True
 
     def _request_twice(self, now: float) -> None:
@@ -458,12 +460,16 @@ class Pull:
                 continue
             senders = [delivery.sender for delivery in self._incoming.for_chunk(index)]
             for other in offers:
-                if index in other.have and other not in senders:
+                if index in other.have and other not in senders and not _is_shunned(other, now):
                     offers.remove(other)
                     self.end_offer(other)
                     self._incoming.request(other, index, now)
                     state.send(other, Request(state.key, index))
                     break
+
+
+def _is_shunned(neighbour: Neighbour, now: float) -> bool:
+    return neighbour.stalls >= STALLS_MAX and now < neighbour.stalled_s + SHUNNED_S
 
 
 def _kind(neighbour: Neighbour) -> int:

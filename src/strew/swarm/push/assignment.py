@@ -85,6 +85,9 @@ IDLE_RATIO = 0.5
 """A filling origin whose uplink waits for its source more than this share of the time serves
 requests for older chunks meanwhile."""
 
+AHEAD_MAX = 0.1
+"""In a slow swarm a stripe waits if it has carried this many chunks more than the average."""
+
 BEHIND_MAX = 4
 """If a stripe's next chunk is this many rounds earlier in the file than another's, the entry of the
 other one takes it. And a stripe that was skipped catches up on at most this many chunks. So a
@@ -185,6 +188,7 @@ class Assignment:
         """Chunks are assigned by a new plan from now on. Unfit owners stay unfit: a plan that names
         them was made for other reasons."""
         self._deal()
+        self._state.hop.on_plan(self._routes.current.stripes, now)
         self._pass_times_s.clear()
         self._passes.clear()
         self._timed = False
@@ -257,7 +261,7 @@ class Assignment:
         least first. In a star others follow if no entry can take a chunk."""
         route, neighbours = self._routes.current, self._state.neighbours
         found: list[tuple[int, Neighbour]] = []
-        for stripe in sorted(range(route.stripes), key=self._carried.__getitem__):
+        for stripe in self._stripes_in_turn():
             owner = neighbours.get(route.entry(stripe))
             if owner is not None and len(owner.sending) == depth and self._may_own(owner, now):
                 found.append((stripe, owner))
@@ -271,8 +275,20 @@ class Assignment:
         others.sort(key=lambda neighbour: self._last_turn.get(neighbour.id, 0))
         return [(self._farthest_behind(), neighbour) for neighbour in others]
 
+    def _stripes_in_turn(self) -> list[int]:
+        """The stripes, the one that carried least first. In a slow swarm none gets ahead while the
+        uplink is busy: its entry may keep up, but the machines behind it would end late."""
+        state, route, carried = self._state, self._routes.current, self._carried
+        stripes = sorted(range(route.stripes), key=carried.__getitem__)
+        if route.is_star or not state.is_slow or state.push_count < 2:
+            return stripes
+        most = sum(carried) / len(carried) + AHEAD_MAX * state.average_bytes
+        return [stripe for stripe in stripes if carried[stripe] <= most]
+
     def _may_own(self, neighbour: Neighbour, now: float) -> bool:
         credit = max(OWNER_CREDIT, CREDIT_IN_ALL // max(1, self._state.member_count))
+        if self._state.is_slow:
+            credit -= 1  # a report returns long before the next chunk has arrived
         return (
             neighbour.fit
             and not neighbour.have.complete
@@ -366,7 +382,12 @@ class Assignment:
         state, has_plan = self._state, self._routes.current.stripes > 0
         least_s = WITHHELD_S if any(self._queues) or not state.have.complete else TAIL_S
         usual_s = self._median_s or state.send_pace.seconds(state.average_bytes)
-        goes_on = now < self._assigned_s + max(least_s, WITHHELD_ROUNDS * usual_s)
+        on_its_way_s = (WITHHELD_ROUNDS + self._routes.current.hops) * state.hop.seconds
+        goes_on = (
+            now < self._assigned_s + max(least_s, WITHHELD_ROUNDS * usual_s)
+            or now < state.hop.pushed_s + on_its_way_s
+            or (state.push_count > 1 and not state.hop.known)  # its own link is full
+        )
         if has_plan and self._awaits_source and (self._idle > IDLE_RATIO or not goes_on):
             recent = [*self._assigned, *(index for index, _, _ in self._reported)]
             state.withheld = state.missing | bits_of(recent, len(self._handled))
@@ -446,7 +467,7 @@ class Assignment:
         """What an owner needs for a chunk. Until it is measured, at least the time since the first
         one was assigned."""
         if self._timed:
-            return self._median_s
+            return max(self._median_s, self._state.hop.seconds)
         since_s = now if self._timing_since_s is None else self._timing_since_s
         return max(FIRST_PASS_S, min(now - since_s, FIRST_PASS_MAX_S))
 
@@ -464,10 +485,13 @@ class Assignment:
     def _check_reported(self, now: float) -> None:
         """Assign chunks again that were reported as passed on and that only their owner has."""
         within_s = max(SEEN_WITHIN_S, SEEN_RATIO * self._owner_s(now))
+        within_s += self._routes.current.hops * self._state.hop.seconds
         while self._reported and self._reported[0][2] + within_s <= now:
             index, owner, reported_s = self._reported.popleft()
             if self._elsewhere(index, owner) > 0:
                 self._unseen[owner] = 0
+            elif owner not in self._state.neighbours:
+                self._reassign.append(index)
             elif self._must_be_seen(owner, reported_s, now):
                 self._reassign.append(index)
                 self._unseen[owner] = self._unseen.get(owner, 0) + 1
@@ -501,8 +525,11 @@ class Assignment:
         for index in [i for i, (holder, _) in self._assigned.items() if holder == owner]:
             self._take_back(index, owner)
         lost = [i for i, holder, _ in self._reported if holder == owner]
+        if not self._routes.current.is_star:  # an entry has many, and the older ones have left it
+            unsent_count = PIPELINE_MAX * assigned_length(self._state, self._routes.current)
+            lost = lost[-unsent_count:]
         self._reassign.extend(i for i in lost if self._elsewhere(i, owner) == 0)
-        self._reported = deque(entry for entry in self._reported if entry[1] != owner)
+        self._reported = deque(e for e in self._reported if e[1] != owner or e[0] not in lost)
         self._holds.pop(owner, None)
         self._pass_times_s.pop(owner, None)
 

@@ -87,7 +87,7 @@ class Backlog:
         free = self._free
         if free == {} or self.is_empty:
             return False
-        for depth_max in range(PIPELINE_MAX):
+        for depth_max in range(1 if self._state.is_slow else PIPELINE_MAX):
             for passing in self._front():
                 if free is None or not free.keys().isdisjoint(passing.targets.keys()):
                     started = self._send(passing, now, depth_max)

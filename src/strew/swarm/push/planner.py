@@ -17,7 +17,16 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from typing import NamedTuple
 
 from strew.protocol.messages import Gone, Meet, PeerId, Plan, PlanMember, Scope, Unfit
-from strew.swarm.layout import ENTRIES_MAX, FANOUT, HUGE_FANOUT, HUGE_MIN, STAR_MAX
+from strew.swarm.layout import (
+    ENTRIES_MAX,
+    FANOUT,
+    HUGE_FANOUT,
+    HUGE_MIN,
+    STAR_MAX,
+    STRIPES_MIN,
+    depth,
+    stripes_of,
+)
 from strew.swarm.push.assignment import HELD_RATIO, Assignment
 from strew.swarm.push.routes import Routes
 from strew.swarm.push.targets import ABSENT_S, Targets
@@ -64,6 +73,15 @@ GROWTH_RATIO = 0.1
 """A striped group that grows gets this share of spare places, so that later machines change
 nothing."""
 
+NARROW_RATIO, NARROW_STAR_RATIO, NARROW_MIN = 0.01, 0.03, 12
+"""The last machine is later by all copies of a chunk that are sent before its own. A group gets
+*narrow* trees if these save the first share of the time, or the second in place of a star. They do
+for a file of few chunks. It needs this many machines and chunks. Lower: more transfers have few
+senders for each machine, so that a slow or lost one costs more."""
+
+NARROW_SLOW_MAX = 3
+"""With this many slow machines, a small group returns to a star."""
+
 SUSPECTS_MAX = 32
 """Reported machines that are dialled at once. Reports of more are ignored: they come again."""
 
@@ -107,15 +125,15 @@ class _Zone:
             self.holes.append(place)
             self._gone += 1
 
-    def laid_out(self) -> list[PlanMember]:
+    def laid_out(self, *, is_narrow: bool = False) -> list[PlanMember]:
         """The places for the next plan. Holes are closed in a star, and where there are too
         many."""
-        is_star = len(self.places) <= STAR_MAX
-        if is_star or self._gone > HOLES_RATIO * len(self.places):
+        is_star = len(self.places) <= STAR_MAX and not is_narrow
+        if is_star or self._gone > HOLES_RATIO * max(STAR_MAX, len(self.places)):
             self.places = [member for member in self.places if member.id]
             self.holes = []
             self._gone = 0
-        elif 0 < self._laid_out < len(self.places):
+        elif 0 < self._laid_out < len(self.places) > STAR_MAX:
             more = int(GROWTH_RATIO * len(self.places))
             self.holes += range(len(self.places), len(self.places) + more)
             self.places += [NOBODY] * more
@@ -133,11 +151,22 @@ class _Zone:
             self.holes.append(last)
 
 
+def _padded(places: list[PlanMember]) -> list[PlanMember]:
+    """Add empty places until a group is no star, and the fewest stripes divide it. Every release
+    computes narrow trees from that."""
+    size = max(len(places), STAR_MAX + 1)
+    return places + [NOBODY] * (size + -size % STRIPES_MIN - len(places))
+
+
 class PlanMembers:
     """The machines of the next plan, by zone."""
 
-    def __init__(self, me: PeerId, zone: str = "") -> None:
+    def __init__(self, me: PeerId, zone: str = "", chunk_count: int = 0) -> None:
         self._me = me
+        self._chunk_count = chunk_count
+        self._is_narrow = False
+        self._doubted: set[str] = set()
+        """The first few machines that anybody has found slow."""
         self._zones: dict[str, _Zone] = {zone: _Zone()}
         self._zone_of: dict[PeerId, str] = {}
         self._left_out: dict[PeerId, _LeftOut] = {}
@@ -241,6 +270,12 @@ class PlanMembers:
         self._left_out[peer] = _LeftOut(member, zone, now + seconds)
         return True
 
+    def doubt(self, peer: str) -> None:
+        """Note that a machine was found slow. A star copes better with several of these."""
+        if len(self._doubted) < NARROW_SLOW_MAX and peer in self._zone_of:
+            self._doubted.add(peer)
+            self.changed |= self._is_narrow and not self._needs_narrow_trees(is_early=False)
+
     def take_back(self, now: float) -> None:
         """Machines that were left out for long enough get a place again, unless they are gone."""
         due = [peer for peer, left_out in self._left_out.items() if left_out.until_s <= now]
@@ -248,15 +283,17 @@ class PlanMembers:
             member, zone, _ = self._left_out.pop(peer)
             self.add(member, zone)
 
-    def make(self, swarm: int, scope: Scope = Scope.ORIGIN) -> Plan:
-        """The next version of the plan, as the origin has it: with no place of its own."""
+    def make(self, swarm: int, scope: Scope = Scope.ORIGIN, *, is_early: bool = True) -> Plan:
+        """The next version of the plan, as the origin has it: with no place of its own.
+        `is_early`: few chunks have been assigned."""
         self.version += 1
         self.changed = False
+        self._is_narrow = self._needs_narrow_trees(is_early)
         groups: list[list[PlanMember]] = []
         small: list[PlanMember] = []
         for number, zone in enumerate(self._zones.values()):
             if zone.size >= GROUP_MIN:
-                groups.append(zone.laid_out())
+                groups.append(zone.laid_out(is_narrow=self._is_narrow))
                 continue
             members = [member for member in zone.places if member.id]
             if members and number == 0:
@@ -265,7 +302,27 @@ class PlanMembers:
                 small += members
         if small:
             groups.append(small)
-        return Plan(swarm, self.version, self._me, self._fanout(groups), groups, -1, -1, scope)
+        fanout = self._fanout(groups)
+        if self._is_narrow:
+            groups, fanout = [_padded(groups[0])], STRIPES_MIN
+        return Plan(swarm, self.version, self._me, fanout, groups, -1, -1, scope)
+
+    def _needs_narrow_trees(self, is_early: bool) -> bool:
+        """Whether the fewest stripes shorten the transfer much. Later the shape stays if it can,
+        because a change costs links, and the chunks that are on their way."""
+        size = len(self)
+        if size < 2 * STRIPES_MIN or all(zone.size < size for zone in self._zones.values()):
+            return False
+        if size <= STAR_MAX and len(self._doubted) >= NARROW_SLOW_MAX:
+            return False
+        if self._is_narrow or not is_early or min(size, self._chunk_count) < NARROW_MIN:
+            return self._is_narrow
+        stripes = stripes_of(size, FANOUT)
+        saved = stripes * depth(size, stripes) - STRIPES_MIN * depth(size, STRIPES_MIN)
+        ratio = NARROW_STAR_RATIO if size <= STAR_MAX else NARROW_RATIO
+        if size % STRIPES_MIN > 1:  # the busiest machines send this much more than one copy
+            ratio += 1 / size
+        return saved >= ratio * self._chunk_count
 
     def _fanout(self, groups: list[list[PlanMember]]) -> int:
         """That of the largest group. A huge group counts as such until it has half the size:
@@ -320,7 +377,7 @@ class Planner:
         self._routes = routes
         self._targets = targets
         self._assignment = assignment
-        self._members = PlanMembers(state.me, state.zone)
+        self._members = PlanMembers(state.me, state.zone, len(state.lengths))
         self._suspects = Suspects()
         self._planned_s = 0.0
         self.due_s: float | None = None
@@ -432,13 +489,14 @@ class Planner:
         if self._members.version == 0:
             self._publish(now)
         else:
-            next_s = self._planned_s + PLAN_PERIOD_S * self._slowness
+            next_s = self._planned_s + max(PLAN_PERIOD_S * self._slowness, self._state.hop.seconds)
             self.due_s = max(now + GATHER_S, next_s)
 
     def _publish(self, now: float) -> None:
         self.due_s = None
         scope = Scope.ORIGIN if self._state.publishes else Scope.GATEWAY
-        if self._routes.adopt(self._members.make(self._state.key, scope)):
+        is_early = self._state.sent_bytes < NARROW_MIN * self._state.average_bytes
+        if self._routes.adopt(self._members.make(self._state.key, scope, is_early=is_early)):
             if self._routes.settled:
                 self._assignment.on_plan(now)
             self._planned_s = now
@@ -495,6 +553,7 @@ class Planner:
     def _count_slow(self, peer: str, now: float, reports: int = 1) -> None:
         """This many more machines found one too slow. With enough, the next plan leaves it out."""
         self._reports[peer] += reports
+        self._members.doubt(peer)
         few = self._members.left_out < LEFT_OUT_RATIO * len(self._members)
         if self._reports[peer] >= UNFIT_REPORTS and few:
             self._members.leave_out(PeerId(peer), now)

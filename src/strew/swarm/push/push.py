@@ -42,6 +42,9 @@ class Forwarding:
         """The peer that pushed the last good chunk. Reports go there if the upstream failed."""
         self._credit_due: dict[PeerId, list[int]] = {}
         """Chunks whose credit is to be returned."""
+        self._missed: dict[PeerId, list[tuple[int, Role]]] = {}
+        """The first chunks for each target of `_missed_in` that is not connected yet."""
+        self._missed_in = routes.newest
 
     # --- what is to be passed on -----------------------------------------------------------------
 
@@ -79,13 +82,13 @@ class Forwarding:
         else:
             self.on_received(upstream, chunk)
 
-    def on_fetched(self, index: int) -> None:
+    def on_fetched(self, index: int, now: float) -> None:
         """A chunk came by request. An inner node of its stripe passes it on. In a star no
         machine is behind this node, and with runs it is not known which tree the chunk took: others
-        request it themselves."""
+        request it themselves, as all do once push has ended."""
         route = self._routes.newest
         has_branch = not (route.is_star or self._routes.left_out or self._state.frontier.has_runs)
-        if has_branch and route.is_inner(index):
+        if has_branch and route.is_inner(index) and self._state.expected(now):
             self._pass_on(PeerId(""), range(index, index + 1), self._targets(PeerId(""), index))
 
     def _pass_on(self, upstream: PeerId, run: range, targets: dict[PeerId, Role]) -> None:
@@ -101,7 +104,9 @@ class Forwarding:
         for peer, passes_on in route.receivers(index, neighbours.__contains__):
             if peer != upstream and self._lacks(peer, index):
                 targets[peer] = Role.OWNED if passes_on else Role.COPIED
-        if route.is_star:
+        if not route.is_star:
+            self._keep_for_absent(index)
+        else:
             others = [
                 n.id
                 for n in neighbours.values()
@@ -113,6 +118,29 @@ class Forwarding:
             start = self._rotation % max(1, len(others))
             targets.update((peer, Role.COPIED) for peer in others[start:] + others[:start])
         return targets
+
+    def _keep_for_absent(self, index: int) -> None:
+        """A link may take longer than the first chunks, which all machines behind it would lack."""
+        neighbours, route = self._state.neighbours, self._routes.newest
+        if route is not self._missed_in:
+            self._missed, self._missed_in = {}, route
+        if route.branch <= neighbours.keys():
+            return
+        for peer, passes_on in route.receivers(index, route.branch.__contains__):
+            if peer in route.branch and peer not in neighbours:
+                missed = self._missed.setdefault(peer, [])
+                if len(missed) < BUSY_MIN:
+                    missed.append((index, Role.OWNED if passes_on else Role.COPIED))
+
+    def on_joined(self, peer: PeerId) -> None:
+        """Push to a new neighbour what it has just missed."""
+        self.backlog.look_again()
+        for index, role in self._missed.pop(peer, []):
+            if (
+                self._missed_in is self._routes.newest
+                and self._state.frontier.expected >> index & 1
+            ):
+                self.backlog.add(range(index, index + 1), {peer: role}, PeerId(""))
 
     def _lacks(self, peer: PeerId, index: int) -> bool:
         neighbour = self._state.neighbours.get(peer)

@@ -87,6 +87,8 @@ class Route:
         self._order = GroupOrder([len(members) for members in plan.groups])
         self._layout = self._layout_of(max(plan.group, 0))
         self.stripes = self._layout.stripes
+        self.hops = depth(len(self._members), self.stripes)
+        """From the entry of a stripe to its last machine."""
         trees = self._order.trees
         self.stripe_of: Sequence[int] = deal(lengths, self._layout.weights, trees)
         self._tree_of = trees_of(lengths, trees)
@@ -127,8 +129,7 @@ class Route:
     def copies_in_a_row(self) -> int:
         """The copies of a chunk that are sent one after the other until the last machine of this
         node's group has it."""
-        size = len(self._members)
-        return size if self.stripes == size else self.stripes * depth(size, self.stripes)
+        return self.stripes * self.hops
 
     def entry(self, stripe: int) -> PeerId:
         """The first machine of a stripe in this node's group; at the origin, in the first group."""

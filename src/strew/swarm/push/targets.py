@@ -29,8 +29,13 @@ class Targets:
         """The newest plan for each machine that gets it from here."""
         self._absent_s: dict[PeerId, float] = {}
         """Targets that are not connected, and since when."""
-        self.patience_s = ABSENT_S
-        """How long a machine may be absent: twice the longest time that a target took to come."""
+        self._longest_s = 0.0
+        """The longest time that a target took to come."""
+
+    @property
+    def patience_s(self) -> float:
+        """How long a machine may be absent. Its handshakes wait in the same queues as chunks."""
+        return max(ABSENT_S, min(BUSY_S, 2 * self._longest_s), self._state.hop.silence_s)
 
     def follow_newest(self, *, mutual: bool) -> None:
         """There is a new plan: connect to the machines it names, and forward it. `mutual`: they
@@ -54,10 +59,9 @@ class Targets:
         route, neighbours = self._routes.newest, self._state.neighbours
         for peer, since_s in self._absent_s.items():
             if peer in neighbours:
-                waited_s = neighbours[peer].joined_s - since_s
-                self.patience_s = min(BUSY_S, max(self.patience_s, 2 * waited_s))
+                self._longest_s = max(self._longest_s, neighbours[peer].joined_s - since_s)
         absent = route.absent(neighbours.__contains__)
         self._absent_s = {peer: self._absent_s.get(peer, now) for peer in absent}
         is_busy = len(absent) > max(ABSENT_AT_ONCE, len(route.target_ids) / 2)
-        before_s = now - (BUSY_S if is_busy else self.patience_s)
+        before_s = now - max(BUSY_S if is_busy else 0.0, self.patience_s)
         return [peer for peer, since_s in self._absent_s.items() if since_s <= before_s]

@@ -109,6 +109,9 @@ class Upkeep:
             failed = self._failed_until_s.items()
             self._failed_until_s = {peer: until_s for peer, until_s in failed if until_s > now}
             self._report_slow(self._failed_until_s)
+        for peer in [p for p, is_reported in self._gone.items() if not is_reported]:
+            if peer in state.neighbours:  # it has come before there was a way to report it
+                del self._gone[peer]
         gone = self._targets.find_gone(now)
         if self._declined:
             absent = routes.newest.absent(state.neighbours.__contains__)

@@ -185,7 +185,7 @@ class Election:
             if outbids:
                 due_s = max(due_s, self._beat_s)
             elif self.gateway.node or knows_origin:
-                due_s = max(due_s, self._beat_s, self._stored_s) + SILENT_S
+                due_s = max(due_s, self._beat_s, self._stored_s) + SILENT_S + state.hop.seconds
             if now >= due_s + LISTEN_S + SPREAD_S * self._spread * bool(state.neighbours):
                 self._has_outbid |= outbids
                 self._claim(now)

@@ -108,6 +108,8 @@ class Neighbour:
     # how reliable it is
     stalls: int = 0
     """Chunks in a row that did not come in time."""
+    stalled_s: float = 0.0
+    """When the last of these was late."""
     refusals: int = 0
     """In a row."""
     unreliable: bool = False

@@ -16,17 +16,19 @@ from collections.abc import Iterable, Sequence
 from strew.content.availability import Availability
 from strew.content.bitfield import Bitfield, bits_of_run
 from strew.protocol.messages import Action, CancelSend, PeerId, Role, Send, SendChunk, Wire
+from strew.swarm.layout import STRIPES_MIN
 from strew.swarm.state.frontier import Frontier
 from strew.swarm.state.incoming import Incoming
 from strew.swarm.state.neighbour import Neighbour, by_joining
 from strew.swarm.state.slots import Slot, UploadSlots
 from strew.swarm.state.tables import ChunkState
 from strew.swarm.state.timing import (
-    MEMORY,
     SEND,
+    SLOW_HOPS,
     SLOW_SHARES,
     UNTIMED_S,
     ChunkTimes,
+    HopTime,
     UplinkRate,
     tick_every_s,
 )
@@ -40,7 +42,15 @@ bounds."""
 
 PUSHING_ARRIVALS = 4
 """The upper bound is at least the time in which this many chunks arrive: over a thin link they
-begin in bursts."""
+begin in bursts. It is also at least `HopTime.silence_s`."""
+
+SLOW_GAP_S, SLOW_PUSH_SLOTS = 0.1, 12
+"""With this time between two pushed chunks a swarm is *slow*. It then pushes to this many
+neighbours at once, and one chunk to each. Higher: their smallest windows overflow the link's queue,
+and messages wait for seconds. Lower: slow receivers take all slots."""
+
+SLOW_NEIGHBOURS_MIN = 10
+"""Fewer neighbours overflow no queue, and with short queues one slow machine delays the others."""
 
 END_GAPS, END_MIN_S = 16, 0.05
 """Push is taken to end sooner once most stripes have reached the end of the file: all then wait for
@@ -119,11 +129,10 @@ class SwarmState:
         self.origin_offers = False
         self.served_until_s = 0.0
         """An origin serves requests, so it pushes nothing meanwhile."""
-        self._pushed_s = 0.0
         self._pushing_for_s = 0.0
-        self._push_gap_s = PUSHING_MIN_S / PUSH_GAPS
 
         # speeds and totals
+        self.hop = HopTime()
         self.send_pace = ChunkTimes()
         self.arrival_pace = ChunkTimes()
         self.uplink = UplinkRate()
@@ -140,7 +149,17 @@ class SwarmState:
     def tick_s(self) -> float:
         """How often the chunks that are under way must be looked at."""
         pace = self.send_pace if self.have.complete else self.arrival_pace
-        return tick_every_s(pace.seconds(self.average_bytes))
+        return tick_every_s(max(pace.seconds(self.average_bytes), self.hop.seconds))
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether pushed chunks follow each other so slowly that queues only delay them."""
+        return self.hop.link_gap_s > SLOW_GAP_S and len(self.neighbours) >= SLOW_NEIGHBOURS_MIN
+
+    @property
+    def pushes_max(self) -> int:
+        """The neighbours that this swarm may push to at once."""
+        return SLOW_PUSH_SLOTS if self.is_slow else self.slots.push_limit
 
     # --- actions ---------------------------------------------------------------------------------
 
@@ -279,6 +298,16 @@ class SwarmState:
         complete_from = bisect_left(self._counts, len(self.lengths))
         return self._counts[complete_from - 1] if complete_from else 0
 
+    @property
+    def is_beginning(self) -> bool:
+        """Whether each neighbour has only a few chunks, origins excepted."""
+        return not self._counts or self._counts[-1] <= min(FEW_CHUNKS, len(self.lengths) // 2)
+
+    @property
+    def is_brief(self) -> bool:
+        """Whether the transfer is over in a moment."""
+        return len(self.lengths) <= FEW_CHUNKS and self.hop.gap_s <= SLOW_GAP_S
+
     def set_unreliable(self, neighbours: Iterable[Neighbour], unreliable: bool) -> None:
         """Whether what these say they have keeps this node from asking others."""
         changed = [neighbour for neighbour in neighbours if neighbour.unreliable != unreliable]
@@ -302,26 +331,27 @@ class SwarmState:
 
     def on_push(self, run: range, now: float) -> None:
         """A chunk or a run begins to arrive by push."""
-        gap_s = min(now - self._pushed_s, self._pushing_max_s)
-        self._pushed_s = now
-        self._push_gap_s += MEMORY * (gap_s - self._push_gap_s)
+        self.hop.on_push(now)
         self.frontier.on_push(run)
         gaps, least_s = (PUSH_GAPS, PUSHING_MIN_S)
         if self.frontier.ends:
             gaps, least_s = END_GAPS, END_MIN_S
-        self._pushing_for_s = max(least_s, gaps * self._push_gap_s)
+        if not self.hop.known:
+            least_s = PUSHING_MAX_S
+        self._pushing_for_s = max(least_s, gaps * self.hop.gap_s, self.hop.seconds)
 
     @property
     def _pushing_max_s(self) -> float:
         """The longest that push is taken to go on after the last pushed chunk began."""
-        return max(PUSHING_MAX_S, PUSHING_ARRIVALS * self.arrival_pace.seconds(self.average_bytes))
+        arrivals_s = PUSHING_ARRIVALS * self.arrival_pace.seconds(self.average_bytes)
+        return max(PUSHING_MAX_S, arrivals_s, self.hop.silence_s)
 
     def pushing(self, now: float) -> bool:
         """Whether chunks come by push at the moment."""
         for_s = self._pushing_for_s
         if for_s > PUSHING_MAX_S:  # the longest time is never below that
             for_s = min(for_s, self._pushing_max_s)
-        return now < self._pushed_s + for_s
+        return now < self.hop.pushed_s + for_s
 
     def update_frontier(self, now: float) -> None:
         """Learn from neighbours how far push has come, in case little of it arrives here."""
@@ -372,6 +402,8 @@ class SwarmState:
             self.sent_bytes += length_bytes
             if self.origin:
                 receiver.sent_chunks |= bits_of_run(run)
+                if receiver.slot is not Slot.SERVING:
+                    self.hop.on_push(now)
             self.uplink.count_send()
             if receiver.slot is not Slot.DETACHED or not self.send_pace.known:
                 self.send_pace.add_sample(length_bytes, seconds, max(1, self.slots.pushing))
@@ -413,6 +445,7 @@ class SwarmState:
         renewed as long as its cause lasts: credit would else wait for a machine that is frozen."""
         self.uplink.measure(now, self.sent_bytes)
         slow_pace = SLOW_SHARES * self.uplink.share_pace or math.inf
+        slow_pace = max(slow_pace, SLOW_HOPS * self._send_least_s / max(1.0, self.average_bytes))
         suspects = [
             neighbour
             for neighbour in self._receivers.values()
@@ -431,6 +464,13 @@ class SwarmState:
                     self.push_count -= neighbour.slot is Slot.PUSHING
                     neighbour.slot = Slot.DETACHED
 
+    @property
+    def _send_least_s(self) -> float:
+        """The time that any send may take. In a slow swarm that is the hop of a narrow tree. With
+        more, slow receivers would set the pace for all."""
+        hop = self.hop
+        return max(hop.late_s, STRIPES_MIN * hop.link_gap_s if self.is_slow else 0.0)
+
     def _is_send_late(self, receiver: Neighbour, now: float) -> bool:
         if not receiver.sending:
             return False
@@ -440,7 +480,7 @@ class SwarmState:
     def send_timeout_s(self, length_bytes: int) -> float:
         """The time after which the receiver of a chunk is slow."""
         pace, at_once = self.send_pace, max(1, self.slots.pushing)
-        timeout_s = SEND.seconds(pace.seconds(length_bytes, at_once))
+        timeout_s = SEND.seconds(max(pace.seconds(length_bytes, at_once), self._send_least_s))
         return timeout_s if pace.known else max(timeout_s, UNTIMED_S * at_once)
 
 

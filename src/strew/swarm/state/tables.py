@@ -108,7 +108,7 @@ NEIGHBOUR_STATES: Mapping[str, State] = {
     ),
     "late sender": State(
         "`Neighbour.stalls`",
-        "asked for one chunk at a time; banned at three in a row, if another peer has the chunk",
+        "asked for one chunk at a time; after three in a row, only for what no other peer has",
     ),
     "unreliable holder": State(
         "`Neighbour.unreliable`", "its chunks may be requested elsewhere too"

@@ -5,6 +5,11 @@ the usual time of all its chunks (`ChunkTimes`). Every timeout is a multiple of 
 of 1 MB takes 15 ms where eight peers share a link of 5 Gbit/s, and 5 s where fifteen share one of
 25 Mbit/s. The multiples stand here side by side. A reaction that costs little comes early.
 
+Single chunks can look quick on a slow path: a queue takes one at once, and a busy process finds one
+complete in its socket. So no chunk is expected in less than the time of a hop (`HopTime`), which
+follows from what all of them achieve together. An overload makes that longer, and every timeout
+with it.
+
 What else may be wrong with a peer is no matter of time, and stands elsewhere: a chunk that is never
 seen after its owner passed it on (`assignment`), refusals and idle downlinks (`pull`), and machines
 that do not connect (`upkeep`).
@@ -12,6 +17,7 @@ that do not connect (`upkeep`).
 
 from __future__ import annotations
 
+import math
 from typing import NamedTuple
 
 
@@ -40,9 +46,13 @@ node's uplink would. That finds slow machines before a send is late. The usual t
 cannot replace the uplink's rate here: a queue that takes a chunk at once looks quick, and beside it
 good receivers look slow."""
 
+SLOW_HOPS = 2.0
+"""Those pushes must also have taken the time of this many hops: a receiver that keeps up with the
+chunks is not slow."""
+
 REQUEST = Timeout(3.0, 1.5)
-"""A chunk that does not come is requested from another peer. Three of these in a row end in a ban.
-Lower: chunks come twice. Higher: stalls last longer."""
+"""A chunk that does not come is requested from another peer. Lower: chunks come twice. Higher:
+stalls last longer."""
 
 PASS_ON = Timeout(6.0, 0.0)
 """The origin sends the chunk to another machine, and none to its owner for a while. Lower: chunks
@@ -71,6 +81,21 @@ once: these end together, and one round more or less would look like another rat
 
 UPLINK_MEMORY = 0.95
 """Weight of an earlier measurement of the uplink that was higher than the newest."""
+
+SILENT_HOPS = 4
+"""A silence means something only after the time of this many hops: that push has ended, that a
+machine is gone, or that a download gets nothing."""
+
+GAP_MAX_S = 0.05
+"""A gap between two pushes counts with at most this time, or `SILENT_HOPS`: a pause is no rate."""
+
+BEST_RATIO, BEST_GROWTH = 1.25, 1.02
+"""The gap counts with at most this multiple of its lowest value, which grows by the second factor
+with each push. Otherwise slow machines would lengthen the time that excuses them."""
+
+LATE_MAX_S, LATE_HALVES_S = 1.0, 5.0
+"""A process that was late allows its peers the same, up to the first time. That halves in the
+second (local health, as in Dadgar, Phillips and Currey, "Lifeguard", DSN 2018)."""
 
 
 def tick_every_s(chunk_s: float) -> float:
@@ -109,6 +134,80 @@ class ChunkTimes:
     def known(self) -> bool:
         """Whether enough chunks were timed to call one late."""
         return self._timed >= TIMED_MIN
+
+
+class HopTime:
+    """The time in which a pushed chunk gets from one machine to the next, while all keep up.
+
+    The stripes share a link, so that is the usual gap between two pushes times their number. It is
+    never less than the time for which this process has lately waited for a processor.
+    """
+
+    __slots__ = (
+        "_began_s",
+        "_best_gap_s",
+        "_gaps",
+        "_looked_s",
+        "_round_s",
+        "_stripes",
+        "gap_s",
+        "late_s",
+        "link_gap_s",
+        "pushed_s",
+        "seconds",
+    )
+
+    def __init__(self) -> None:
+        self.seconds = 0.0
+        self.gap_s = 0.0
+        self.link_gap_s = 0.0
+        """The part of that gap which the link explains."""
+        self._best_gap_s = math.inf
+        self.pushed_s = 0.0
+        """The time of the last push; before the first, that of the plan."""
+        self._began_s: float | None = None
+        self._gaps = 0
+        self._stripes = 1
+        self._round_s = self.late_s = self._looked_s = 0.0
+
+    def on_plan(self, stripes: int, now: float) -> None:
+        """Follow a plan. The wait for its first push is the first gap."""
+        self._stripes = max(1, stripes)
+        if self._began_s is None:
+            self._began_s = self.pushed_s = now
+
+    def on_push(self, now: float) -> None:
+        """Count a chunk or run that begins to arrive by push, or that has left the origin."""
+        gap_s, self.pushed_s = now - self.pushed_s, now
+        if self._began_s is None:
+            self._began_s = now
+            return
+        self._gaps += 1
+        remembered = max(1.0 / MEMORY, 2.0 * self._stripes)  # stripes often deliver together
+        if self._gaps > remembered:
+            gap_s = min(gap_s, max(GAP_MAX_S, SILENT_HOPS * self.seconds))
+        self.gap_s += (gap_s - self.gap_s) / min(float(self._gaps), remembered)
+        if self._gaps >= remembered:
+            self._best_gap_s = min(max(self.gap_s, 1e-4), BEST_GROWTH * self._best_gap_s)
+        self.link_gap_s = min(self.gap_s, BEST_RATIO * self._best_gap_s)
+        self._round_s = min(self._stripes * self.link_gap_s, now - self._began_s)
+        self.seconds = max(self._round_s, self.late_s)
+
+    def on_tick(self, late_s: float, now: float) -> None:
+        """Note by how much this process has missed a timer."""
+        faded_s = self.late_s * math.exp2(min(0.0, self._looked_s - now) / LATE_HALVES_S)
+        self.late_s, self._looked_s = max(faded_s, min(late_s, LATE_MAX_S)), now
+        self.seconds = max(self._round_s, self.late_s)
+
+    @property
+    def known(self) -> bool:
+        """Whether enough gaps were timed to rely on a short one."""
+        return self._gaps >= TIMED_MIN
+
+    @property
+    def silence_s(self) -> float:
+        """The time for which a silence is no sign of a failure."""
+        return SILENT_HOPS * self.seconds
 
 
 class UplinkRate:

@@ -151,6 +151,11 @@ class Observer:
         """Interval at which nodes are asked to send telemetry."""
         return self._interval.wait_s
 
+    @property
+    def announce_s(self) -> float:
+        """See `TelemetryInterval.announce_s`."""
+        return self._interval.announce_s
+
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Boards and followers are updated while this context lasts."""
@@ -259,6 +264,8 @@ class Observer:
             self._reporting.add(telemetry, now)
             rates = (telemetry.rate_down_bytes_per_s, telemetry.rate_up_bytes_per_s)
             for swarm in telemetry.swarms:
+                if swarm.received_bytes_per_s and not swarm.origin:
+                    self._interval.note_rate(swarm.received_bytes_per_s)
                 kept = self._open(swarm.artifact)
                 if kept is not None and swarm.artifact == kept.board.facts.reported_as:
                     self._new.put(kept.board, telemetry.node)
@@ -378,6 +385,7 @@ class Observer:
             if not is_due:
                 continue
             kept.diagnose_due_s = now + DIAGNOSE_S_PER_ROW * len(board.rows)
+            board.announce_s = self.announce_s
             await self._turns.take(board.diagnose(now, self.wait_s, bans))
             for row in board.silent_rows(now, self.wait_s):
                 if len(self._probing) >= PROBES_WAITING_MAX:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from strew.discovery.announce.registry import IDLE_INTERVAL_S
+
 NEXT_MIN_S: Final = 0.5
 """Shortest interval of one node."""
 
@@ -18,6 +20,25 @@ TELEMETRY_SHARE: Final = 0.022
 """Share of one core for the telemetry of a whole fleet. Events for dashboards, curves and the
 search for stragglers take the rest of 0.05. Lower: less is seen of large fleets; higher: less is
 left for announces."""
+
+ANSWER_BYTES: Final = 600
+LINK_SHARE: Final = 0.01
+"""What one message costs the tracker's uplink, and the share of the payload's rate that all may
+take: the tracker is usually the origin too."""
+
+GIVING_WAY_EACH_S: Final = 0.4
+GIVING_WAY_MAX_S: Final = 20.0
+FEW_MACHINES: Final = 6
+"""Slow payload makes the interval at most this long for each machine beyond a few, and in all."""
+
+FORGOTTEN_S: Final = 0.25
+"""`wait_s` falls by at most this at each update, so a node with such an interval is not silent."""
+
+ANNOUNCE_RATIO: Final = 2.0
+"""An announce costs about this many messages."""
+
+RATE_MEMORY: Final = 0.1
+"""Weight of the newest report in the rate of the payload."""
 
 LATE_S: Final = 0.01
 """If the tracker's event loop wakes up late by this time, it waits for a processor, and the
@@ -41,12 +62,21 @@ the report. Lower: that; higher: dashboards change in jerks."""
 
 
 class TelemetryInterval:
-    """`wait_s` is the interval for each node."""
+    """`wait_s` is the longest interval that nodes may have at present."""
 
     def __init__(self) -> None:
-        self.wait_s = NEXT_MIN_S
+        self.wait_s = self._affordable_s = NEXT_MIN_S
+        self.announce_s = 0.0
+        """The shortest interval for the announces of downloading nodes, which give way too."""
+        self._machines = 0
+        self._given_way_s = 0.0
         self._late_s = 0.0
         self._answered = 0
+        self._bytes_per_s = 0.0
+
+    def note_rate(self, bytes_per_s: float) -> None:
+        """A node reports the rate at which it receives payload."""
+        self._bytes_per_s += RATE_MEMORY * (bytes_per_s - self._bytes_per_s)
 
     def update(self, machines: int, late_s: float) -> None:
         """Adapt the interval to the number of machines that report, and to how late this process
@@ -54,11 +84,22 @@ class TelemetryInterval:
         self._late_s += LATE_MEMORY * (late_s - self._late_s)
         strain = min(STRAIN_MAX, 1.0 + self._late_s / LATE_S)
         fleet_s = machines * strain * TELEMETRY_COST_S / TELEMETRY_SHARE
-        self.wait_s = min(NEXT_MAX_S, max(NEXT_MIN_S, fleet_s))
+        self._machines, self._affordable_s = machines, min(NEXT_MAX_S, max(NEXT_MIN_S, fleet_s))
+        self._given_way_s = max(0.0, self._given_way_s - FORGOTTEN_S)
+        self.wait_s = max(self._affordable_s, self._given_way_s)
+        added_s = max(self._given_way_s, fleet_s - fleet_s / strain)
+        self.announce_s = min(IDLE_INTERVAL_S, ANNOUNCE_RATIO * added_s)
+
+    def _giving_way_s(self) -> float:
+        """The interval that leaves a slow link to the payload."""
+        each_s = min(GIVING_WAY_EACH_S, ANSWER_BYTES / (LINK_SHARE * max(1.0, self._bytes_per_s)))
+        return min(GIVING_WAY_MAX_S, (self._machines - FEW_MACHINES) * each_s)
 
     def next_s(self, now: float) -> float:
         """Seconds until the next report of the node that sent one just now."""
         self._answered += 1
         turn = self._answered * GOLDEN % 1.0
-        due_s = now + self.wait_s * (1.0 + SPREAD * (turn - 0.5))
+        giving_way_s = self._giving_way_s()
+        self._given_way_s = max(self._given_way_s, giving_way_s)
+        due_s = now + max(self._affordable_s, giving_way_s) * (1.0 + SPREAD * (turn - 0.5))
         return math.ceil(due_s / TOGETHER_S) * TOGETHER_S - now

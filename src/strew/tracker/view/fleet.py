@@ -90,6 +90,9 @@ class GossipView(Protocol):
     def member(self, peer: PeerId) -> Member | None:
         """One of `members`."""
 
+    def is_hidden(self, peer: PeerId) -> bool:
+        """Whether the address of a member is a private one of another site."""
+
     def holdings(self, artifact: ArtifactId) -> list[Held]:
         """What each member has of an artifact."""
 
@@ -157,6 +160,8 @@ class FleetView:
         self.sites = recordings.sites if recordings is not None else FleetSites()
         self.own: PeerId | None = None
         """The node in this process."""
+        self.on_departed: Callable[[PeerId], None] = lambda _: None
+        """Called with each node of `mark_departed`."""
 
     # --- nodes -----------------------------------------------------------------------------------
 
@@ -200,6 +205,7 @@ class FleetView:
         member = self.gossip.member(peer) if self.gossip is not None else None
         incarnation = member.incarnation if member is not None else int(now * MS_PER_S)
         self._departed[peer] = _Departure(incarnation, now + for_s)
+        self.on_departed(peer)
 
     def records(self) -> Iterable[NodeRecord]:
         """All nodes that announce to this process, or to a tracker on the same database."""
@@ -254,7 +260,10 @@ class FleetView:
             await pace.step()
         self.update_followers()
         unheard = [n for n in nodes.values() if n.id not in known and self.is_unheard(n.id)]
-        answers = await with_snapshots(unheard, clients, self._silent_s)
+        hidden = {n.id for n in unheard if self.gossip is not None and self.gossip.is_hidden(n.id)}
+        asked = (node for node in unheard if node.id not in hidden)
+        answers = await with_snapshots(asked, clients, self._silent_s)
+        answers += [(node, None) for node in unheard if node.id in hidden]
         for node, _ in answers:
             nodes[node.id] = node
             if node.deployment is not None:
@@ -532,7 +541,9 @@ class FleetView:
         failed = [
             (held, member)
             for held in gossip.holdings(facts.reported_as)
-            if held.state == "failed" and held not in self._reasons
+            if held.state == "failed"
+            and held not in self._reasons
+            and not gossip.is_hidden(held.id)
             if self._state.node(held.id) is None and (member := self.member(held.id)) is not None
         ]
 

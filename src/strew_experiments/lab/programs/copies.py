@@ -106,6 +106,7 @@ async def _prepared(bench: Bench, source: Path) -> tuple[list[str], FinishedTran
     for host in bench.machines:
         (host.folder / FOLDER).mkdir()
     outputs = {host.number: host.folder / FOLDER / source.name for host in bench.machines}
+    await bench.warm()
     bench.mark()
     now_s = asyncio.get_running_loop().time()
     return before, FinishedTransfer(

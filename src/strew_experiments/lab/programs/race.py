@@ -95,6 +95,7 @@ async def race(
     early = [host for host in bench.machines if not host.late_s]
     ready_clients = await together(ready(host) for host in early)
     clients = {host.number: client for host, client in zip(early, ready_clients, strict=True)}
+    await bench.warm()
     bench.mark()
     transfer = FinishedTransfer(started_s=loop.time(), chunks=chunks)
     on_start()

@@ -6,6 +6,7 @@ import sys
 from asyncio.subprocess import DEVNULL, PIPE, STDOUT
 from dataclasses import dataclass, field
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -45,6 +46,7 @@ class Machine:
 def bench_of(config: LabConfig, story: list[str], below: Path) -> Bench:
     """A bench that is not set up: only its clock is used."""
     bench = Bench(config, below)
+    bench.warm = AsyncMock(side_effect=lambda: story.append("warm"))  # type: ignore[method-assign]
     bench.mark = lambda: story.append("mark")  # type: ignore[method-assign]
     return bench
 
@@ -58,7 +60,7 @@ async def test_all_are_ready_before_the_first_goes(tmp_path: Path) -> None:
 
     bench = bench_of(LabConfig(nodes=2), story, tmp_path)
     transfer = await race(bench, 7, ready, lambda: story.append("start"))
-    assert story == ["ready 1", "ready 2", "mark", "start", "go 1", "go 2"]
+    assert story == ["ready 1", "ready 2", "warm", "mark", "start", "go 1", "go 2"]
     assert transfer.chunks == 7
     assert transfer.outputs == {1: tmp_path / "1", 2: tmp_path / "2"}
     assert sorted(transfer.done_s) == [1, 2]
@@ -75,7 +77,7 @@ async def test_a_late_machine_is_made_ready_when_its_time_has_come(tmp_path: Pat
 
     bench = bench_of(LabConfig(nodes=2, late=Late(0.5, 0.05)), story, tmp_path)
     transfer = await race(bench, 1, ready)
-    assert story == ["ready 1", "mark", "go 1", "ready 2", "go 2"]
+    assert story == ["ready 1", "warm", "mark", "go 1", "ready 2", "go 2"]
     assert 0.04 < transfer.joined_s[2] <= transfer.done_s[2]
 
 

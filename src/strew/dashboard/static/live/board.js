@@ -28,6 +28,7 @@ export const FIELDS = [
   "entered_bytes",
   "received_saved_bytes",
   "sent_saved_bytes",
+  "exited_bytes",
 ];
 
 // The share of some payload that travelled, if packing kept `saved` bytes of it off the links.
