@@ -63,6 +63,8 @@ class Liar:
         self.peer = WirePeer(key, self._linked)
         self.bad: Counter[str] = Counter()
         """By victim: its complaints of a wrong digest."""
+        self.victims: dict[str, Address] = {}
+        """By id: nodes that it dials although the tracker has not named them."""
         self.links = 0
         self.requests = 0
         self._key = key
@@ -72,13 +74,16 @@ class Liar:
     async def live(self) -> None:
         """Announce, and dial whoever is named, for ever."""
         await self.peer.listen()
+        for node, address in self.victims.items():
+            self.peer.spawn(self._haunt(node, address.host, address.port))
         async with aiohttp.ClientSession() as session:
             client = NodeClient(session, self._tracker, self._key)
             while True:
                 with contextlib.suppress(StrewError):
                     handout = await client.announce(self._announce())
                     for peer in handout.peers.get(self.manifest.id, ()):
-                        self.peer.spawn(self._haunt(peer.id, peer.host, peer.port))
+                        if peer.id not in self.victims:
+                            self.peer.spawn(self._haunt(peer.id, peer.host, peer.port))
                 await asyncio.sleep(5.0)
 
     def _announce(self) -> Announce:

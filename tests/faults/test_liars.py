@@ -7,8 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from strew.content.reference import parse_address
+from strew.content.reference import Address, parse_address
 from strew.swarm.misbehaviour import BAD_CHUNKS_MAX
+from tests.cli.processes import until
 from tests.faults.liars import KINDS, Liars
 from tests.faults.races import Races, race, until_known
 from tests.machines import Fleet
@@ -32,17 +33,20 @@ def race_with_liars(races: Races, kind: str) -> float:
     at = parse_address(fleet.at)
     liars = [KINDS[kind](fleet.key, at, manifest, seed) for seed in range(LIARS)]
     failures = {m.name: m.api.metric("strew_chunk_verify_failures_total") for m in races.machines}
+    victims = {m.api.json("node")["id"]: Address("127.0.0.1", m.port) for m in races.machines}
+    for liar in liars:
+        liar.victims = victims
     with Liars(liars):
         until_known(fleet, liars)
+        until(lambda: all(liar.links > len(victims) for liar in liars), "liars to meet all")
         took_s = races.finish(manifest.id, races.publish(manifest.id))
         banned = [races.bans(machine) for machine in races.machines]
-    assert sum(liar.links for liar in liars) > 0, "nobody met a liar"
     bad = [
         machine.api.metric("strew_chunk_verify_failures_total") - failures[machine.name]
         for machine in races.machines
     ]
     print(
-        f"  links {[liar.links for liar in liars]}, asked {[liar.requests for liar in liars]}, "
+        f"  {took_s:.1f} s, links {[liar.links for liar in liars]}, asked {[liar.requests for liar in liars]}, "
         f"bad chunks by victim {[int(count) for count in bad]}, bans {[len(b) for b in banned]}"
     )
     assert not races.banned_among_themselves()

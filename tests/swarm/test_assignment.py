@@ -456,6 +456,33 @@ def test_an_origin_that_cannot_give_serves_everybody() -> None:
     assert board.requests("b", 500) == ["b: Nack 500"]
 
 
+def with_all_chunks_claimed() -> Board:
+    """An origin that has assigned nothing for a while, because `x` claims to have all chunks."""
+    board = Board(2, origin=True, push_slots=8)
+    board.joins("x", ALL)
+    board.names("a", "b")
+    assert not pushed(board.joins("a") + board.joins("b") + board.wait(20.0))
+    return board
+
+
+def test_a_slowly_served_chunk_withholds_no_others() -> None:
+    board = with_all_chunks_claimed()
+    assert board.requests("a", 0) == ["a << 0 served"]
+    board.wait(10.0)
+    board.sent("a", 0)
+    board.wait(2 * TICK_S)
+    assert board.requests("b", 1) == ["b << 1 served"]
+
+
+def test_the_time_without_push_does_not_lengthen_the_wait_after_it() -> None:
+    board = with_all_chunks_claimed()
+    assignments = assigned(board.leaves("x"))
+    assert len(assignments) == 2
+    for owner, chunk in assignments:
+        board.sent(owner, chunk)
+    assert "a: Offer" in board.wait(WITHHELD_S)
+
+
 def test_without_a_plan_nothing_is_withheld() -> None:
     board, lines = origin_with("ab", chunks=1000)
     while lines:

@@ -6,7 +6,13 @@ from itertools import accumulate
 
 import pytest
 
-from strew.swarm.state.timing import LATE_MAX_S, TIMED_MIN, ChunkTimes, HopTime
+from strew.swarm.state.timing import (
+    LATE_MAX_S,
+    TIMED_MIN,
+    UNEXPLAINED_GAP_MAX_S,
+    ChunkTimes,
+    HopTime,
+)
 
 
 def test_the_pace_starts_as_a_mean_and_then_follows_the_last_chunks() -> None:
@@ -43,7 +49,7 @@ def hop_after(gaps_s: list[float], stripes: int = 4) -> HopTime:
     hop = HopTime()
     hop.on_plan(stripes, 0.0)
     for now in accumulate(gaps_s):
-        hop.on_push(now)
+        hop.on_push(now, 0.0)
     return hop
 
 
@@ -58,6 +64,10 @@ def test_the_wait_for_the_first_push_is_a_hop() -> None:
 
 def test_a_pause_of_the_source_is_no_rate() -> None:
     assert hop_after([0.001] * 40 + [3600.0]).seconds < 0.05
+
+
+def test_a_source_that_begins_late_is_no_slow_link() -> None:
+    assert hop_after([3600.0]).seconds == UNEXPLAINED_GAP_MAX_S
 
 
 def test_a_late_process_is_patient_for_a_while() -> None:

@@ -103,6 +103,8 @@ class Receiving:
             self._filling.on_arriving(sender, now)
         elif sender.origin and sender.have.complete:
             state.served_until_s = now + PUSHING_MAX_S
+        if not (pushed or state.origin or state.expected(now)):
+            state.hop.on_pause(now)
         for index in wanted:
             if pushed:
                 self._pushed[index] = upstream

@@ -614,7 +614,7 @@ class Swarm:
             neighbour.run_rate, neighbour.sending_rate = event.run_rate, event.sending_rate
             self._state.end_send(neighbour, event.index, now, done=True)
             self._push.backlog.on_sent(event.peer)
-            self._planning.assignment.look_again()
+            self._planning.assignment.on_sent(event.peer, event.index, now)
             self._handover.on_sent(event.index, now)
         elif (far := self._state.far.get(event.peer)) is not None:
             self._border.exporting.on_sent(far, event.index, now, done=True)

@@ -360,6 +360,8 @@ class Assignment:
         )
 
     def _assign(self, owner: Neighbour, stripe: int, run: range, now: float) -> None:
+        if not self._assigned:
+            self._state.hop.on_pause(now)
         for index in run:
             self._assigned[index] = (owner.id, now)
         self._creditless.update(run[:-1])
@@ -411,6 +413,13 @@ class Assignment:
         self._none_free = False
 
     # --- what became of it -----------------------------------------------------------------------
+
+    def on_sent(self, receiver: PeerId, index: int, now: float) -> None:
+        """Time a chunk that has left for its owner. One that was served says nothing about push."""
+        self.look_again()
+        assigned, state = self._assigned.get(index), self._state
+        if assigned is not None and assigned[0] == receiver:
+            state.hop.on_push(now, state.send_pace.seconds(state.average_bytes))
 
     def on_passed(self, owner: PeerId, indexes: list[int], now: float) -> None:
         """An owner reports that it passed these chunks on."""

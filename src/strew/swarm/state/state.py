@@ -331,7 +331,7 @@ class SwarmState:
 
     def on_push(self, run: range, now: float) -> None:
         """A chunk or a run begins to arrive by push."""
-        self.hop.on_push(now)
+        self.hop.on_push(now, self.arrival_pace.seconds(self.average_bytes))
         self.frontier.on_push(run)
         gaps, least_s = (PUSH_GAPS, PUSHING_MIN_S)
         if self.frontier.ends:
@@ -402,8 +402,6 @@ class SwarmState:
             self.sent_bytes += length_bytes
             if self.origin:
                 receiver.sent_chunks |= bits_of_run(run)
-                if receiver.slot is not Slot.SERVING:
-                    self.hop.on_push(now)
             self.uplink.count_send()
             if receiver.slot is not Slot.DETACHED or not self.send_pace.known:
                 self.send_pace.add_sample(length_bytes, seconds, max(1, self.slots.pushing))

@@ -89,6 +89,9 @@ machine is gone, or that a download gets nothing."""
 GAP_MAX_S = 0.05
 """A gap between two pushes counts with at most this time, or `SILENT_HOPS`: a pause is no rate."""
 
+UNEXPLAINED_GAP_MAX_S = 5.0
+"""Even the first gaps count with at most this time, unless chunks take that long themselves."""
+
 BEST_RATIO, BEST_GROWTH = 1.25, 1.02
 """The gap counts with at most this multiple of its lowest value, which grows by the second factor
 with each push. Otherwise slow machines would lengthen the time that excuses them."""
@@ -144,11 +147,12 @@ class HopTime:
     """
 
     __slots__ = (
-        "_began_s",
+        "_all_gaps_s",
         "_best_gap_s",
         "_gaps",
         "_looked_s",
         "_round_s",
+        "_since_s",
         "_stripes",
         "gap_s",
         "late_s",
@@ -165,24 +169,35 @@ class HopTime:
         self._best_gap_s = math.inf
         self.pushed_s = 0.0
         """The time of the last push; before the first, that of the plan."""
-        self._began_s: float | None = None
+        self._since_s: float | None = None
+        """When the present gap began."""
         self._gaps = 0
+        self._all_gaps_s = 0.0
         self._stripes = 1
         self._round_s = self.late_s = self._looked_s = 0.0
 
     def on_plan(self, stripes: int, now: float) -> None:
         """Follow a plan. The wait for its first push is the first gap."""
         self._stripes = max(1, stripes)
-        if self._began_s is None:
-            self._began_s = self.pushed_s = now
+        if self._since_s is None:
+            self._since_s = self.pushed_s = now
 
-    def on_push(self, now: float) -> None:
-        """Count a chunk or run that begins to arrive by push, or that has left the origin."""
-        gap_s, self.pushed_s = now - self.pushed_s, now
-        if self._began_s is None:
-            self._began_s = now
+    def on_pause(self, now: float) -> None:
+        """Leave the time up to now out of the gap, because no pushed chunk was on its way. A
+        timeout would otherwise lengthen the next one."""
+        if self._since_s is not None:
+            self._since_s = now
+
+    def on_push(self, now: float, chunk_s: float) -> None:
+        """Count a chunk or run that begins to arrive by push, or that has left the origin.
+        `chunk_s` is the usual time of one chunk on its connection, or 0."""
+        since_s = self._since_s
+        self._since_s = self.pushed_s = now
+        if since_s is None:
             return
+        gap_s = min(now - since_s, max(UNEXPLAINED_GAP_MAX_S, SILENT_HOPS * chunk_s))
         self._gaps += 1
+        self._all_gaps_s += gap_s
         remembered = max(1.0 / MEMORY, 2.0 * self._stripes)  # stripes often deliver together
         if self._gaps > remembered:
             gap_s = min(gap_s, max(GAP_MAX_S, SILENT_HOPS * self.seconds))
@@ -190,7 +205,7 @@ class HopTime:
         if self._gaps >= remembered:
             self._best_gap_s = min(max(self.gap_s, 1e-4), BEST_GROWTH * self._best_gap_s)
         self.link_gap_s = min(self.gap_s, BEST_RATIO * self._best_gap_s)
-        self._round_s = min(self._stripes * self.link_gap_s, now - self._began_s)
+        self._round_s = min(self._stripes * self.link_gap_s, self._all_gaps_s)
         self.seconds = max(self._round_s, self.late_s)
 
     def on_tick(self, late_s: float, now: float) -> None:
