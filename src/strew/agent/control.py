@@ -59,7 +59,7 @@ async def answer_commands(
 
 
 async def line_from(connection: socket.socket) -> bytes:
-    """What a command sends, up to the end of its line. Raises OSError if it does not come."""
+    """Read one line from a command. Raises OSError if the line does not come."""
     loop, line = asyncio.get_running_loop(), b""
     async with asyncio.timeout(LINE_WITHIN_S):
         while not line.endswith(b"\n") and len(line) < ANSWER_BYTES_MAX:

@@ -11,13 +11,13 @@ from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 
 SUBJECTS_MAX = 16
-"""The latest subjects that are remembered for each cause."""
+"""How many of the latest subjects are remembered for each cause."""
 
 _log = Logger(__name__)
 
 
 class Fallbacks:
-    """Those that hold now. A subject is what a fallback applies to, such as a file name."""
+    """The fallbacks that hold now. A subject is what a fallback applies to, such as a file name."""
 
     def __init__(self) -> None:
         self._subjects: dict[Fallback, BoundedMap[str, None]] = {}
@@ -31,7 +31,7 @@ class Fallbacks:
             _log.warning(fallback.cause, **fields, remedy=fallback.remedy)
 
     def end(self, fallback: Fallback, subject: str = "") -> None:
-        """A fallback does not hold any more, or never did."""
+        """Forget a fallback for a subject, if it held."""
         if fallback in self._subjects:
             self._subjects[fallback].pop(subject, None)
 

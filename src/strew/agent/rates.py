@@ -71,7 +71,8 @@ class RateKeeper:
         return self._rates.down is not None or self._pacer.has_site_rate
 
     def on_source_read(self) -> None:
-        """This process begins to read from a source outside the fleet."""
+        """Warn, if downloads are limited, that the limit does not apply to a source outside the
+        fleet."""
         self._fallbacks.set(UNLIMITED_SOURCE, holds=self.limits_downloads)
 
     def apply(self, settings: Settings) -> None:

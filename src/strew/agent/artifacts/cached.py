@@ -24,7 +24,7 @@ CLOSE_EVERY_S = 5.0
 often; higher: more are open, and each costs time at every new link."""
 
 OPEN_MAX = 1024
-"""With so many open swarms, no more are opened for peers."""
+"""With this many open swarms, no more are opened for peers."""
 
 
 class CachedSwarms:
@@ -40,7 +40,7 @@ class CachedSwarms:
         self._idle: set[ArtifactId] = set()
 
     async def on_invited(self, invited: Invited) -> None:
-        """A peer looks for an artifact in a swarm that is not listed: send it, if it is here."""
+        """Serve a cached artifact that a peer asks for in an unlisted swarm, or decline."""
         artifact = invited.artifact
         with await self._artifacts.secure(artifact):
             has_room = len(self._swarms.unlisted) < OPEN_MAX

@@ -42,7 +42,7 @@ CACHE_HOLDS = (HoldKind.CACHE, HoldKind.READING, HoldKind.PROGRAM)
 """The holds on a cached artifact, which give way when it is damaged or a release needs its room."""
 
 _DOWNLOADERS = (HoldKind.PEER, HoldKind.PROGRAM)
-"""Those that download an artifact from this machine: in its swarm, and over HTTP."""
+"""The holds of downloaders from this machine: peers in the swarm, and programs over HTTP."""
 
 _log = Logger(__name__)
 
@@ -56,8 +56,9 @@ class NameHolds:
         self._folder = folder
 
     def __contains__(self, stored: StoredArtifact) -> bool:
-        """An incomplete artifact in the folder of followed names must also belong there, because an
-        early download may get a name that this machine does not install."""
+        """Whether a name holds an artifact. An incomplete artifact in the folder of followed names
+        must also belong there, because an early download may get a name that this machine does not
+        install."""
         if stored.replaced:
             return False
         is_for_folder = stored.state == "partial" and stored.kind == "installed"
@@ -144,7 +145,7 @@ class Deleter:
         self._swarms.withhold(replaced | (returning - {settled}))
 
     def _holds(self, stored: StoredArtifact, spared: Iterable[HoldKind]) -> tuple[HoldKind, ...]:
-        """Those of the `spared` kinds that download an artifact from here."""
+        """The kinds of downloaders, among `spared`, that hold an artifact now."""
         artifact, is_complete = stored.artifact, stored.state == "complete"
         holds = {
             HoldKind.PEER: self._swarms.is_requested(artifact),

@@ -1,4 +1,4 @@
-"""Finds the manifest on this machine against which that of a download can travel as a patch."""
+"""Finds a manifest on this machine against which a download's manifest can be sent as a patch."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from strew.tasks import in_thread
 async def earlier_manifest(
     transfer: Transfer, store: DiskStore, names: NameIndex
 ) -> Manifest | None:
-    """That of the newest other version of its NAME, or else of an artifact with its file name."""
+    """The stored manifest of the newest other version of the transfer's NAME, or else of an
+    artifact with the same file name."""
     if transfer.followed is None:
         return None
     publication = transfer.followed.publication

@@ -35,11 +35,12 @@ PEER_WITHIN_S = 2.0
 more twice; higher: a slow peer delays all others."""
 
 LONG_CHUNK_BYTES_MAX, CHUNKS_PER_MACHINE = 256 << 10, 16
-"""In a small fleet, provisional chunks are up to this long while there are so many for each
+"""In a small fleet, provisional chunks are up to this long while there are this many for each
 machine. Fewer chunks: less processor time, but the last machine is further behind the reader."""
 
 STEP_BYTES = 2 << 20
-"""So much waits before each step of a feed. Lower: threads wake more often; higher: memory."""
+"""How many bytes may wait before each step of a feed. Lower: threads wake more often; higher:
+memory."""
 
 Read = Callable[[int], AsyncGenerator[bytes, None]]
 """Gives the content from an offset to its end: the data of all files, in the order of the
@@ -129,7 +130,7 @@ class Feeds:
         )
 
     def accept_reader(self, transfer: Transfer, key: bytes) -> None:
-        """Another reader goes on with a provisional transfer: accept its seals."""
+        """Accept the seals of another reader, which continues a provisional transfer."""
         transfer.reader_keys.add(key)
         transfer.progress_s = self._driver.now()
         if transfer.begun_s is not None and transfer.is_running:

@@ -1,4 +1,4 @@
-"""What a holder has in hand: the means to release its hold, and to wait for its download."""
+"""The handles with which a holder releases its hold, and waits for its download."""
 
 from __future__ import annotations
 
@@ -51,19 +51,19 @@ class Wish(HoldHandle):
     provisional: Transfer | None = None
     """The transfer whose files this wish brings, until they are taken over."""
     conversion: HoldHandle | None = None
-    """Keeps these files until then."""
+    """The hold that keeps the provisional files until they are taken over."""
     transfer: Transfer = field(init=False)
-    """The transfer that works for it now, or the last one that did."""
+    """The transfer that works for this wish now, or the last one that did."""
     finished: asyncio.Future[Path | None] = field(default_factory=new_result)
     """Gives the path. Raises the error of the download, or NotFoundError if it was stopped."""
 
     def raise_if_failed(self) -> None:
-        """Raise its error, if it has failed or was stopped."""
+        """Raise the error of the wish, if it has failed or was stopped."""
         if self.finished.done():
             self.finished.result()
 
     def require_running(self) -> None:
-        """Like `raise_if_failed`, and raise NotFoundError if it is fulfilled."""
+        """Like `raise_if_failed`, and raise NotFoundError if the wish is fulfilled."""
         self.raise_if_failed()
         if self.finished.done():
             raise NotFoundError(f"transfer of {self.artifact} has ended")
@@ -77,7 +77,7 @@ class Wish(HoldHandle):
             await self.transfer.changed()
 
     def end_conversion(self) -> None:
-        """The provisional files were taken over, or are of no use any more."""
+        """Release the provisional files, which were taken over or are no longer of use."""
         conversion, self.conversion, self.provisional = self.conversion, None, None
         if conversion is not None:
             conversion.release()

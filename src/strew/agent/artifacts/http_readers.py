@@ -40,7 +40,7 @@ class _Client:
     responses: int = 0
     until_s: float = -math.inf
     copies: float = 0.0
-    """How much of the artifact they have asked for since it was closed."""
+    """How much of the artifact these programs have asked for since it was closed."""
 
     def is_reading(self, now: float) -> bool:
         return self.responses > 0 or (now < self.until_s and self.copies < COPIES_MAX)
@@ -102,13 +102,14 @@ class Readers:
                 self.on_released()
 
     def close(self, artifact: ArtifactId) -> None:
-        """An artifact is to be deleted. If programs hold it, no others may begin to read it."""
+        """Close an artifact that is to be deleted. If programs hold it, no others may begin to read
+        it."""
         if (read := self._read.get(artifact)) is not None:
             read.wanted_s = self._now()
             read.closed_s = min(read.closed_s, read.wanted_s)
 
     def reopen(self, artifact: ArtifactId) -> None:
-        """An artifact is wanted on this machine again."""
+        """Let programs read a closed artifact again, because this machine wants to keep it."""
         if (read := self._read.get(artifact)) is not None:
             read.closed_s = math.inf
             for client in read.clients.values():

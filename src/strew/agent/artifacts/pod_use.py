@@ -47,7 +47,7 @@ class OwnPods:
         self._report = report
         self._used: set[ArtifactId] = set()
         self.counts: list[Pods] = []
-        """One for each version, those with waiting pods first."""
+        """The counts of pods for each version. Versions with waiting pods come first."""
 
     def update(self, uses: Iterable[VolumeUse]) -> None:
         """Take over what the volumes of this machine use now."""
@@ -78,7 +78,7 @@ class OwnPods:
         return version.artifact in self._used
 
     def look_at(self, outdated: Collection[Outdated]) -> None:
-        """There is nothing to find out."""
+        """Do nothing, because the pods of this machine are always known."""
 
 
 def _name_in(reference: str) -> str:
@@ -122,8 +122,8 @@ class PodsOfFleet:
         return version not in self._unused
 
     def look_at(self, outdated: Collection[Outdated]) -> None:
-        """Decide at once if all machines report to this tracker. Otherwise ask the others in a
-        task, because a push waits for the caller."""
+        """Find out which of the outdated versions pods use. Decide at once if all machines report
+        to this tracker. Otherwise ask the others in a task, because a push waits for the caller."""
         used = self._fleet.followers.used_by_pods() if outdated else set()
         spared = {version for version in outdated if version.artifact in used}
         for version in spared - self._logged:

@@ -26,12 +26,13 @@ from strew.tasks import in_thread
 PRIORITIES_FILE = "priorities.json"
 
 PRIORITIES_MAX = 4096
-"""The artifacts that were last pushed with these flags. Older ones are sent as any other."""
+"""How many artifacts with these flags are remembered. Older ones are sent as any other."""
 
 
 class Priorities:
-    """`links` are the open ones, live. `background` is kept filled with the keys of the background
-    swarms. Without a `folder` nothing is saved."""
+    """Keeps the priorities of artifacts, and passes them on to peers. `links` is a live view of the
+    open links. `background` is kept filled with the keys of the background swarms. Without a
+    `folder` nothing is saved."""
 
     def __init__(
         self,
@@ -54,7 +55,7 @@ class Priorities:
             self._keep(priority)
 
     async def set(self, artifact: ArtifactId, *, is_background: bool, pack: PackMode) -> None:
-        """An artifact is pushed. A later push of it replaces this."""
+        """Set, spread and save the priority of a pushed artifact. A later push replaces it."""
         swarm = swarm_key_of(artifact)
         known = self._known.get(swarm, Priority(swarm, False))
         if (known.is_background, known.pack) != (is_background, pack):
@@ -68,7 +69,8 @@ class Priorities:
         return known.pack if known is not None else "auto"
 
     def on_message(self, link: PeerLink, priority: Priority) -> None:
-        """A peer passes a priority on. One that is out of date is answered with the newer one."""
+        """Handle a priority that a peer has passed on. One that is out of date is answered with the
+        newer one."""
         known = self._known.get(priority.swarm)
         if known is not None and _rank(known) > _rank(priority):
             link.send(known)
@@ -79,7 +81,7 @@ class Priorities:
                 self._driver.spawn(self._save())
 
     def before_join(self, link: PeerLink, swarm: int) -> None:
-        """This node is about to tell a peer that it takes part in a swarm."""
+        """Send a peer the priority of a swarm, before this node sends it the `Join`."""
         if swarm in self._known:
             link.send(self._known[swarm])
 

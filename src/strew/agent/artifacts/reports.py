@@ -65,18 +65,19 @@ class Reports:
         self._internal = internal
 
     def began(self, transfer: Transfer) -> None:
-        """A transfer begins."""
+        """Report that a transfer has begun."""
         self._sampler.on_begin(transfer)
         self.changed_plan(transfer, was_quiet=True)
 
     def changed_plan(self, transfer: Transfer, *, was_quiet: bool) -> None:
-        """A transfer has other wishes now, such as the name that an early download waited for."""
+        """Report a transfer that is no longer quiet, such as an early download that has got its
+        name."""
         is_news = was_quiet and not transfer.is_quiet and transfer.artifact not in self._internal
         if is_news and self._on_transfer is not None:
             self._on_transfer(transfer)
 
     def changed_stage(self, transfer: Transfer) -> None:
-        """A transfer has entered another stage."""
+        """Record the new stage of a transfer, and report it if it is a pause."""
         self._sampler.on_stage(transfer)
         if transfer.stage != "paused":
             return
@@ -93,26 +94,27 @@ class Reports:
             self._driver.tell(StateChanged(transfer.artifact, "fetching", reason, *counts))
 
     def converted(self, provisional: Transfer, final: Transfer) -> None:
-        """What was recorded of a provisional artifact counts for its final one."""
+        """Count what was recorded of a provisional artifact for its final artifact."""
         self._sampler.on_conversion(provisional.artifact, final.artifact)
 
     def has_chunks(self, transfer: Transfer, have: Bitfield) -> None:
-        """A transfer has these chunks before it asks peers."""
+        """Record the chunks that a transfer has before it asks peers."""
         assert transfer.manifest is not None
         self._sampler.on_found(transfer, have, transfer.manifest.lengths)
 
     def has_all_chunks(self, transfer: Transfer) -> None:
-        """A swarm with all chunks counts as seeding, which is true only when they are in place."""
+        """Keep reporting a transfer with all chunks as fetching. Its swarm would count as seeding,
+        which is true only when the files are in place."""
         if transfer.plan.listed or transfer.artifact in self._swarms.unlisted:
             self._driver.tell(StateChanged(transfer.artifact, "fetching"))
 
     def cached(self, transfer: Transfer) -> None:
-        """An artifact is complete in the cache."""
+        """Report that an artifact is complete in the cache."""
         if transfer.artifact in self._swarms.unlisted:
             self._driver.tell(StateChanged(transfer.artifact, "seeding"))
 
     def placed(self, transfer: Transfer) -> None:
-        """An artifact is in its place."""
+        """Report that an artifact is in its place."""
         followed, path = transfer.followed, transfer.path
         assert path is not None
         if followed is None or not self._folder.installed(followed.publication, path):
@@ -120,12 +122,12 @@ class Reports:
             report_notes(self._driver, self._store, transfer.artifact)
 
     def found(self, transfer: Transfer) -> None:
-        """A transfer that is done stands for an artifact that was in its place already."""
+        """Report a finished transfer that stands for an artifact which was in its place already."""
         self.changed_plan(transfer, was_quiet=True)
         self._metrics.transfer_ended(transfer)
 
     def ended(self, transfer: Transfer) -> None:
-        """A transfer is done, has failed or was stopped."""
+        """Report that a transfer is done, has failed or was stopped."""
         artifact = transfer.artifact
         if transfer.outcome != "done":
             self._report_end(transfer)
@@ -142,7 +144,7 @@ class Reports:
             self._tracing.transfer_ended(transfer, self._driver.now())
 
     def _report_end(self, transfer: Transfer) -> None:
-        """Tell those concerned of a transfer that has ended without its artifact."""
+        """Report or log a transfer that has ended without its artifact."""
         artifact, plan, has_failed = transfer.artifact, transfer.plan, transfer.outcome == "failed"
         if has_failed and not transfer.is_quiet and plan.kinds - FILLING_KINDS:
             self._report_stuck(transfer, "failed")
@@ -152,7 +154,7 @@ class Reports:
         if artifact not in self._swarms:
             self._swarms.withdraw_report(artifact)
         elif not transfer.is_quiet and self._swarms.has_all(artifact):
-            self._driver.tell(StateChanged(artifact, "seeding"))  # of its copy at another place
+            self._driver.tell(StateChanged(artifact, "seeding"))  # another place has a copy
         if plan.is_early and transfer.successor is None:
             _log.info("early download ended", artifact=artifact, reason=str(transfer.error))
             self._driver.tell(Declined(artifact))

@@ -80,8 +80,8 @@ publisher that loses its network just then has to push again; higher: failed pus
 for longer."""
 
 VERIFIED_S = 60.0
-"""The same for a copy that a push has only verified. Higher: after a failed push, a removed version
-with the same files stays installed for longer."""
+"""Like UNNAMED_S, for a copy that a push has only verified. Higher: after a failed push, a removed
+version with the same files stays installed for longer."""
 
 BASE_S = 600.0
 """How long an origin keeps a removed version as a base at most. Lower: a slow site gets the rest of
@@ -160,7 +160,7 @@ class Retention:
         """Versions that would be deleted if nobody used them."""
         self._uses: Uses | None = None
         self._uses_s = 0.0
-        """When that was read."""
+        """When the uses of versions were last read."""
 
     def _on_success(self) -> None:
         if self._versions.is_limited:
@@ -174,7 +174,7 @@ class Retention:
         self._due.set()
 
     def named(self, publication: Publication) -> None:
-        """An artifact was named, or its name was withdrawn."""
+        """Handle a name that was published or withdrawn."""
         if is_withdrawn(publication):  # its artifact may just have been pushed for another name
             self._names.add(publication)
         else:
@@ -185,8 +185,8 @@ class Retention:
             self._due.set()
 
     async def pushed(self, artifact: ArtifactId) -> None:
-        """An artifact was pushed to this process, which is its origin now. It is held until it has
-        a name. Raises DiskError if it cannot be pinned."""
+        """Pin an artifact that was pushed to this process, which is its origin now. It is held
+        until it has a name. Raises DiskError if it cannot be pinned."""
         self.hold_for_name(artifact, UNNAMED_S)
         await in_thread(self._store.pin, artifact)
 
@@ -203,15 +203,15 @@ class Retention:
             self._pushes.pop(artifact).hold.release()
 
     async def arrived(self) -> None:
-        """An artifact was put in place. With `keep` it must be recorded before the next version
-        replaces it."""
+        """Have the store checked after an artifact was put in place. With `keep` the artifact must
+        be recorded before the next version replaces it."""
         self._due.set()
         if self._versions.is_limited:
             with contextlib.suppress(StrewError):  # the next check repeats it
                 await self.check()
 
     async def named_here(self, publication: Publication) -> None:
-        """An artifact was named of which this process is the origin."""
+        """Pin an artifact of which this process is the origin, and handle its new name."""
         await in_thread(self._store.pin, publication.artifact)
         self.named(publication)
 
@@ -423,7 +423,8 @@ class Retention:
         return True
 
     def _used_path(self, stored: StoredArtifact) -> str:
-        """What programs use of an installed version: a release of one file has a folder, too."""
+        """The path of an installed version that programs use. For a release of one file, that is
+        its folder."""
         path = stored.path
         assert path is not None
         is_release = self._settings.layout == "releases" and path.parent.parent.name == RELEASES

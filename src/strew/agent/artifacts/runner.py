@@ -72,7 +72,8 @@ from strew.store.values import StoredArtifact
 from strew.tasks import Tasks
 
 _UNOWNED = (HoldKind.UPLOAD, HoldKind.REPAIR, HoldKind.REQUEST)
-"""Nobody keeps the handles of these wishes, so a repeated one joins the one that is there."""
+"""The kinds of wishes that have no owner. Nobody keeps the handles of these wishes, so a repeated
+one joins the one that is there."""
 
 _log = Logger(__name__)
 
@@ -85,7 +86,8 @@ class Deletion:
     seen_s: float
     why: str
     downloaders: tuple[HoldKind, ...] = ()
-    """Those that hold an installed version. For them it is hidden instead of deleted."""
+    """The kinds of downloaders that hold an installed version. For them it is hidden instead of
+    deleted."""
     is_done: bool = False
 
 
@@ -101,7 +103,8 @@ class Owned:
     wishes: dict[Hold, Wish] = field(default_factory=dict)
     work: asyncio.Task[WorkResult] | None = None
     deletion: Deletion | None = None
-    """The order for which it is being deleted, unless only the data of a download is."""
+    """The order by which the artifact is being deleted; None if only the data of a download is
+    deleted."""
     rank: int = 0
     """The rank of the wish for which its copy was last opened."""
     timer: asyncio.TimerHandle | None = None
@@ -295,8 +298,8 @@ class Artifacts:
         self.tell(manifest.id, CopyFound(Serving(listed, origin)))
 
     def stop_serving(self, artifact: ArtifactId, seen_s: float = math.inf) -> None:
-        """The complete copy was gone, damaged or unused at `seen_s`. A newer one is not
-        affected."""
+        """Stop serving a complete copy that was gone, damaged or unused at `seen_s`. A newer copy
+        is not affected."""
         self.tell(artifact, CopyLost(seen_s))
 
     def give_notice(self, artifact: ArtifactId, notice: Notice | None) -> None:
@@ -306,18 +309,19 @@ class Artifacts:
             self.tell(artifact, NoticeGiven(notice))
 
     def name_peers(self, transfer: Transfer, peers: Iterable[Peer]) -> None:
-        """These machines take part in a transfer, or are about to. An origin plans with them."""
+        """Tell a transfer of machines that take part in it, or are about to. An origin plans with
+        them."""
         named = tuple(peers)
         by_id = {peer.id: peer for peer in (*transfer.peers, *named)}
         transfer.peers = tuple(by_id.values())[:PEERS_MAX]
         self._swarms.name_peers(transfer.artifact, named)
 
     def on_filled(self, artifact: ArtifactId) -> None:
-        """The swarm of an artifact has all its chunks."""
+        """Tell the state machine of an artifact that its swarm has all chunks."""
         self.tell(artifact, Filled())
 
     def on_write_failed(self, artifact: ArtifactId, error: DiskError) -> None:
-        """A received chunk could not be written."""
+        """Tell the state machine of an artifact that a received chunk could not be written."""
         self.tell(artifact, WriteFailed(error))
 
     # --- deleting --------------------------------------------------------------------------------
@@ -370,7 +374,8 @@ class Artifacts:
         return transfer.arriving if transfer is not None else None
 
     def report_found(self, publication: Publication, manifest: Manifest, path: Path) -> None:
-        """An artifact is in place, but no transfer has reported it. Report one that is done."""
+        """Report a finished transfer for an artifact that is in place, but that no transfer has
+        reported."""
         lead, now = Hold(HoldKind.NAME, path), self._driver.now()
         plan = Plan(lead, frozenset({lead.kind}), (), only_sources=False, listed=True)
         transfer = Transfer(manifest.id, plan, now, path=path)
@@ -518,7 +523,7 @@ class Artifacts:
             self._reporter.has_all_chunks(self.running[owned.artifact])
 
     def _carry(self, owned: Owned) -> None:
-        """The swarm is about to be left. The transfer's next one goes on from its counters."""
+        """Keep the counters of a swarm that is about to be left, for the transfer's next swarm."""
         if owned.artifact in self.running and owned.artifact in self._swarms:
             owned.carried = self._swarms.counters(owned.artifact)
 
@@ -537,7 +542,7 @@ class Artifacts:
         )
 
     def carry_over(self, provisional: ArtifactId, final: Owned) -> None:
-        """What the swarm of a provisional artifact has moved counts for its final one."""
+        """Carry the counters of a provisional artifact's swarm over to its final artifact."""
         final.carried = self._swarms.counters(provisional) or final.carried
 
     def _begin_transfer(self, owned: Owned, plan: Plan) -> None:

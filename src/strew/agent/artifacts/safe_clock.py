@@ -37,7 +37,7 @@ class SafeClock:
         """When the system clock jumped last, by the monotonic clock."""
 
     def read(self, wall_s: float, steady_s: float) -> float:
-        """The time, when the system clock and the monotonic clock say these."""
+        """The safe time for these readings of the system clock and the monotonic clock."""
         self._now_s += steady_s - self._steady_s
         self._steady_s = steady_s
         offset_s = wall_s - steady_s

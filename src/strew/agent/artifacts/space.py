@@ -79,15 +79,16 @@ class _Need(NamedTuple):
     folder: str
     size_bytes: int
     takes: Literal["all", "cached", "stored"] = "all"
-    """`stored` is all but the mirrors' cache."""
+    """Which artifacts may be deleted. `stored` is all but the mirrors' cache."""
     is_size_limit: bool = False
-    """It counts the full sizes of the store's own artifacts, not the blocks of a disk."""
+    """Whether the need counts the full sizes of the store's own artifacts, not the blocks of a
+    disk."""
     takes_useful: bool = False
-    """What has the file name of a running download may go too."""
+    """Whether artifacts with the file name of a running download may be deleted too."""
     before_unix_s: float = math.inf
     """Only what was last used before this time may go."""
     evicts: bool = False
-    """The holds of downloaders and mirrors give way."""
+    """Whether the holds of downloaders and mirrors give way."""
 
 
 class _Spared(NamedTuple):
@@ -172,8 +173,8 @@ class Space:
                 needs = await in_thread(find)
 
     def _above_limits(self, coming_bytes: int = 0) -> Iterator[_Need]:
-        """What the store has too much, if `coming_bytes` are added to the mirrors' cache. To be
-        called in a thread."""
+        """The needs that bring the store within its limits, if `coming_bytes` are added to the
+        mirrors' cache. To be called in a thread."""
         settings, usage = self._settings, self._store.cache.usage()
         cached_bytes = usage.size_bytes + coming_bytes
         if (limit_bytes := settings.mirror_keep_bytes) is not None and cached_bytes > limit_bytes:
@@ -192,7 +193,8 @@ class Space:
             yield _Need("the index and the names need room", self._folder, short_bytes)
 
     def _short_disks(self) -> Iterator[_Need]:
-        """What the disks lack on which something could be deleted. To be called in a thread."""
+        """The needs of the disks that are short of space and have something to delete. To be called
+        in a thread."""
         folders = {_disk_of(folder): folder for folder in self._store.folders_with_candidates()}
         for folder in folders.values():
             if not os.path.isdir(folder):

@@ -252,7 +252,8 @@ class Steps:
         return WorkDone()
 
     async def _settle(self, transfer: Transfer, settle: Settle) -> None:
-        """The files are in place: keep the limits of the store, and tell the fleet."""
+        """Keep the limits of the store and tell the fleet, once the files of a transfer are in
+        place."""
         artifact = transfer.artifact
         if settle.lead.place is Inside.CACHE:
             self._reports.cached(transfer)

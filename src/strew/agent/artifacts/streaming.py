@@ -109,7 +109,8 @@ class Streams:
     async def _read(
         self, artifact: ArtifactId, offset_bytes: int, end_bytes: int, continues: bool
     ) -> bytes:
-        """A cached artifact that is damaged is deleted, so that its source is read again."""
+        """Read at most PIECE_BYTES of an artifact. A cached artifact that is damaged is deleted, so
+        that its source is read again."""
         length_bytes = min(end_bytes - offset_bytes, PIECE_BYTES)
         try:
             return await in_thread(
@@ -124,7 +125,8 @@ class Streams:
 
 
 async def _readable(transfer: Transfer) -> Transfer:
-    """Of a transfer and its successor, the last whose copy the store has opened."""
+    """Wait until the store has opened the copy of a transfer or of its successor, and return that
+    transfer. The successor is preferred."""
     while True:
         latest = transfer.latest
         latest.raise_if_failed()

@@ -43,15 +43,15 @@ class Swarms:
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self.manifests: dict[int, Manifest] = {}
-        """By key of the swarm."""
+        """The manifests of the open swarms, by swarm key."""
         self.unlisted: set[ArtifactId] = set()
         """The artifacts of the open swarms that are not listed."""
         self.withheld: set[ArtifactId] = set()
-        """See `withhold`."""
+        """The artifacts whose swarms are not announced; see `withhold`."""
         self._waiting: dict[ArtifactId, set[ReadPosition]] = {}
         """The positions of the programs that have had to wait for a chunk."""
         self._notices: dict[str, Notice] = {}
-        """By artifact, of those that are about to be published."""
+        """The notices of the artifacts that are about to be published."""
 
     def __contains__(self, artifact: ArtifactId) -> bool:
         return swarm_key_of(artifact) in self.manifests
@@ -107,7 +107,8 @@ class Swarms:
             self._driver.tell(PeersNamed(artifact, peers))
 
     def _keep_notice(self, artifact: ArtifactId, notice: Notice | None) -> tuple[bytes, str]:
-        """Returns the notice and its name, as events have them."""
+        """Remember or forget the notice of an artifact. Returns the encoded notice and its name,
+        for events."""
         if notice is None:
             self._notices.pop(artifact, None)
             return b"", ""
@@ -117,7 +118,7 @@ class Swarms:
     # --- for everybody ---------------------------------------------------------------------------
 
     def offer(self, artifact: ArtifactId, have: Bitfield) -> None:
-        """The store has these chunks, of which some came from no peer."""
+        """Tell the swarm of an artifact of stored chunks that came from no peer."""
         part = self._driver.participation(swarm_key_of(artifact))
         new = have.bits & ~part.swarm.have.bits if part is not None else 0
         if new:
@@ -214,14 +215,15 @@ class Swarms:
     # --- programs that read ----------------------------------------------------------------------
 
     def wait_at(self, position: ReadPosition) -> None:
-        """A program waits: request first what follows its offset, until `end_wait`."""
+        """Request first the chunks that follow the offset of a waiting program, until
+        `end_wait`."""
         waiting = self._waiting.setdefault(position.artifact, set())
         if position not in waiting:
             waiting.add(position)
             self._tell_wanted(position.artifact)
 
     def end_wait(self, position: ReadPosition) -> None:
-        """A program has stopped reading an artifact."""
+        """Stop preferring the chunks at the position of a program that has stopped reading."""
         waiting = self._waiting.get(position.artifact, set())
         if position in waiting:
             waiting.remove(position)

@@ -33,7 +33,8 @@ class Followed(msgspec.Struct, frozen=True):
     folder: Path
     publication: Publication
     is_release: bool = False
-    """The folder is for this version alone, and is the published folder if it is one."""
+    """Whether the folder is for this version alone. If the artifact is a folder, it is that
+    folder."""
 
     def target(self, manifest: Manifest) -> Path:
         """The path of the installed file or folder."""
@@ -55,10 +56,11 @@ class FollowedFolder(Protocol):
         """Why the followed names no longer keep an installed version; empty if it stays."""
 
     def installed(self, publication: Publication, path: Path) -> bool:
-        """An artifact was put into the folder. Returns True if the follower reports its state."""
+        """Note that an artifact was put into the folder. Returns True if the follower reports its
+        state."""
 
     def damaged(self, artifact: ArtifactId) -> None:
-        """An artifact in the folder has lost chunks."""
+        """Note that an artifact in the folder has lost chunks."""
 
 
 class NoFolder:

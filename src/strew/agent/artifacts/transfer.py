@@ -69,7 +69,7 @@ class Transfer:
     state: LifeState = LifeState.IDLE
 
     followed: Followed | None = None
-    """Its place, if that is in the folder of followed names."""
+    """The place of the download, if that is in the folder of followed names."""
     reference: str = ""
     version: int = 0
     """The name by which it is fetched and the version of that name, if there is one."""
@@ -89,13 +89,13 @@ class Transfer:
     reader_keys: set[bytes] = field(default_factory=set)
     """The keys of the later readers of a provisional artifact."""
     unknown_seals: int = 0
-    """How many chunks were dropped because their reader was not among these."""
+    """How many chunks were dropped because their reader was not among `reader_keys`."""
     successor: Transfer | None = None
     """The transfer that takes over the data of this provisional one."""
 
     stage: Stage = "locating"
     stages: list[tuple[Stage, float]] = field(default_factory=list)
-    """At most STAGES_MAX, each with the time at which it began."""
+    """The stages so far, each with the time at which it began. At most STAGES_MAX are kept."""
     begun_s: float | None = None
     """When the store opened its copy."""
     progress_s: float = 0.0
@@ -122,7 +122,7 @@ class Transfer:
 
     @property
     def is_running(self) -> bool:
-        """Whether it has not ended."""
+        """Whether the transfer has not ended yet."""
         return self.outcome is None
 
     @property
@@ -165,11 +165,11 @@ class Transfer:
 
     @property
     def latest(self) -> Transfer:
-        """Its successor, if it has one."""
+        """The successor of this transfer, or else the transfer itself."""
         return self.successor or self
 
     def raise_if_failed(self) -> None:
-        """Raise its error, if it has failed or was stopped."""
+        """Raise the error of the transfer, if it has failed or was stopped."""
         if self.error is not None and not self.is_running:
             raise self.error
 

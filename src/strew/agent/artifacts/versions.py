@@ -102,7 +102,7 @@ class _Tally:
         self.old: Counter[ArtifactId] = Counter()
 
     def exchange(self, before: _Verdict, now: _Verdict) -> None:
-        """The verdict of one NAME has changed."""
+        """Replace the earlier verdict of one NAME with its new verdict in the counts."""
         for counts, added, removed in (
             (self.kept, now.kept, before.kept),
             (self.old, now.old, before.old),
@@ -121,7 +121,8 @@ class _Tally:
 
 
 class Versions:
-    """`update` finds out what is kept; the other methods answer from its last result."""
+    """Knows which versions the settings keep. `update` finds out what is kept; the other methods
+    answer from its last result."""
 
     def __init__(
         self,
@@ -135,7 +136,7 @@ class Versions:
         self._keep, self._keep_for_s = keep or 0, keep_for_s or 0.0
         self._followed = all_tags(follow)
         self._by_name = self._file.load() or {}
-        """What was here at the last `remember`."""
+        """The versions that were on this machine at the last `remember`, by NAME."""
         times = [version.published_s for versions in self._by_name.values() for version in versions]
         self._clock = SavedClock(folder, known_s=max(times, default=math.inf))
         self._good: dict[str, set[str]] = {}
@@ -156,7 +157,7 @@ class Versions:
         self._verdicts: dict[str, _Verdict] = {}
         self._of_all, self._of_followed = _Tally(), _Tally()
         self._to_install = _Tally()
-        """Of the followed NAMEs, without regard to pods."""
+        """The tally of the followed NAMEs, without regard to pods."""
         self._old_up_to: dict[str, int] = {}
         """By NAME, the highest version that is outdated."""
 
@@ -180,7 +181,7 @@ class Versions:
         return self._of_all.is_only_old(artifact)
 
     def is_unwanted(self, artifact: str) -> bool:
-        """The same for the NAMEs that this machine follows."""
+        """Like `is_surplus`, for the NAMEs that this machine follows."""
         return self._of_followed.is_only_old(artifact)
 
     def is_old(self, record: Publication, names: NameIndex) -> bool:
@@ -192,7 +193,7 @@ class Versions:
         return is_old and all(map(self.has_judged, own))
 
     def has_judged(self, record: Publication) -> bool:
-        """False for a record that has come since the last `update`."""
+        """Whether the last `update` has judged a record."""
         verdict = self._verdicts.get(name_of(record.reference))
         return verdict is not None and (record.reference, record.version) in verdict.judged
 
@@ -214,7 +215,8 @@ class Versions:
         return list(self._of_all.old)
 
     def deleted(self) -> tuple[Deleted, ...]:
-        """What the fleet has to know, so that it does not miss these artifacts on this machine."""
+        """The highest outdated version of each NAME. The fleet needs it, so that it does not miss
+        the deleted artifacts on this machine."""
         last = heapq.nlargest(RELEASES_MAX, self._old_up_to.items(), key=itemgetter(1))
         return tuple(Deleted(name=name, up_to=up_to) for name, up_to in last)
 
@@ -223,7 +225,8 @@ class Versions:
         return {version.artifact for versions in self._by_name.values() for version in versions}
 
     def succeeded(self, name: str, artifact: str) -> None:
-        """A version of a NAME is in use somewhere, and its hook succeeded if there is one."""
+        """Record that a version of a NAME is in use somewhere, and that its hook, if any,
+        succeeded."""
         good = self._good.setdefault(name, set())
         if artifact not in good:
             good.add(artifact)
@@ -237,7 +240,7 @@ class Versions:
             self._note_use()
 
     def on_use_changed(self) -> None:
-        """More is known of what pods use."""
+        """Note that more is known of the versions that pods use."""
         self._note_use()
         self.on_success()
 
@@ -383,7 +386,7 @@ class Versions:
             await in_thread(self._clock.save)
 
     def _save(self, known: dict[str, list[Version]]) -> None:
-        """A disk error is only logged: then a version whose tag has moved may be deleted too
-        early."""
+        """Save the clock and the known versions. A disk error is only logged: then a version whose
+        tag has moved may be deleted too early."""
         self._clock.save()
         self._file.save(known)

@@ -51,8 +51,8 @@ class GossipEvents:
 
     @asynccontextmanager
     async def running(self, *, is_member: bool) -> AsyncIterator[None]:
-        """Events are sent while this context lasts. Only a member changes the garbage collector:
-        the node of a single transfer may run inside another program."""
+        """Send events while this context lasts. Only a member changes the garbage collector: the
+        node of a single transfer may run inside another program."""
         works: dict[str, Work] = {
             "node events": self._keep_sending,
             "date": partial(follow_system, self._clock),

@@ -65,7 +65,7 @@ class NodeGossip:
         self._sampler = sampler
         self._link_manifests = link_manifests
         self._recordings: dict[ArtifactId, tuple[float, asyncio.Future[Recording]]] = {}
-        """Cached, each with the time of its request."""
+        """The cached recordings, each with the time of its request."""
         self._last_line = 0
         """The last line of the event log that `telemetry` gave."""
 

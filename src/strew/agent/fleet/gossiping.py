@@ -63,7 +63,7 @@ ANSWER_WITHIN_S = 5.0
 """Timeout of the node for answering an exchange; it answers at once unless it is leaving."""
 
 TELLING_NODES = 8
-"""About so many nodes tell a tracker that is back what it has missed."""
+"""About this many nodes tell a tracker that is back what it has missed."""
 
 DECODED_AT_ONCE_BYTES = 64 << 10
 """Exchange messages up to this size are decoded on the event loop, in 5 ms."""
@@ -142,7 +142,7 @@ class Gossiping:
         self._awake_by_s = 0.0
         self._tokens = itertools.count()
         self._responses: dict[int, asyncio.Future[bytes]] = {}
-        """For the exchanges that the node is to answer, by token."""
+        """The responses to the exchanges that the node is to answer, by token."""
 
     async def addresses(self) -> tuple[tuple[str, int], ...]:
         """Resolve the seeds. A name keeps its address while that is among the answers, or while it
@@ -171,8 +171,9 @@ class Gossiping:
                 self._driver.tell(SeedsResolved(found))
 
     def seed_returned(self, seed: Address) -> None:
-        """A tracker of a locked fleet is back. If it was restored from a backup, it lacks the newer
-        evictions and cannot read datagrams, so a few nodes begin an exchange with it."""
+        """Handle the return of a tracker in a locked fleet. If it was restored from a backup, it
+        lacks the newer evictions and cannot read datagrams, so a few nodes begin an exchange with
+        it."""
         node, host = self._driver.node, self._hosts.get(seed)
         living = node.gossip.living if node is not None and node.gossip is not None else 0
         if host is not None and random.random() * living < TELLING_NODES:

@@ -59,8 +59,8 @@ class KnownNames:
         return self._joined
 
     def refresh_soon(self) -> None:
-        """A name is arriving: join it after this turn of the event loop. Names arrive in small
-        portions; joining 10,000 at once, at the next call of `index`, would take 40 ms."""
+        """Merge an arriving name into the index after this turn of the event loop. Names arrive in
+        small portions; merging 10,000 at once, at the next call of `index`, would take 40 ms."""
         if not self._is_refresh_due:
             self._is_refresh_due = True
             asyncio.get_running_loop().call_soon(self._refresh)
@@ -70,8 +70,8 @@ class KnownNames:
         self.index()
 
     def add(self, record: Publication) -> None:
-        """A tracker told of a followed name, or one was withdrawn. Gossip may have no room for it:
-        it keeps the last published names of the fleet."""
+        """Remember a followed name that a tracker told of, or a withdrawn name. Gossip may have no
+        room for it: it keeps the last published names of the fleet."""
         self._heard.put(record)
         if len(self._heard) > HEARD_MAX:
             self._heard.remove(self._heard.placed_since(0, 1)[0][1].reference)

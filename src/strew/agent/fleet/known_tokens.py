@@ -50,7 +50,7 @@ class KnownTokens:
         self._saving = asyncio.Lock()
         self._lists: dict[str, Readers] = {}
         self._versions: dict[str, str] = {}
-        """Those of the lists that came since the start."""
+        """The versions of the lists that came since the start."""
         self._named: dict[NodeClient, set[str]] = {}
         """The versions that each tracker has named since it was last asked with success."""
         self._asking: set[NodeClient] = set()
@@ -67,8 +67,8 @@ class KnownTokens:
             self._use({name: saved.lists[name] for name in trackers if name in saved.lists})
 
     def heard(self, tracker: NodeClient, version: str, spread_s: float = 0.0) -> None:
-        """A tracker has named its version: ask it within `spread_s`, if that is new. Requests that
-        have failed are repeated now too."""
+        """Ask a tracker for its list within `spread_s`, if it has named a new version. Requests
+        that have failed are repeated now too."""
         if version or self._lists or self._named:
             self._named.setdefault(tracker, set()).add(version)
         for client in self._named:
@@ -96,7 +96,8 @@ class KnownTokens:
             self._asking.remove(tracker)
 
     async def _take(self, name: str, readers: Readers) -> None:
-        """A list replaces all others of its issuer, which may still have a revoked token."""
+        """Use and save a tracker's list of read tokens. It replaces all other lists of its issuer,
+        which may still have a revoked token."""
         lists = dict(self._lists)
         for other, known in self._lists.items():
             if readers.issuer and known.issuer == readers.issuer:
@@ -111,7 +112,8 @@ class KnownTokens:
             await in_thread(self._save, Saved(self._salt, self._lists, self.shared))
 
     def _use(self, lists: dict[str, Readers]) -> None:
-        """Lists that were derived with an older key do not count: an evicted machine has them."""
+        """Accept the read tokens of these lists. Lists that were derived with an older key do not
+        count: an evicted machine has them."""
         self._lists, secret = lists, self.shared and self.shared.secret
         current = (r for r in lists.values() if (r.shared and r.shared.secret) == secret)
         records = (record for readers in current for record in readers.tokens)

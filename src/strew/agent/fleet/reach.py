@@ -57,9 +57,9 @@ class Reach:
         self._peers: BoundedMap[tuple[str, int], Peer] = BoundedMap(PEERS_MAX)
         """Peers with several addresses, by the first one."""
         self._worked: BoundedMap[PeerId, str] = BoundedMap(PEERS_MAX)
-        """The address at which each of them was last reached."""
+        """The address at which each of these peers was last reached."""
         self._nearby: dict[PeerId, tuple[Peer, float]] = {}
-        """Each with the time of its last announce."""
+        """The nearby machines, each with the time of its last announce."""
         self._tracker: PeerId | None = None
         self._joined: dict[str, PeerId] = {}
         """The node of each tracker that was joined at another address than its first."""
@@ -91,7 +91,8 @@ class Reach:
         return replace(facts, addresses=addresses, unreached=self._unreached, distant=distant)
 
     def on_handout(self, tracker: str, handout: Handout) -> None:
-        """A tracker has answered. Call this before the node dials the peers in the response."""
+        """Note the addresses and the nearby machines in a tracker's response. Call this before the
+        node dials the peers in the response."""
         now = self._driver.now()
         for peers in (*handout.peers.values(), [near.peer for near in handout.nearby]):
             for peer in peers:
@@ -173,8 +174,9 @@ class Reach:
     # --- nearby machines -------------------------------------------------------------------------
 
     async def _link_nearby(self) -> None:
-        """A machine may just have stopped or restarted. So it counts as unreached only if it has
-        announced between two dials that failed."""
+        """Dial the nearby machines, and note which are out of reach. A machine may just have
+        stopped or restarted. So it counts as unreached only if it has announced between two dials
+        that failed."""
         before = self._failed_s
         if not before:
             await asyncio.sleep(NEARBY_AFTER_S)

@@ -42,7 +42,7 @@ class SiteReporter:
         """The interval of announces that a tracker set last."""
 
     def set_site_rate(self, site_rate: int | None) -> None:
-        """The setting has another value now."""
+        """Apply a new value of the setting `site_rate`."""
         self._site_rate = float(site_rate or 0)
 
     def site_links(self) -> SiteLinks:

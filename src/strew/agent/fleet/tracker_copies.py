@@ -19,7 +19,7 @@ CHECK_EVERY_S: Final = 1.0
 """How often new names are looked for. Higher: what was just pushed is on one tracker for longer."""
 
 RETRY_EVERY: Final = 30
-"""Each so many checks, copies that failed are tried again."""
+"""Failed copies are tried again once in this many checks."""
 
 AT_ONCE: Final = 4
 """Copies fetched at one time; more share the same links."""

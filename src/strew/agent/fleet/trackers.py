@@ -160,7 +160,7 @@ class Trackers:
         self.streams_opened = 0
         """Counts up when a tracker is reached, also again after its restart."""
         self.on_stream: Callable[[Address], None] = lambda tracker: None
-        """Called then, with the address of that tracker."""
+        """Called with the address of a tracker whenever `streams_opened` counts up."""
         self.obstacle: Callable[[], StrewError | None] = lambda: None
         """What is wrong with this machine's certificate. An UnavailableError may pass, as a clock
         is often set shortly after a machine has started."""
@@ -227,8 +227,8 @@ class Trackers:
             self._driver.keep("machine reports", self._keep_facts)
 
     async def _keep_facts(self) -> None:
-        """A resting node rarely announces, so make it report a change of its machine. Free space
-        changes all the time, and can wait. Runs until cancelled."""
+        """Make a resting node report changes of its machine, because it rarely announces. Free
+        space changes all the time, and can wait. Runs until cancelled."""
         while True:
             await next_beat(IDLE_INTERVAL_S)
             if (told := self._resting_with) is not None:
@@ -298,8 +298,9 @@ class Trackers:
             self._driver.tell(AnnounceAnswered(action.tracker, handout))
 
     async def _on_denied(self, tracker: str, error: DeniedError) -> None:
-        """Go on announcing: an old lease expires, a fleet may get its key back. A key that all
-        trackers refuse at the first join is a mistake, which ends the process."""
+        """Handle a denied announce. The node goes on announcing, because an old lease expires and a
+        fleet may get its key back. A key that all trackers refuse at the first join is a mistake,
+        which ends the process."""
         self.is_denied = True
         cause = self.obstacle()
         self._warn_of_denial(tracker, cause or error)
@@ -398,8 +399,8 @@ class Trackers:
             self._readers.heard(self.client(name), version, spread_s)
 
     def _on_event(self, event: FeedEvent) -> None:
-        """The stream was opened (again), or something was published: the node may have to
-        announce."""
+        """Handle an event of a tracker's stream. The node may have to announce when the stream was
+        opened (again), or something was published."""
         if event.kind == "open":
             self._driver.tell(Nudge())
         elif event.kind == "publication":

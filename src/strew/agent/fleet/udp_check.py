@@ -34,7 +34,7 @@ class UdpCheck:
         self._first_s = self._due_s = math.inf
 
     def on_exchange(self, now: float) -> float | None:
-        """Another member took part in an exchange. Returns when to call `take_warning`, if this
+        """Note an exchange with another member. Returns when to call `take_warning`, if this
         exchange is the second one."""
         self._first_s = min(self._first_s, now)
         earliest_s = max(self._first_s + APART_S, self._warned_s + WARN_EVERY_S)

@@ -74,7 +74,7 @@ class Activator:
         self._done: dict[str, Publication] = {}
         """By NAME, the record whose version is linked and reported."""
         self._versions: dict[str, Name] = {}
-        """The reported names of these versions."""
+        """The reported names of the versions in `_done`."""
         self._tags: dict[tuple[str, ArtifactId], str] = {}
         """By NAME and linked version, the tag under which it was installed."""
         self._earlier: dict[str, list[Floor]] | None = None
@@ -85,8 +85,8 @@ class Activator:
         self._locks: dict[str, asyncio.Lock] = {}
 
     def apply(self, wave: str, names: FollowedNames) -> None:
-        """This machine's wave or its patterns may have changed. The links of NAMEs that it no
-        longer follows stay as they are. The next `update` looks at all NAMEs."""
+        """Apply this machine's wave and patterns, which may have changed. The links of NAMEs that
+        it no longer follows stay as they are. The next `update` looks at all NAMEs."""
         self._wave, self._names, self._revision = wave, names, None
         for records in (self._active, self._done):
             for name, record in list(records.items()):
@@ -249,7 +249,8 @@ class Activator:
         return parse_name((version or record).reference)
 
     def _installed_tag(self, name: str, path: Path, artifact: ArtifactId) -> str:
-        """Equal files may be in the folder of another NAME, whose tag means nothing for this."""
+        """The tag under which a version of a NAME was installed. Equal files may be in the folder
+        of another NAME, whose tag means nothing for this NAME."""
         is_own = Path(self._link_to(name, path)[1]).parts[0] != os.pardir
         return installed_tag(path, self._into, artifact) if is_own else ""
 

@@ -153,14 +153,14 @@ class EarlyDownloads:
         return ""
 
     def named(self, artifact: ArtifactId) -> Wish | None:
-        """The name of an artifact has come. Returns the wish of its early download, which the
-        caller releases once the name holds the artifact."""
+        """Note that the name of an artifact has come. Returns the wish of its early download, which
+        the caller releases once the name holds the artifact."""
         early = self._begun.pop(artifact, None)
         return early.wish if early is not None else None
 
     def make_way(self, place: Followed) -> Wish | None:
-        """A download to a place begins: end the early downloads of other artifacts for the same
-        place. A running provisional one of the same name is returned instead, to be converted."""
+        """End the early downloads of other artifacts to a place where a download begins. A running
+        provisional download of the same name is returned instead, to be converted."""
         record, provisional = place.publication, None
         for artifact, early in self._begun.items():
             if artifact == record.artifact or not early.has_data:
@@ -176,8 +176,9 @@ class EarlyDownloads:
         return provisional
 
     def on_voided(self, artifact: ArtifactId) -> None:
-        """The reader of a provisional artifact has failed: end its download, and tell the
-        neighbours. If that is a lie, this machine gets the rest when the name comes."""
+        """End the download of a provisional artifact whose reader has failed, and tell the
+        neighbours. If the report of the failure is false, this machine gets the rest when the name
+        comes."""
         early = self._begun.get(artifact)
         if early is not None and early.wish.transfer.is_provisional:
             early.wish.release(is_void=True)

@@ -60,7 +60,7 @@ ALL_EVERY_S = 60.0
 """How often all places are compared with the store's index although nothing has changed."""
 
 BEGUN_MAX, BEGUN_FOR_S = 32, 5.0
-"""At most so many downloads run that began within this time, so that those that are stuck hold up
+"""At most this many downloads run that began within this time, so that those that are stuck hold up
 no others. Higher: a new machine with a thousand small files to get spends its time on timers and
 samples of all of them."""
 
@@ -73,7 +73,7 @@ RETRY = Backoff(5.0, 300.0)
 
 HINTS_MAX = 1024
 REFUSED_MAX = 64
-"""Most entries kept of either kind; the oldest are dropped."""
+"""How many hints and how many refused publications are kept; the oldest are dropped."""
 
 _log = Logger(__name__)
 
@@ -124,7 +124,7 @@ class Follower:
         self._all_s = -math.inf
         """When all places were looked at last."""
         self._files_s = -math.inf
-        """When it was looked for deleted files last."""
+        """When the folder was last checked for deleted files."""
         self._hints: BoundedMap[ArtifactId, Obtain] = BoundedMap(HINTS_MAX)
         """Downloads that the node has started, with hints where to get the manifest."""
         self._since_s: dict[ArtifactId, float] = {}
@@ -142,9 +142,9 @@ class Follower:
         self._damaged: set[ArtifactId] = set()
         """Artifacts in the folder that lost chunks by a disk fault."""
         self._has_earlier = False
-        """Whether it was read what an earlier process put in place."""
+        """Whether the versions that an earlier process put in place have been read."""
         self._is_idle = not patterns
-        """No name has been followed since the start, so there is nothing to check."""
+        """True if no name has been followed since the start, so there is nothing to check."""
 
     def _followed(self) -> FollowedNames:
         """The followed names as they are now."""
@@ -169,7 +169,7 @@ class Follower:
         self.names_changed()
 
     def on_name(self, obtain: Obtain) -> None:
-        """The node starts the download of an artifact under a followed name."""
+        """Handle a followed name whose download the node starts."""
         record = obtain.publication
         self._names.add(record)
         if self._activator is None:
@@ -189,7 +189,7 @@ class Follower:
         self.names_changed()
 
     def refused(self, publication: Publication) -> None:
-        """A publication came that is not trusted."""
+        """Remember an untrusted publication of a followed name, to report it."""
         reference = publication.reference
         known = self._refused.get(reference)
         if known is not None and rank(known) >= rank(publication):
@@ -199,8 +199,8 @@ class Follower:
             self.names_changed()
 
     def trust_changed(self) -> None:
-        """The trusted keys have changed. Files in place stay, and may be replaced by any version;
-        downloads by names that are no longer trusted are cancelled."""
+        """Apply a change of the trusted keys. Files in place stay, and may be replaced by any
+        version; downloads by names that are no longer trusted are cancelled."""
         self._has_earlier = True
         self._wanted.set_earlier({})
         admits = self._trusting.admits
@@ -215,7 +215,7 @@ class Follower:
         self._due.set()
 
     def damaged(self, artifact: ArtifactId) -> None:
-        """An artifact in the folder lost chunks: download them again, if it still belongs there."""
+        """Download the lost chunks of an artifact again, if it still belongs in the folder."""
         self._damaged.add(artifact)
         self._open |= self._wanted.places_of((artifact,))
         self._due.set()
@@ -232,13 +232,14 @@ class Follower:
         return self._artifacts.transfers.get(artifact)
 
     def installed(self, publication: Publication, path: Path) -> bool:
-        """An artifact was put into the folder. Whether its state is reported from here."""
+        """Handle an artifact that was put into the folder. Returns True if the follower reports its
+        state."""
         if self._activator is not None:
             self._due.set()  # it may have to be activated
             return False
         replaced = self._hooks.at(publication.name)
         if replaced is not None and replaced != publication.artifact:
-            self._swarms.withdraw_report(replaced)  # of its hook, or of edited files
+            self._swarms.withdraw_report(replaced)  # the report of its hook or edited files
         names = self._followed()
         version = names.version_of(publication) or publication
         pushed = [record for record in names.alike(publication) if not is_pointer(record.reference)]
@@ -456,7 +457,8 @@ class Follower:
         return True
 
     def _lost(self, publication: Publication, seen_s: float) -> None:
-        """The files of an artifact were deleted: leave its swarm and download it again at once."""
+        """Leave the swarm of an artifact whose files were deleted, and download it again at
+        once."""
         artifact = publication.artifact
         self._since_s[artifact] = -math.inf
         if artifact in self._swarms:
@@ -478,7 +480,8 @@ class Follower:
         return is_here or artifact in self._hints or now - since_s >= START_WITHIN_S
 
     def _next_to_begin(self, due: list[Publication], now: float) -> list[Publication]:
-        """As many as may begin now, the newest if not all. The end of a download causes a check."""
+        """The due publications whose downloads may begin now. If not all may, the newest are
+        chosen. The end of a download causes a check."""
         running = (wish.transfer for wish in self._wishes.values())
         room = BEGUN_MAX - sum(now - transfer.started_s < BEGUN_FOR_S for transfer in running)
         return due if len(due) <= room else heapq.nlargest(room, due, key=rank)
@@ -503,7 +506,7 @@ class Follower:
         good = {place.publication.artifact for place in places}
         for place in places:
             artifact = place.publication.artifact
-            if self.wants(artifact) and artifact not in self._wishes:  # it may be news
+            if self.wants(artifact) and artifact not in self._wishes:  # both may have changed
                 self._fetch(place)
         for publication in publications:
             if publication.artifact not in good:

@@ -67,7 +67,8 @@ STARTS_FILE = "hook-starts.json"
 FAILURES_FILE = "hook-failures.json"
 
 RECENT_KEPT = RELEASES_MAX // 4
-"""The releases that changed last are reported however old they are: a command may wait for them."""
+"""This many of the releases that changed last are reported however old they are: a command may wait
+for them."""
 
 STARTS_MAX = 2
 """How often a hook is started without ending. Lower: one power cut makes it fail; higher: a
@@ -174,9 +175,9 @@ class Hooks:
             layout=settings.layout, labels=settings.label, failures=self._saved_failures
         )
         self._releases: dict[str, Release] = {}
-        """By place."""
+        """The release of each place."""
         self._reported: dict[str, Release] = {}
-        """As many of these as a report takes, the last changed one last."""
+        """As many releases as fit into a report, in the order of their last change."""
         self._installed: dict[str, Installed] = {}
         """What each place has."""
         self._due: dict[str, Installed] = {}
@@ -186,7 +187,7 @@ class Hooks:
         """Places that were forgotten while their hook ran. Its end must not count for a file
         that comes back."""
         self._turns: dict[str, asyncio.Lock] = {}
-        """By NAME: it may have several places."""
+        """The lock of each NAME, because a NAME may have several places."""
         self._reports_soon = False
         self._ended: dict[str, Ended] = self._file.load() or {}
         metrics.hooks_failed.set_function(self._count_failed)
@@ -222,7 +223,7 @@ class Hooks:
         pushed: Publication | None = None,
         urgent: bool = False,
     ) -> bool:
-        """A version is in place: run the hook for it, unless one has ended for it already.
+        """Run the hook for a version that is in place, unless a hook has ended for it already.
         `pushed`: see Installed; by default it is `record`.
 
         Returns whether this reports the state of the artifact to the fleet. If not, `urgent` says
@@ -265,8 +266,9 @@ class Hooks:
         return True
 
     def pushed(self, place: str, record: Publication) -> None:
-        """A name was published. If its version is in place already and its hook has failed, the
-        hook runs again. If the files are there under another NAME, the hook of this one runs."""
+        """Handle a name that was published. If its version is in place already and its hook has
+        failed, the hook runs again. If the files are there under another NAME, the hook of the
+        published NAME runs."""
         installed = self._installed.get(place)
         if (
             installed is not None
@@ -282,8 +284,8 @@ class Hooks:
             self.installed(place, name, newest, installed.path, pushed=record)
 
     def activated(self, place: str, pointer: Publication) -> None:
-        """A pointer was published, on a machine with the layout `flat`. The first one after a push
-        belongs to that push. A further one counts as `pushed`."""
+        """Handle a published pointer on a machine with the layout `flat`. The first pointer after a
+        push belongs to that push. A further one counts as `pushed`."""
         installed = self._installed.get(place)
         before = installed.record if installed is not None else pointer
         is_later = before.version < pointer.version and before.published_s != pointer.published_s
@@ -449,7 +451,8 @@ class Hooks:
         self._driver.tell(DeploymentChanged(self.deployment))
 
     def _report_kept(self, replaced: Installed) -> None:
-        """A replaced version that stays beside the active one no longer waits for its hook."""
+        """Report that a replaced version, which stays beside the active one, no longer waits for
+        its hook."""
         if self.deployment.layout == "releases":
             self._driver.tell(StateChanged(replaced.artifact, "seeding"))
 

@@ -62,8 +62,8 @@ from strew.tasks import Tasks, in_thread
 PREFETCHED_FILE = "prefetched.json"
 
 IMAGES_MAX = 256
-"""A machine fetches and reports the images that were pushed last. Each takes two of the holdings of
-an announce."""
+"""A machine fetches and reports this many images, those that were pushed last. Each takes two of
+the holdings of an announce."""
 
 FETCHED_MAX = 2 * IMAGES_MAX
 """Fetched images that are remembered; those that are no longer published go first."""
@@ -93,8 +93,8 @@ class ImageAttempt:
 
 
 FetchImage = Callable[[ImageAttempt], Awaitable[list[ArtifactId]]]
-"""Brings an image into the cache, and returns the artifacts of its parts. StrewError; after an
-UnavailableError it is called again."""
+"""Brings an image into the cache, and returns the artifacts of its parts. Raises StrewError. After
+an UnavailableError it is called again."""
 
 
 class _Fetched(msgspec.Struct, frozen=True):
@@ -161,9 +161,9 @@ class Prefetches:
         """When progress was reported last."""
         self._is_saved = True
         self._usage: CacheUsage | None = None
-        """Of the cache, at the last look for deleted layers."""
+        """The usage of the cache at the last check for deleted layers."""
         self._look_s = -math.inf
-        """The earliest time of the next one."""
+        """The earliest time of the next check for deleted layers."""
 
     def __contains__(self, artifact: object) -> bool:
         return artifact in self._jobs
@@ -171,13 +171,13 @@ class Prefetches:
     # --- events ----------------------------------------------------------------------------------
 
     def on_name(self, obtain: Obtain) -> None:
-        """It is this node's turn to download the file of a name."""
+        """Note that it is this node's turn to download the file of a name."""
         self._names.add(obtain.publication)
         self._hints[obtain.publication.artifact] = obtain
         self._due.set()
 
     def on_record(self, record: Publication, *, is_trusted: bool) -> None:
-        """The record of any name has arrived."""
+        """Start a check if a record names an image, and remember the record if it is refused."""
         if not is_image_name(record.reference):
             return
         known = self._refused.get(record.reference)
@@ -187,13 +187,13 @@ class Prefetches:
         self._due.set()
 
     def follow(self, patterns: tuple[str, ...]) -> None:
-        """This machine's wave, and so its patterns, may have changed."""
+        """Apply this machine's patterns, which change with its wave."""
         self._patterns = patterns
         self._refused.retain(lambda record: is_meant(patterns, record.reference))
         self._due.set()
 
     def trust_changed(self) -> None:
-        """The trusted keys have changed."""
+        """Forget the names that are no longer trusted, and check soon."""
         self._names.keep_trusted(self._trusting.admits)
         self._due.set()
 
@@ -343,7 +343,8 @@ class Prefetches:
         self._driver.tell(StateChanged(layers_id(artifact), state, reason, steps, STEPS))
 
     def _report_progress(self, now: float) -> None:
-        """Each report is an announce, so a large fleet sends them less often."""
+        """Report the progress of the images that are being fetched. Each report is an announce, so
+        a large fleet sends them less often."""
         gossip = self._driver.node.gossip if self._driver.node is not None else None
         every_s = PROGRESS_EVERY_S * max(1.0, spread_of(gossip.living if gossip else 0))
         if now - self._progress_s < every_s:

@@ -25,7 +25,8 @@ _log = Logger(__name__)
 
 
 class NameEvents:
-    """Routes these events. `follower` is None in a process that installs no names."""
+    """Routes the node's events about names. `follower` is None in a process that installs no
+    names."""
 
     def __init__(
         self,
@@ -98,7 +99,7 @@ class NameEvents:
         return is_trusted
 
     def trust_changed(self) -> None:
-        """The trusted keys have changed."""
+        """Pass a change of the trusted keys on to all parts that act on names."""
         self._driver.tell(TrustChanged())
         if self._follower is not None:
             self._follower.trust_changed()
@@ -110,7 +111,8 @@ class NameEvents:
         self._driver.spawn(self._accept_again(list(filter(trust.admits, accepted))))
 
     async def _accept_again(self, records: list[Publication]) -> None:
-        """Minimum versions are kept for each key, so a newly trusted one has none yet."""
+        """Record the minimum versions of accepted names again. They are kept for each key, so a
+        newly trusted key has none yet."""
         try:
             await self._trusting.begin(records, clocks.unix_s())
         except DiskError as error:

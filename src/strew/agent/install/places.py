@@ -71,8 +71,9 @@ class FlatPlaces:
         return record.name
 
     def names_at(self, place: str, names: FollowedNames) -> Iterable[Publication]:
-        """The last published one counts. `previous` is published with each activation, just before
-        `current`, and only says where to go back to: it counts if there is no other."""
+        """The names of what may be at a place. The last published name counts. `previous` is
+        published with each activation, just before `current`, and only says where to go back to: it
+        counts if there is no other."""
         found = names.of_file(place)
         last = [record for record in found if is_previous(record.reference)]
         first = (record for record in reversed(found) if not is_previous(record.reference))
@@ -102,9 +103,9 @@ class VersionPlaces:
         self._folders: dict[Path, ArtifactId] | None = None
         """What is or was installed in each folder. None until the store was asked."""
         self._begun: dict[tuple[ArtifactId, Path], Path] = {}
-        """The folder of an artifact, by it and the folder of all its versions."""
+        """The folder of each download, by its artifact and the folder of all its versions."""
         self._swept_count = 0
-        """So many folders were left when those of deleted versions were last forgotten."""
+        """How many folders were left when those of deleted versions were last forgotten."""
         self._under_way: Collection[str] = ()
         """Artifacts that are being fetched by name. Other incomplete ones have no folder."""
 
@@ -112,7 +113,7 @@ class VersionPlaces:
         return record.artifact
 
     def names_at(self, place: str, names: FollowedNames) -> Iterable[Publication]:
-        """The first name that it got as a version counts."""
+        """The names of the artifact at a place. The first name that it got as a version counts."""
         found = names.of_artifact(place)
         return sorted(found, key=lambda record: is_pointer(record.reference))
 
@@ -122,8 +123,8 @@ class VersionPlaces:
     def targets(
         self, publications: Collection[Publication], under_way: Collection[str]
     ) -> list[Followed]:
-        """The folder is named by the tag. If another version has that folder, because the tag was
-        moved, it keeps it, also if the index was lost."""
+        """Choose the folder of each version, which is named by its tag. If another version has that
+        folder, because the tag was moved, it keeps it, also if the index was lost."""
         root = Path(os.path.realpath(self._into))
         if self._folders is None:
             self._folders = {}

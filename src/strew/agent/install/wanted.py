@@ -31,7 +31,7 @@ class Wanted:
 
     def __init__(self, places: Places) -> None:
         self._patterns: tuple[str, ...] = ()
-        """Those of the last `update`."""
+        """The patterns of the last `update`."""
         self._places = places
         self.by_place: dict[str, Publication] = {}
         self._by_artifact: dict[str, str] = {}
@@ -41,7 +41,8 @@ class Wanted:
         self._revision: int | None = None
         self._surplus: Collection[str] = frozenset()
         self._earlier: dict[str, Earlier] = {}
-        """By place, until the name is known again. No older version may take its place."""
+        """By place, what was installed before a restart, until its name is known again. No older
+        version may take its place."""
         self._due: set[str] = set()
         """Places to look at."""
         self._moved: set[str] = set()

@@ -42,8 +42,9 @@ APART_BYTES_MIN = 256 << 10
 next one, if a core is free for it. Lower: handing over costs more than it gains."""
 
 CHUNK_LOCKS = 64
-"""Two threads may receive the same chunk. They store it one after the other: else the second could
-still be writing when the artifact is installed. Lower: other chunks wait for each other."""
+"""The number of locks for storing chunks. Two threads may receive the same chunk. They store it one
+after the other: else the second could still be writing when the artifact is installed. Lower: other
+chunks wait for each other."""
 
 _log = Logger(__name__)
 
@@ -62,9 +63,9 @@ class Arrival:
         self.done_bytes = 0
         """The bytes that were received."""
         self.claimed: int | None = None
-        """The chunk by which it is in `Claimed`."""
+        """The chunk by which this arrival is in `Claimed`."""
         self.is_unwanted = False
-        """Set by the main loop: the node does not want it after all."""
+        """Set by the main loop: the node does not want this arrival after all."""
         self.untold = header.indexes
         """Set by the main loop: the chunks of which the node has not heard that they are stored."""
 
@@ -78,7 +79,8 @@ class Arrival:
         self.has_failed = False
         """Whether a slice could not be stored. Later slices are then not written."""
         self.store_s = 0.0
-        """Time that the store worked for it and that was not reported to the sampler yet."""
+        """Time that the store worked for this arrival and that was not reported to the sampler
+        yet."""
 
     def abort(self) -> None:
         """Discard the chunk that is partly written."""
@@ -152,7 +154,8 @@ class Arrivals:
         self._on_disk_error = on_disk_error
         self._on_stored = on_stored
         self._by_link: dict[PeerLink, dict[int, Arrival]] = {}
-        """By link and swarm. Each entry is changed on the loop of its link only."""
+        """The running arrivals, by link and swarm. Each entry is changed on the loop of its link
+        only."""
         self._claimed = Claimed()
         self._chunk_locks = [threading.Lock() for _ in range(CHUNK_LOCKS)]
 
@@ -173,7 +176,8 @@ class Arrivals:
     def _began(
         self, link: PeerLink, arrival: Arrival, event: ChunkArriving, is_taken: bool
     ) -> None:
-        """A payload loop has met the header of a chunk, and has taken the chunk or not."""
+        """Ask the node whether it wants a chunk whose header a payload loop has read. `is_taken`
+        says whether that loop has taken the chunk."""
         if link.closed:
             return
         is_wanted = self._driver.wants(event)
@@ -344,7 +348,7 @@ class Arrivals:
         is_written: Any,
         error: BaseException | None,
     ) -> None:
-        """The store has written a slice, or failed to."""
+        """Handle the result of writing a slice."""
         buffer.release()
         spent_s, arrival.store_s = arrival.store_s, 0.0
         link.data_loop.run_on_main(self._sampler.add_work_time, arrival.artifact, spent_s)
@@ -364,7 +368,7 @@ class Arrivals:
         self._release(arrival)
 
     def _tell_stored(self, peer: PeerId, arrival: Arrival, end: int) -> None:
-        """The chunks before `end` are stored."""
+        """Tell the node that the chunks before `end` are stored."""
         first, saved_bytes = arrival.untold.start, 0
         if end <= first:
             return
@@ -380,7 +384,7 @@ class Arrivals:
         self._on_stored(arrival.artifact)
 
     def _refused(self, peer: PeerId, arrival: Arrival, error: BaseException) -> None:
-        """The store has not taken the chunk `arrival.index`."""
+        """Handle the error with which the store has refused the chunk `arrival.index`."""
         if isinstance(error, UnfitRecordError) and self._unpacking.refuse(
             arrival.swarm, arrival.index, error
         ):

@@ -161,7 +161,7 @@ class Links:
         }
 
     def check_paths(self) -> None:
-        """To be called each second."""
+        """Check the links for shortcuts and for stretched zones. Call this each second."""
         self.shortcuts.look()
         self._zone_check.look()
 
@@ -196,7 +196,7 @@ class Links:
         return manifest is not None and manifest.size_bytes <= SMALL_BYTES
 
     def _is_awaited(self, swarm: int) -> bool | None:
-        """See strew.node.passing.IsAwaited."""
+        """Implements strew.node.passing.IsAwaited."""
         part, links = self._driver.participation(swarm), self.port.links
         if part is None:
             return False
@@ -258,7 +258,8 @@ class Links:
             self._check_chunks(action.swarm, {action.index})
 
     def _check_chunks(self, swarm: int, indexes: set[int]) -> None:
-        """One check runs for a swarm at a time, because it may read all changed files."""
+        """Verify doubted chunks in a thread, and start a repair if any is bad. One check runs for a
+        swarm at a time, because it may read all changed files."""
         manifest = self._swarms.manifests.get(swarm)
         if manifest is None or not indexes:
             return
@@ -374,12 +375,13 @@ class Links:
         self._driver.tell(ChunkSent(link.peer, header.swarm, header.chunk, saved_bytes, *rates))
 
     def _recheck_missing(self, manifest: Manifest, header: ChunkHeader) -> None:
-        """A send was cancelled, or the store has lost one of its chunks."""
+        """Check whether the store has lost a chunk of a send that did not finish. The send may also
+        have been cancelled."""
         try:
             stored = self._store.bitfield(manifest.id)
         except NotFoundError:
             return
         for index in header.indexes:
             if index not in stored:
-                self._driver.tell(ChunkRotten(header.swarm, index))  # or it is tried again at once
+                self._driver.tell(ChunkRotten(header.swarm, index))  # else it is retried at once
                 self._recheck(Recheck(header.swarm, index))

@@ -26,14 +26,14 @@ from strew.protocol.messages import PeerId, swarm_key_of
 from strew.tasks import in_thread
 
 PART_WITHIN_S = 20.0
-"""A part takes this long at 100 kbit/s."""
+"""The timeout for one part of a manifest, which takes this long at 100 kbit/s."""
 
 SHORTCUT_BYTES_MAX, SHORTCUT_WITHIN_S = 2 * PART_BYTES, 3.0
 """If HTTP can reach the peer, the link is used only for a manifest that is this small and quick.
 Trackers spread the requests for larger ones."""
 
 NEAR_BYTES_MAX = 16 << 10
-"""The same limit within a site, where one machine may have invited forty."""
+"""Like SHORTCUT_BYTES_MAX, but within a site, where one machine may have invited forty."""
 
 PACKING_PER_LINK_MAX = 8
 """The requests of one peer that may wait for packing. Further ones get the plain manifest."""
@@ -52,7 +52,7 @@ class LinkManifests:
         self._links = links
         self._manifests = manifests
         self._awaited: dict[tuple[PeerLink, int, int], list[asyncio.Future[ManifestPart]]] = {}
-        """By link, swarm and offset."""
+        """The parts of manifests that tasks wait for, by link, swarm and offset."""
         self._packed = PackedManifests(self._raw)
         self._packing = Counter[PeerLink]()
 

@@ -34,7 +34,7 @@ class JoinedReader:
     """Keeps consecutive chunks open. Those that follow each other in a file are one span."""
 
     def __init__(self, store: DiskStore, manifest: Manifest, indexes: range) -> None:
-        """Raises what `DiskStore.reader` raises."""
+        """Open the chunks. Raises what `DiskStore.reader` raises."""
         self.spans: list[tuple[int, int, int]] = []
         self._readers: list[FileReader] = []
         try:

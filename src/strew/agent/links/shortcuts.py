@@ -52,7 +52,7 @@ class _Path:
     tried: tuple[str, ...] = ()
     tried_s: float = -math.inf
     tried_at_bytes: int = 0
-    """What the link had carried at that time."""
+    """What the link had carried at `tried_s`."""
     is_measuring: bool = False
 
 
@@ -115,7 +115,7 @@ class Shortcuts:
             self._check(link, path)
 
     def on_message(self, link: PeerLink, message: Attached) -> None:
-        """A peer tells where it is attached."""
+        """Note the addresses that a peer has on switches, and check its link."""
         if (path := self._paths.get(link)) is not None:
             path.heard = message
             if message.host == link.host:  # the address of a NAT stands for other machines too
@@ -123,7 +123,7 @@ class Shortcuts:
             self._check(link, path)
 
     def look(self) -> None:
-        """To be called repeatedly."""
+        """Check all links for shortcuts. Call this repeatedly."""
         for link, path in list(self._paths.items()):
             self._check(link, path)
 
@@ -171,8 +171,9 @@ class Shortcuts:
         return self._attachments
 
     def _is_due(self, link: PeerLink, path: _Path, hosts: tuple[str, ...]) -> bool:
-        """The end that has dialled goes first. An early dial of the other end would count as one
-        that has crossed it (strew.net.port)."""
+        """Whether it is time to look for a shortcut for a link. The end that has dialled goes
+        first. An early dial of the other end would count as one that has crossed it
+        (strew.net.port)."""
         now = self._driver.now()
         waits_s = 0.0 if link.dialled else DIAL_S + DIAL_ROUND_TRIPS * link.rtt_s
         if path.is_measuring or not link.port or now < path.since_s + waits_s:

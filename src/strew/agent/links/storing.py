@@ -28,7 +28,7 @@ SLOW_TWICE_S = 1.0
 """Two slow writes within this time mean a slow disk."""
 
 THREADED_S = 5.0
-"""How long all work goes to the thread after that."""
+"""How long all work goes to the thread after two slow writes."""
 
 Work = Callable[[], Any]
 Done = Callable[[Any, BaseException | None], None]

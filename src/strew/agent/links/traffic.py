@@ -27,7 +27,7 @@ class LinkBytes:
         self._noted: deque[tuple[float, dict[PeerId, tuple[int, int]]]] = deque()
 
     def on_close(self, link: PeerLink) -> None:
-        """A link was closed; its bytes stay in the totals."""
+        """Keep the bytes of a closed link in the totals."""
         self._gone_received_bytes += link.received_bytes
         self._gone_sent_bytes += link.sent_bytes
 
@@ -84,7 +84,8 @@ class EnteredBytes:
                 del self._counted[link]
 
     def _count(self, link: PeerLink, until_bytes: int) -> int:
-        """Returns up to where the link is counted: a payload thread reports its chunks late."""
+        """Count the bytes of a link up to `until_bytes`. Returns up to where the link is counted,
+        which may be further: a payload thread reports its chunks late."""
         if link not in self._counted:
             return until_bytes
         artifact, counted_bytes = self._counted[link]

@@ -29,8 +29,8 @@ EARLIER_PEER = Fallback(
 
 
 class LinkWatch:
-    """`links` is a live view of the open links. `tracker` gives the node of the tracker that
-    answered last, unless that is this process."""
+    """Begins and ends the fallbacks that concern links. `links` is a live view of the open links.
+    `tracker` gives the node of the tracker that answered last, unless that is this process."""
 
     def __init__(
         self,
@@ -48,7 +48,8 @@ class LinkWatch:
         self._knows_other_site = False
 
     def look(self) -> None:
-        """To be called repeatedly. Idle links end, so their absence ends no fallback."""
+        """Update the fallbacks from the open links. Call this repeatedly. Idle links end, so their
+        absence ends no fallback."""
         links, pacer, fallbacks = self._links.values(), self._pacer, self._fallbacks
         if far := [link for link in links if link.is_far]:
             self._knows_other_site = True

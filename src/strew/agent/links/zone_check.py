@@ -88,7 +88,7 @@ class ZoneCheck:
         self._is_warning = False
 
     def on_message(self, link: PeerLink, message: Stretched) -> None:
-        """The dialler of a link has measured it, or its listener answers."""
+        """Handle the measurement that the dialler of a link has sent, or the listener's answer."""
         is_believed = link.dialled or link.is_stretched or self._is_at_rest()
         link.is_stretched = message.is_stretched and is_believed and self._is_long(link)
         if link.is_stretched:
@@ -97,7 +97,8 @@ class ZoneCheck:
             link.send(Stretched(0, link.is_stretched))
 
     def look(self) -> None:
-        """To be called each second."""
+        """Measure the links that may be stretched, and update the warning. Call this each
+        second."""
         if not self._zone:
             return
         links = self._links.values()

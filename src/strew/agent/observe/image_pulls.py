@@ -13,7 +13,7 @@ PullResult = Literal["shared", "private", "failed"]
 login, or because the fleet could not bring it."""
 
 RECENT_MAX = 100
-"""The state is judged by so many requests."""
+"""The state is judged by this many requests."""
 
 MISSED_RATIO = 0.25
 """From this share of requests on, the mirror counts as sharing too little. The manifests alone can

@@ -54,7 +54,7 @@ OVERDUE_RATIO: Final = 7 / 24
 a week, that is seven hours later."""
 
 SIGNATURE_OVERDUE_RATIO: Final = 0.8 * RENEWED_BELOW
-"""The same for a signature of this tracker."""
+"""Like OVERDUE_RATIO, for a signature of this tracker."""
 
 SEARCH_SHARE: Final = 0.02
 """Largest share of the time for the search of all names. Lower: with very many names, a new push
@@ -85,8 +85,9 @@ def ending_tokens(records: Iterable[Record], now_s: float) -> list[Record]:
 
 
 def _token_name(record: Record) -> str:
-    """What the caller may know of a token; empty if nothing. One with a scope gets no names. It
-    gets the ids if it may read all versions, as Prometheus does, and else only its own."""
+    """The name or id of a token, as far as the caller may know it; else empty. A caller with a
+    scope gets no names. It gets the ids if it may read all versions, as Prometheus does, and else
+    only its own."""
     limit = limit_of_caller()
     if limit is None:
         return record.name or record.id
@@ -299,7 +300,8 @@ class Lifetimes(Collector):
         return (yield from ending_signatures(self._names.present(), patterns, is_tended))
 
     def _quotas(self, records: list[Record], now_s: float) -> Iterator[Quota]:
-        """Nothing is counted that has ended, as that gives way."""
+        """The quotas of this process and their use. Entries that have ended are not counted,
+        because they give way to new ones."""
         if records:
             yield Quota("tokens", quota_used(records, now_s), TOKENS_MAX)
         if self._tracker is not None:

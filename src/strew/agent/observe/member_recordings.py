@@ -77,7 +77,7 @@ async def recording_of(
             report.member.id, report.member.host, report.member.port, report.member.zone
         )
         telemetry = Telemetry(node=report.member.id, at_s=0.0, swarms=(report.swarm,))
-        with contextlib.suppress(ProtocolError):  # of a member that reports another artifact
+        with contextlib.suppress(ProtocolError):  # the member reports another artifact
             recorder.add(address, telemetry, report.swarm, report.at_s)
     if recorder.is_empty:
         raise NotFoundError(

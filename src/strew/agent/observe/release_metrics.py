@@ -68,7 +68,8 @@ class ActiveVersions(Collector):
         yield active
 
     def _tag_of(self, release: Release) -> str:
-        """A pointer is no version. What was installed by one has its oldest tag, or none."""
+        """The tag to report for a release. A pointer is no version. What was installed by one has
+        its oldest tag, or none."""
         if not is_pointer(f"{release.name}:{release.tag}"):
             return release.tag
         version = version_in(release.name, self._names_of(release.artifact))

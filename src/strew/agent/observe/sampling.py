@@ -131,7 +131,7 @@ class Sampler:
         self._timer = self._loop.call_later(SAMPLE_EVERY_S, self._on_timer)
 
     def _sample_often(self) -> None:
-        """A transfer begins, which may be a short one."""
+        """Sample often again, because a transfer begins that may be short."""
         self._began_s = self._driver.now()
         if self._timer is not None and not self._stopped:
             due_s = min(self._timer.when(), self._loop.time() + SAMPLE_EVERY_S)
@@ -293,7 +293,7 @@ class Sampler:
         self._written_s.pop(artifact, None)
 
     def on_begin(self, transfer: Transfer) -> None:
-        """A fetch begins: record it anew."""
+        """Start new statistics for a transfer that begins."""
         if not transfer.plan.listed:
             return
         self.forget(transfer.artifact)
@@ -302,25 +302,25 @@ class Sampler:
         self.wake()
 
     def on_conversion(self, provisional: ArtifactId, final: ArtifactId) -> None:
-        """What was recorded of a provisional artifact counts for its final one."""
+        """Count what was recorded of a provisional artifact for its final artifact."""
         if provisional in self.all_stats and final in self.all_stats:
             self.all_stats[final] = self.all_stats.pop(provisional)
             self.all_stats[final].continue_as(final)
 
     def on_found(self, transfer: Transfer, have: Bitfield, lengths: Sequence[int]) -> None:
-        """A transfer has these chunks before it asks peers."""
+        """Record the chunks that a transfer has before it asks peers."""
         if transfer.plan.listed:
             self.stats_of(transfer.artifact).found(have, lengths)
 
     def on_stage(self, transfer: Transfer) -> None:
-        """A transfer has entered another stage."""
+        """Write the new stage of a transfer to the event log."""
         if not transfer.plan.listed:
             return
         reason = f": {transfer.reason}" if transfer.stage == "paused" else ""
         self.events.note(f"{_name(transfer)}: {transfer.stage}{reason}")
 
     def on_end(self, transfer: Transfer) -> None:
-        """A transfer is done or has failed."""
+        """Record that a transfer is done or has failed."""
         stats = self.all_stats.get(transfer.artifact)
         if stats is None or not transfer.plan.listed:
             return
@@ -343,7 +343,8 @@ class Sampler:
         length_bytes: int,
         saved_bytes: int = 0,
     ) -> None:
-        """A chunk that was missing is verified and stored. Packing saved `saved_bytes` of it."""
+        """Count a missing chunk that is now verified and stored. Packing saved `saved_bytes` of
+        it."""
         stats = self.all_stats.get(artifact)
         if stats is not None:
             stats.received(index, source, length_bytes, saved_bytes)
@@ -373,13 +374,13 @@ class Sampler:
             stats.store_s += seconds
 
     def bad_chunk(self, artifact: ArtifactId) -> None:
-        """A chunk came whose digest did not match."""
+        """Count a chunk whose digest did not match."""
         stats = self.all_stats.get(artifact)
         if stats is not None:
             stats.bad_chunks += 1
 
     def chunk_sent(self, artifact: ArtifactId, length_bytes: int, saved_bytes: int = 0) -> None:
-        """A chunk was sent. Packing saved `saved_bytes` of it."""
+        """Count a chunk that was sent. Packing saved `saved_bytes` of it."""
         if artifact not in self.all_stats:
             self._survey_due_s = 0.0
         stats = self.stats_of(artifact, fetches=False)

@@ -53,7 +53,7 @@ class TelemetryReporter:
         self._next_s = FIRST_S
         self._failures = 0
         self._owes_end = False
-        """The last report had a running transfer: another one must say that it has ended."""
+        """Whether the last report had a running transfer, whose end a later report must tell."""
         sampler.on_change = self._changed.set
 
     @property

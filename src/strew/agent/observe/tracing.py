@@ -34,7 +34,7 @@ EXPORT_EVERY_S: Final = 1.0
 """Spans are sent in batches, this often."""
 
 TRACE_ID_BYTES: Final = 16
-"""W3C Trace Context, section 3.2.2.3."""
+"""The length of a trace id (W3C Trace Context, section 3.2.2.3)."""
 
 NS_PER_S: Final = 1_000_000_000
 

@@ -42,7 +42,8 @@ class RecordMaker:
         self._threads = asyncio.Semaphore(threads)
         self._relating = asyncio.Lock()
         self._making: dict[tuple[int, int, tuple[int, ...]], asyncio.Task[None]] = {}
-        """By swarm, chunk and the keys of the bases that may be used."""
+        """The tasks that make records, by swarm, chunk and the keys of the bases that may be
+        used."""
 
     def is_never(self, swarm: int) -> bool:
         """Whether this node or the push forbids packing."""

@@ -48,8 +48,8 @@ SWARMS_PER_LINK_MAX = 256
 """The downloads of one peer that get records. Its older ones get chunks as they are."""
 
 PATCHED_SHARE_MIN = 0.97
-"""A node can pass an artifact on as patches if so much of what it has received was packed against
-its base. It cannot make the others, because the new version usually replaces that base."""
+"""A node can pass an artifact on as patches if this share of what it has received was packed
+against its base. It cannot make the others, because the new version usually replaces that base."""
 
 NO_SENDER = Fallback(
     "patches",
@@ -90,7 +90,7 @@ class Pack:
     patched_bytes: int = 0
     """The content that has arrived from senders that had a base in common with this node."""
     unpatched_bytes: int = 0
-    """The content that senders have packed without one."""
+    """The content that senders have packed without a common base."""
     guessed_bytes: int = 0
     """The content that was patched for links whose rate was not known."""
     is_update: bool = False
@@ -98,7 +98,7 @@ class Pack:
     bases: dict[int, Base] = field(default_factory=dict)
     """The bases that its download offers, by key."""
     stored_keys: set[int] = field(default_factory=set)
-    """Those of them that were found in the store."""
+    """The keys of the `bases` that were found in the store."""
     refused: set[int] = field(default_factory=set)
     """The chunks whose records did not fit."""
     takes_patches: bool = True
@@ -186,12 +186,12 @@ class Packs:
             pack.bases = {key: b for key, b in pack.bases.items() if key not in pack.stored_keys}
             pack.stored_keys, pack.is_update = {base.key for base in bases}, is_update
             self.offer(manifest, bases)
-            for fallback in (NO_SENDER, CHANGED_BASE):  # those of the last update
+            for fallback in (NO_SENDER, CHANGED_BASE):  # left from the last update
                 self.fallbacks.end(fallback, manifest.name)
 
     def refuse(self, swarm: int, index: int, *, is_patch: bool) -> bool:
-        """A record did not give its chunk, so ask for it in a simpler form. Returns False if the
-        sender is to blame. It never is for a patch: the cause may be this machine's base."""
+        """Ask for a chunk in a simpler form, because its record did not give it. Returns False if
+        the sender is to blame. It never is for a patch: the cause may be this machine's base."""
         pack = self.by_swarm.get(swarm)
         if pack is None or (is_patch and not pack.takes_patches):
             return True
@@ -206,8 +206,8 @@ class Packs:
         return True
 
     def on_changed_base(self, manifest: Manifest) -> None:
-        """Too much of a download's base was changed to offer it. That is worth a warning only if
-        packed chunks come from another site."""
+        """Note that too much of a download's base was changed to offer it. That is worth a warning
+        only if packed chunks come from another site."""
         self.of(manifest).has_changed_base = True
 
     def lacks_sender(self, swarm: int) -> bool:
@@ -219,7 +219,8 @@ class Packs:
         return part is not None and not (part.origin or has_sender)
 
     def before_join(self, link: PeerLink, manifest: Manifest) -> None:
-        """This node is about to tell a peer that it takes part in the swarm of an artifact."""
+        """Tell a peer which records this node takes and gives, before this node sends it the
+        `Join`."""
         self.answer(link, swarm_key_of(manifest.id))
         if manifest.id in self._running and self.mode != "never":
             pack = self.of(manifest)
@@ -301,7 +302,7 @@ class Packs:
     # --- what peers take -------------------------------------------------------------------------
 
     def on_message(self, link: PeerLink, message: Unpacks) -> None:
-        """A peer says which records it takes."""
+        """Note which records a peer takes, and answer it."""
         if link not in self._taken:
             self._taken[link] = BoundedMap(SWARMS_PER_LINK_MAX)
         self._taken[link][message.swarm] = message

@@ -20,7 +20,8 @@ from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
 SAMPLED_CHUNKS = 8
-"""About so many chunks of a base are checked. Higher: the update of an edited file begins later."""
+"""About this many chunks of a base are checked. Higher: the update of an edited file begins
+later."""
 
 
 class Predecessors:
@@ -64,14 +65,15 @@ class Predecessors:
         return [(base, self._seems_intact(base)) for base in bases]
 
     def _seems_intact(self, base: Base) -> bool:
-        """Whether most of a sample of its chunks is unchanged. A gateway that offered overwritten
-        files would take the patch from its whole site."""
+        """Whether most of a sample of a base's chunks is unchanged. A gateway that offered
+        overwritten files would take the patch from its whole site."""
         count = base.manifest.chunk_count
         sample = range(0, count, max(1, count // SAMPLED_CHUNKS))
         return 2 * sum(self._has_chunk(base, index) for index in sample) >= len(sample)
 
     def _has_chunk(self, base: Base, index: int) -> bool:
-        """The chunk is read only if its first file was written to."""
+        """Whether a chunk of a base is unchanged. The chunk is read only if its first file was
+        written to."""
         old = base.manifest
         try:
             if self._store.intact_file(old.id, old.spans(index)[0].entry_index) is not None:

@@ -46,7 +46,8 @@ class Unpacking:
         return is_new
 
     def on_stored(self, manifest: Manifest, index: int, form: int, *, is_far: bool = False) -> None:
-        """A chunk that arrived in this form is stored. It `is_far` if another site sent it."""
+        """Note the form in which a stored chunk has arrived. It `is_far` if another site sent
+        it."""
         pack = self._packs.of(manifest)
         pack.forms[index] = form
         if form & Form.RECORD:
@@ -63,7 +64,8 @@ class Unpacking:
                     self._packs.fallbacks.begin(NO_SENDER, manifest.name)
 
     def _on_patched(self, pack: Pack, index: int) -> None:
-        """With the first such chunk, this node becomes a sender of patches for other sites."""
+        """Note a stored chunk that its sender has tried to patch. With the first such chunk, this
+        node becomes a sender of patches for other sites."""
         packs, swarm = self._packs, swarm_key_of(pack.manifest.id)
         keys = [key for key in pack.bases if packs.records.find(RecordKey(swarm, index, key))]
         is_first = not pack.patched_bytes

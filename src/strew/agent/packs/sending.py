@@ -48,7 +48,7 @@ class _Waiting:
     action: SendChunk
     is_decided: bool = False
     is_probe: bool = False
-    """It is sent as it is, to measure the link."""
+    """Whether the chunk is sent as it is, to measure the link."""
     making: asyncio.Task[None] | None = None
 
 
@@ -72,7 +72,7 @@ class PackedSending:
         self._before_sending = before_sending
         self._speeds = LinkSpeeds(uplink, maker.cores)
         self._waiting: dict[tuple[PeerLink, int], deque[_Waiting]] = {}
-        """By link and swarm."""
+        """The chunks that wait to be sent, by link and swarm."""
         self._probes: dict[PeerLink, set[tuple[int, int]]] = {}
         """The swarms and indexes of the chunks that measure a link."""
 
@@ -101,7 +101,7 @@ class PackedSending:
         self._advance(link, swarm)
 
     def on_sent(self, link: PeerLink, header: ChunkHeader, *, is_done: bool) -> None:
-        """A chunk has left, or will not."""
+        """Note that a chunk was sent or given up, and send the chunks that can follow."""
         if is_done and not header.form & Form.RECORD:
             self._speeds.on_sent(link, self._driver.now())
         if link in self._probes:
@@ -112,7 +112,7 @@ class PackedSending:
                 self._advance(other, swarm)
 
     def run_rate(self, link: PeerLink, swarm: int) -> float:
-        """See `ChunkSent.run_rate`."""
+        """The rate for runs on a link, or 0 if it may not carry runs; see `ChunkSent.run_rate`."""
         if link.closed or link.is_far or not link.takes_runs or self._maker.is_always(swarm):
             return 0.0
         taken = self._taken_by(link, swarm)
@@ -131,7 +131,8 @@ class PackedSending:
     # --- choosing the form -----------------------------------------------------------------------
 
     def _answer(self, link: PeerLink, swarm: int) -> None:
-        """A base may have been deleted since the peer was told of it, or the link may be fast."""
+        """Tell a peer again whether it gets patches. A base may have been deleted since the peer
+        was told of it, or the link may be fast."""
         taken = self._packs.taken_by(link, swarm)
         if taken is not None and taken.bases:
             pays = not self._maker.is_never(swarm) and self._may_be_slow(link, taken)

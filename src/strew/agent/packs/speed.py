@@ -25,19 +25,19 @@ UNPACKING_BYTES_PER_S = 150e6
 MB/s."""
 
 SAMPLES = 32
-"""A link is fast only after so many samples, because a traffic shaper lets a burst pass first."""
+"""A link is fast only after this many samples, because a traffic shaper lets a burst pass first."""
 
 SLOW_SAMPLES = 3
-"""Until then it is slow after so many slow samples in a row. A patch of 1 % leaves room for only a
-few whole chunks. If the uplink is fast and the link has been, such samples more likely mean that
-the receiver waits for its processor."""
+"""Before it has SAMPLES samples, a link is slow after this many slow samples in a row. A patch of 1
+% leaves room for only a few whole chunks. If the uplink is fast and the link has been, such samples
+more likely mean that the receiver waits for its processor."""
 
 HIGH_SAMPLES = 4
-"""Later its rate is the fourth highest of the last samples, so that neither a burst nor a receiver
-that waits for its processor counts."""
+"""With enough samples, the rate of a link is the fourth highest of the last samples, so that
+neither a burst nor a receiver that waits for its processor counts."""
 
 UNMEASURED_CHUNKS = 16
-"""A link that is known to be fast sends so many chunks between two looks at it."""
+"""A link that is known to be fast sends this many chunks between two looks at it."""
 
 MEASURED_FOR_S = 600.0
 """After this time a slow link is measured again."""
@@ -66,7 +66,7 @@ class _Samples:
             self._rate = last if last <= self.slow_rate and not was_fast else None
 
     def rate(self, now: float) -> float | None:
-        """None if it is too early to tell, or the samples are too old."""
+        """The measured rate; None if it is too early to tell, or the samples are too old."""
         self._expire(now)
         return self._rate
 
@@ -81,7 +81,7 @@ class _Samples:
 
 
 class LinkSpeeds:
-    """Measures the links of a node that has so many cores for packing."""
+    """Measures the links of a node that has this many cores for packing."""
 
     def __init__(self, uplink: ByteRate, cores: int) -> None:
         self._uplink = uplink
@@ -92,16 +92,17 @@ class LinkSpeeds:
         self.fast: dict[PeerLink, int] = {}
         """The links that need no look now, each with the number of chunks until the next."""
         self._of_all = {is_far: _Samples(self._slow_rate) for is_far in (False, True)}
-        """Those of all near and of all far links stand for a link that has too few of its own."""
+        """The samples of all near and of all far links. They stand in for a link that has too few
+        of its own."""
 
     def forget(self, link: PeerLink) -> None:
-        """A link is closed."""
+        """Forget a link that is closed."""
         self._by_link.pop(link, None)
         self.fast.pop(link, None)
 
     def on_sent(self, link: PeerLink, now: float) -> None:
-        """A chunk was sent as it is. Connections that send at the same time share the uplink, so a
-        sample is the rate of one, times their number."""
+        """Sample the rate of a link after a chunk was sent as it is. Connections that send at the
+        same time share the uplink, so a sample is the rate of one, times their number."""
         if link in self.fast:
             self.fast[link] -= 1
             if self.fast[link]:
@@ -129,8 +130,8 @@ class LinkSpeeds:
         return rate if measured or rate <= self._slow_rate else None
 
     def _samples_of(self, link: PeerLink) -> tuple[_Samples, ...]:
-        """A link within this machine says nothing about the uplink. It is slow only if it leads
-        into a tunnel, so its first samples do not suffice."""
+        """The samples that apply to a link. A link within this machine says nothing about the
+        uplink. It is slow only if it leads into a tunnel, so its first samples do not suffice."""
         if link not in self._by_link:
             self._by_link[link] = _Samples(0.0 if is_own_address(link.host) else self._slow_rate)
         own = self._by_link[link]
@@ -142,7 +143,7 @@ class LinkSpeeds:
 
 
 def effort_at(rate: float, cores: int) -> Effort | None:
-    """The effort that pays at a rate with so many cores; None if packing does not."""
+    """The effort that pays at a rate with this many cores; None if packing does not."""
     if rate > _slow_rate(cores):
         return None
     return thorough_at(rate / cores) if rate / cores <= THOROUGH_BYTES_PER_S else QUICK

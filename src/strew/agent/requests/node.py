@@ -41,8 +41,8 @@ if TYPE_CHECKING:
 
 
 class NodeRequests:
-    """strew.api.handlers.node.LocalNode. `gossiping` is None without gossip, `security` in profile
-    lab."""
+    """Implements strew.api.handlers.node.LocalNode. `gossiping` is None without gossip, `security`
+    in profile lab."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class NodeRequests:
         machine: ThisMachine,
         fallbacks: Fallbacks,
     ) -> None:
-        """`nodes`: all that are known, see Fleet."""
+        """`nodes` gives all known nodes; see Fleet."""
         self._nodes = nodes
         self._site = site
         self._settings = settings

@@ -42,7 +42,7 @@ class Notices:
         self._tracker = tracker
 
     async def give(self, reference: str, request: NoticeRequest) -> Publication:
-        """As strew.api.handlers.transfers.Transfers.give_notice."""
+        """Implements strew.api.handlers.transfers.Transfers.give_notice."""
         artifact = request.artifact
         transfer = self._artifacts.running.get(artifact)
         if transfer is not None and transfer.is_filling:

@@ -166,6 +166,6 @@ def require_member_at(
 
 
 def _is_near(host: str) -> bool:
-    """Whether it is a loopback or link-local address: clouds serve metadata at the latter."""
+    """Whether a host is a loopback or link-local address: clouds serve metadata at the latter."""
     address = parse_ip(host)
     return address is not None and (address.is_loopback or address.is_link_local)

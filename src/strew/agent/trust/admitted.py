@@ -45,7 +45,8 @@ class Admitted:
         self._fleet = fleet
 
     async def __call__(self) -> AccessReport:
-        """Raises StrewError if the list of enrolled machines cannot be read."""
+        """Report the tokens, keys and machines that can get in. Raises StrewError if the list of
+        enrolled machines cannot be read."""
         issuer, trust = self._issuer(), self._trusting.trust
         machines = await self._machines(issuer) if issuer is not None else []
         keys = [

@@ -44,8 +44,8 @@ Agree = Callable[[Authority], Authority]
 
 
 class Custody:
-    """For the tracker with the id `node`. `on_authority` are called after each change of its
-    `issuer`. Trackers on one database `agree` through that."""
+    """Holds the authority for the tracker with the id `node`. `on_authority` are called after each
+    change of its `issuer`. Trackers on one database `agree` through that."""
 
     def __init__(
         self, settings: Settings, node: str, holders: Holders, agree: Agree | None = None

@@ -40,7 +40,8 @@ _log = Logger(__name__)
 
 
 class Enrolled:
-    """See the module. `recorded` gives the addresses of the recorded issuers."""
+    """Gets a node's certificate from the authority of a tracker. `recorded` gives the addresses of
+    the recorded issuers."""
 
     def __init__(
         self,
@@ -105,7 +106,7 @@ class Enrolled:
         return self._holding.has_key and self._holding.is_due()
 
     async def ask(self) -> None:
-        """Raises the error that says most if no tracker gives a certificate."""
+        """Ask the trackers for a certificate. Raises the most telling error if none gives one."""
         await asyncio.sleep(random.uniform(0, SPREAD_PER_NODE_S * self._trackers.fleet_size))
         self._streams = self._trackers.streams_opened
         holding, is_locked = self._holding, self._is_locked()
@@ -145,8 +146,8 @@ class Enrolled:
             raise telling(errors)
 
     async def _return_by_token(self, error: StrewError) -> None:
-        """An ephemeral machine whose membership has lapsed comes back with the token of its image.
-        Any other raises `error`."""
+        """Enrol an ephemeral machine whose membership has lapsed, with the token of its image.
+        Raises `error` on any other machine."""
         certified, token = self._holding.certified, self._settings.join_token
         if not (certified and certified.is_ephemeral and token and isinstance(error, DeniedError)):
             raise error

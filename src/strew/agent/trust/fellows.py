@@ -68,7 +68,7 @@ AGREE_EVERY_S = 5.0
 """How often a tracker looks for a newer authority in its database."""
 
 RETRY = Backoff(1.0, 60.0)
-"""Pauses after a failed request. One of the other tracker ends the pause."""
+"""Pauses after a failed request. A request from the other tracker ends the pause."""
 
 SETTLE_WITHIN_S = 2.0
 """How long a change waits for the fellows to have it. Higher: a command takes that long just after
@@ -87,12 +87,12 @@ _request_decoder = msgspec.json.Decoder(FellowRequest)
 class _Fellow:
     heard_s: float = -math.inf
     has: int = -1
-    """The revision of this tracker that it has confirmed."""
+    """The revision of this tracker that the fellow has confirmed."""
 
 
 class Fellows:
-    """For the tracker with the id `node`, which signs versions with `signing`. `publish` signs and
-    spreads a record, unless the fleet has it."""
+    """Exchanges state with the fellows of the tracker with the id `node`, which signs versions with
+    `signing`. `publish` signs and spreads a record, unless the fleet has it."""
 
     def __init__(
         self,
@@ -117,7 +117,8 @@ class Fellows:
         self._changed = asyncio.Event()
         """Set, and replaced, when the revision has changed or a fellow has asked."""
         self._called = asyncio.Event()
-        """The same when a fellow asks for the first time in its run or in this one."""
+        """Set, and replaced, when a fellow asks for the first time since its start or since this
+        tracker's."""
         self._errors: dict[Address, StrewError] = {}
         self._establishing = asyncio.Lock()
         self._is_stopped = False
@@ -156,8 +157,8 @@ class Fellows:
     # --- answering -------------------------------------------------------------------------------
 
     def handlers(self, others: Mapping[str, Handler]) -> dict[str, Handler]:
-        """Its own handler, and those of the `others` whose changes the fellows must have before the
-        answer, as this tracker may be lost right after it."""
+        """The handler for fellows, and wrappers of the `others` that change shared state. These
+        answer only when the fellows have the change, as this tracker may be lost right after it."""
 
         def settled(handler: Handler) -> Handler:
             async def handle(request: web.Request) -> web.StreamResponse:
@@ -208,8 +209,9 @@ class Fellows:
         return json_response(answer)
 
     async def _admit(self, asked: FellowRequest, applicant: Applicant, source: str) -> Issuer:
-        """Raises DeniedError unless a tracker of this fleet has sent a request, and NotFoundError
-        if there is nothing to give."""
+        """Check the request of a fellow, and return the issuer to share. Raises DeniedError unless
+        a tracker of this fleet has sent a request, and NotFoundError if there is nothing to
+        give."""
         custody = self._custody
         issuer, holder = custody.issuer, custody.holders.get_here(asked.node)
         if issuer is None or custody.agree is not None or asked.node == self._node:
@@ -313,7 +315,8 @@ class Fellows:
                     await called.wait()
 
     async def _take(self, address: Address, copy: copying.Copy, authority: Authority) -> None:
-        """Raises StrewError if the copy does not count, or cannot be saved."""
+        """Merge a fellow's copy of the authority, the machines and the tokens. Raises StrewError if
+        the copy does not count, or cannot be saved."""
         custody, gate = self._custody, self._tracker.gate
         own = custody.issuer.authority if custody.issuer is not None else None
         known = own.certificate if own is not None else custody.holding.authority

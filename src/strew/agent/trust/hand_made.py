@@ -42,7 +42,7 @@ class HandMade:
     """The certificate that the settings name, and the keyring that presents it."""
 
     def __init__(self, files: TlsFiles, authority: Authority | None) -> None:
-        """Raises ConfigurationError if the files are not valid."""
+        """Load the certificate. Raises ConfigurationError if the files are not valid."""
         self.files = files
         self.authority = authority
         self.evictions = Evictions()
@@ -143,7 +143,8 @@ class HandMade:
         return False
 
     def wants(self) -> bool:
-        """Only an issuer can renew a certificate that is not valid yet."""
+        """Whether to renew the certificate now. Only an issuer can renew a certificate that is not
+        valid yet."""
         now = clocks.utc_now()
         is_early = now < self.certificate.not_valid_before_utc
         return self.authority is not None if is_early else is_due(self.certificate, now)

@@ -5,7 +5,7 @@ from strew.content.reference import Address
 from strew.protocol.records import Eviction, Issuing
 
 ISSUERS_MAX = 16
-"""A process asks no more than these, the newest first. The others have been replaced."""
+"""A process asks at most this many issuers, the newest first. The others have been replaced."""
 
 
 def issuers_in(names: KnownNames, own: str) -> list[Address]:

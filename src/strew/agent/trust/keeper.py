@@ -36,7 +36,8 @@ if TYPE_CHECKING:
     from strew.security.certificates.pem import TlsBytes
 
 LOOK_EVERY_S = 1.0
-"""Each look takes three `stat` calls. Higher: a replaced certificate is used later."""
+"""How often the identity is checked, which takes three `stat` calls. Higher: a replaced certificate
+is used later."""
 
 RETRY = Backoff(2.0, 300.0)
 """Pauses after failed requests for a certificate."""
@@ -65,10 +66,10 @@ class Standing(NamedTuple):
     ends_s: float | None = None
     """The unix time at which its certificate ends; None if it has none of its own."""
     problem: str = ""
-    """What keeps it from having or saving the right certificate; empty if nothing does."""
+    """What keeps the process from having or saving the right certificate; empty if nothing does."""
     hint: str = ""
     is_usable: bool = True
-    """Whether it can take part in its fleet now."""
+    """Whether the process can take part in its fleet now."""
 
 
 class Source(Protocol):
@@ -80,7 +81,7 @@ class Source(Protocol):
 
     @property
     def pem(self) -> TlsBytes | None:
-        """That certificate with its key and authority, if all three are there."""
+        """The newest certificate with its key and authority, if all three are there."""
 
     def is_saved(self) -> bool:
         """Whether the files are as the memory is."""
@@ -165,8 +166,8 @@ class IdentityKeeper:
         return UnavailableError(f"{ended}: {refusal.message}", hint=refusal.hint)
 
     def _problem(self) -> StrewError | None:
-        """A failed request matters only if it was refused, the certificate is due, or no tracker
-        knows this machine."""
+        """The problem to report about the identity, if there is one. A failed request matters only
+        if it was refused, the certificate is due, or no tracker knows this machine."""
         if self.source is None:
             return None
         own, failure = self.source.certificate, self._of_request

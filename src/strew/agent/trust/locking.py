@@ -46,7 +46,7 @@ _CLIENTS: dict[Way, str] = {
 
 
 class Locking:
-    """strew.api.handlers.state.States."""
+    """Implements strew.api.handlers.state.States."""
 
     def __init__(
         self,
@@ -95,7 +95,8 @@ class Locking:
         return self._protection.authority()
 
     async def change(self, request: StateRequest) -> StateReport:
-        """Raises UsageError if this process cannot lock, and DiskError."""
+        """Move the fleet to the requested state, or replace its authority. Raises UsageError if
+        this process cannot lock, and DiskError if the change cannot be saved."""
         protection, shut_out = self._protection, tuple[ShutOut, ...]()
         if request.new_authority:
             return await self._replace_authority(request)
@@ -146,7 +147,8 @@ class Locking:
         return StateReport(state="locked", shut_out=shut_out, is_replaced=is_replaced)
 
     async def tell_of_lock(self) -> None:
-        """Publish the record if it is missing, as it is at a tracker that has started locked."""
+        """Publish the record of the lock if it is missing, as it is at a tracker that has started
+        locked."""
         issuer = self._issuer
         if issuer is None or not (self._protection.negotiates and self._protection.is_locked):
             return

@@ -52,10 +52,11 @@ _log = Logger(__name__)
 
 
 class Protection:
-    """`hand_made` are certificates from the settings, with which a process is always locked.
-    `folder` is the data folder of a process that lasts, and `holding` what that has of the
-    authority, if it is loaded already. A command brings its `keyring`; a process without a `key`
-    has no TLS. strew.agent.trust.keeper puts the own certificate into the keyring."""
+    """Keeps the state of the fleet, and the keyring of this process. `hand_made` are certificates
+    from the settings, with which a process is always locked. `folder` is the data folder of a
+    process that lasts, and `holding` what that has of the authority, if it is loaded already. A
+    command brings its `keyring`; a process without a `key` has no TLS. strew.agent.trust.keeper
+    puts the own certificate into the keyring."""
 
     def __init__(
         self,
@@ -68,8 +69,9 @@ class Protection:
         is_strict: bool,
         holding: Holding | None = None,
     ) -> None:
-        """Raises ConfigurationError if the saved state cannot be read, or if the process
-        `is_strict` by its settings and has never had a certificate; DiskError."""
+        """Load the saved state. Raises ConfigurationError if it cannot be read, or if the process
+        `is_strict` by its settings and has never had a certificate. Raises DiskError if the data
+        folder cannot be used."""
         self._trusting, self._hand_made, self._folder = trusting, hand_made, folder
         self.on_change: list[Callable[[], None]] = []
         """Called after the state has changed."""
@@ -121,7 +123,8 @@ class Protection:
 
     @cached_property
     def evictions(self) -> Evictions:
-        """The connections of this process end with the eviction of their peer."""
+        """The evicted peers. The connections of this process end with the eviction of their
+        peer."""
         from strew.security.certificates.eviction import Evictions  # commands do without
 
         return self._hand_made.evictions if self._hand_made is not None else Evictions()
@@ -174,8 +177,8 @@ class Protection:
         return record.version <= next_version(0, clocks.unix_s() + AHEAD_MAX_S)
 
     def on_record(self, record: Publication, *, is_trusted: bool) -> None:
-        """A name has arrived. A change follows after this turn of the event loop, because the node
-        is in the middle of an event."""
+        """Act on a record that encrypts or locks the fleet. A change follows after this turn of the
+        event loop, because the node is in the middle of an event."""
         match decode(record):
             case Encryption():
                 asyncio.get_running_loop().call_soon(self._follow, "encrypted", None)

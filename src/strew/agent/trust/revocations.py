@@ -59,9 +59,10 @@ _log = Logger(__name__)
 
 
 class Revocations:
-    """For a `tracker` and its `vault`. `member` is the key that every holder of the fleet key has,
-    which cannot end a token. Until `run` has asked the fleet, the tracker's gate holds tokens.
-    Nothing is written unless the tracker `can_sign`, as nobody would accept it."""
+    """Keeps the `vault` of a `tracker` in step with the fleet's records. `member` is the key that
+    every holder of the fleet key has, which cannot end a token. Until `run` has asked the fleet,
+    the tracker's gate holds tokens. Nothing is written unless the tracker `can_sign`, as nobody
+    would accept it."""
 
     def __init__(
         self,
@@ -162,7 +163,8 @@ class Revocations:
     # --- comparing -------------------------------------------------------------------------------
 
     async def _compare(self) -> None:
-        """Raises StrewError if a token or a record cannot be saved."""
+        """Apply the fleet's records to the tokens, and write the missing records. Raises StrewError
+        if a token or a record cannot be saved."""
         async with self._comparing:
             state = self._names.index().revision, self._vault.records(), self._trust.key_ids
             if state != self._alike:
@@ -208,7 +210,8 @@ class Revocations:
                 await in_thread(vault.own_admin_token)
 
     async def _write_records(self) -> bool:
-        """Returns whether all are written."""
+        """Write a record for each token that is more spent than the fleet knows. Returns whether
+        all are written."""
         now_s, is_complete = self._vault.now(), True
         for token in self._vault.records():
             found, spent = self._record_of(token), _spent_of(token)
@@ -247,5 +250,5 @@ async def _ask_some(
 
 
 def _spent_of(token: Record) -> Spent:
-    """Released versions did not count the one use of a join token."""
+    """How far a token is spent. Released versions did not count the one use of a join token."""
     return Spent(token.revoked_s > 0, token.joined or int(token.used_s > 0))

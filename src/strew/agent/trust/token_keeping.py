@@ -26,14 +26,16 @@ _log = Logger(__name__)
 
 
 class TokenKeeper:
-    """The keeper of a long-running process, whose `gate` checks the tokens of `vault`."""
+    """Keeps the token files of a long-running process, whose `gate` checks the tokens of
+    `vault`."""
 
     def __init__(
         self, settings: Settings, vault: Vault, gate: Gate, protection: Protection
     ) -> None:
         self._folder = settings.data_folder
         self._saves_state = settings.tls_cert is None
-        """Hand-made certificates lock only the process, and earlier releases can use them too."""
+        """Whether the state of the fleet is saved. Hand-made certificates lock only the process,
+        and earlier releases can use them too."""
         self._vault = vault
         self._gate = gate
         self._protection = protection
@@ -61,7 +63,8 @@ class TokenKeeper:
         return stamps, self._protection.state, self._vault.stamp()
 
     async def _keep(self) -> None:
-        """Raises StrewError if a file cannot be written. The others are tried all the same."""
+        """Bring the files of the tokens and of the state up to date. Raises StrewError if a file
+        cannot be written. The others are tried all the same."""
         vault, gate, state = self._vault, self._gate, self._protection.state
         live = [each.id for each in vault.records() if each.is_owners and not each.revoked_s]
         vault.is_locked |= self._saves_state and state == "locked"

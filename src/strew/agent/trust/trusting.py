@@ -202,9 +202,10 @@ class Trusting:
         return True
 
     def distrust_members(self, tracker: PublicKey | None = None) -> None:
-        """The fleet is locked. A process that has trusted all members trusts the key of the
-        `tracker` instead; any other trusts it for the records that take access away. It saves that
-        in its trust file. Raises StrewError if it cannot be saved."""
+        """Stop trusting the key that all members have, because the fleet is locked. A process that
+        has trusted all members trusts the key of the `tracker` instead; any other trusts it for the
+        records that take access away. It saves that in its trust file. Raises StrewError if it
+        cannot be saved."""
         trust = self.trust
         trust.distrust_members()
         if tracker is None or tracker.id in trust.revoked:
@@ -266,7 +267,8 @@ _REMEDY = {
 
 
 def signatory_of(settings: Settings, key: FleetKey, publisher: SigningKey | None) -> Signatory:
-    """Signs with the key of `publisher` and, in profile lab, with that of all members."""
+    """Build a signatory that signs with the key of `publisher` and, in profile lab, with that of
+    all members."""
     keys = [publisher] if publisher is not None else []
     if settings.profile == "lab":
         keys.append(member_key(key))

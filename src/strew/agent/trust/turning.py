@@ -37,18 +37,20 @@ if TYPE_CHECKING:
     from strew.security.certificates.issuing import Issuer
 
 SEND_AFTER_S = 1.0
-"""Lower: a node that is slow to get the key misses datagrams; higher: an evicted machine reads them
-for longer."""
+"""How long a process waits before it sends with a new key. Lower: a node that is slow to get the
+key misses datagrams; higher: an evicted machine reads them for longer."""
 
 OLD_FOR_S = 3.0
-"""Lower: such a node is not heard for a moment; higher: an evicted machine is heard for longer."""
+"""How long the old key is still accepted. Lower: a node that is slow to get the new key is not
+heard for a moment; higher: an evicted machine is heard for longer."""
 
 ASK_EVERY_S = 2.0
 """How often a process without the authority looks whether it needs a new key."""
 
 
 class Turning:
-    """For one lasting process. `on_key` are called with each new key."""
+    """Keeps the shared key of a long-running process up to date. `on_key` are called with each new
+    key."""
 
     def __init__(
         self,
@@ -92,7 +94,8 @@ class Turning:
         self._make(at_once=self.shared is None)
 
     def review(self) -> None:
-        """The fleet was locked, or a peer evicted. Many that come together make one key."""
+        """Make a new key soon, because the fleet was locked or a peer was evicted. Calls that come
+        together make only one key."""
         if self._issuer is not None and not self._is_due:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._make)
@@ -118,7 +121,7 @@ class Turning:
 
     async def ask(self, known: KnownTokens, trackers: Callable[[], list[NodeClient]]) -> None:
         """Ask these trackers for a key that is due, while this process has no authority. That is
-        for one that listens to no tracker which has it. Runs until cancelled."""
+        for a process that listens to no tracker which has it. Runs until cancelled."""
         while True:
             if self._issuer is None and self._protection.is_locked and self._is_behind():
                 for tracker in trackers():

@@ -34,11 +34,12 @@ class Take(msgspec.Struct, frozen=True, tag=True):
     allowed: tuple[str, ...]
     is_repeated: bool = False
     target: str = ""
-    """Where it is mounted, below the folder of its pod. The node only keeps it for `ListPods`."""
+    """Where the volume is mounted, below the folder of its pod. The node only keeps it for
+    `ListPods`."""
 
 
 class Release(msgspec.Struct, frozen=True, tag=True):
-    """A volume is no longer mounted, or waited for. An unknown one is ignored."""
+    """Release a volume that is no longer mounted or waited for. An unknown volume is ignored."""
 
     volume: Id
 
@@ -58,7 +59,7 @@ class Answer(msgspec.Struct, frozen=True):
     pods: dict[str, str] = {}
     """The pod of each volume that has taken a version."""
     targets: dict[str, str] = {}
-    """The target of each of these, where it is known."""
+    """The target of each volume in `pods`, where it is known."""
     waiting: dict[str, str] = {}
     """The pod of each volume that waits."""
     code: str = ""
@@ -67,7 +68,7 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 def decode_call(line: bytes) -> Call:
-    """Raises UsageError if it is not a valid call."""
+    """Decode a call. Raises UsageError if it is not valid."""
     try:
         call: Call = msgspec.json.decode(line, type=Call)
     except msgspec.DecodeError as error:

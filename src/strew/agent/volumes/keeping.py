@@ -58,7 +58,7 @@ WAIT_S = 1.0
 """How long one call waits for its version, or for the deletion of its links."""
 
 UNWANTED_S = 600.0
-"""A volume that waits is given up so long after its last call, if the driver has not released it.
+"""A volume that waits is given up this long after its last call, if the driver has not released it.
 The kubelet pauses for up to two minutes between its calls."""
 
 COMPARE_AGAIN_S = 10.0
@@ -79,9 +79,10 @@ class VolumeUse:
     """How many pods of this machine have mounted a version, and how many wait for it."""
 
     reference: str
-    """As the pods asked for it. It is the artifact's id where that is no longer known."""
+    """The reference as the pods asked for it. It is the artifact's id where that is no longer
+    known."""
     artifact: str
-    """Empty while the reference is not resolved."""
+    """The id of the artifact; empty while the reference is not resolved."""
     mounted: int
     waiting: int
 
@@ -92,7 +93,8 @@ class _Volume:
 
     pod: str
     details: folder.Details = field(default_factory=folder.Details)
-    """Its reference is empty until the first call has tried to resolve it."""
+    """What the volume was taken with. The reference is empty until the first call has tried to
+    resolve it."""
     artifact: ArtifactId | None = None
     is_taken: bool = False
     asked_s: float = 0.0
@@ -115,7 +117,8 @@ class _Version:
 
 
 class Volumes:
-    """Call `load` before anything can delete artifacts, then `run`."""
+    """Holds the versions of this machine's volumes. Call `load` before anything can delete
+    artifacts, then `run`."""
 
     def __init__(
         self,
@@ -179,7 +182,8 @@ class Volumes:
         return msgspec.json.encode(answer)
 
     async def carry_out(self, call: Call) -> Answer:
-        """Each call may be repeated. Raises StrewError, also while a version is on its way."""
+        """Carry out a call of the driver. Each call may be repeated. Raises StrewError, also while
+        a version is on its way."""
         match call:
             case Take():
                 return Answer(artifact=await self._take(call))

@@ -32,8 +32,8 @@ class Resolver:
         """Whether a tracker answered the last question."""
 
     async def resolve(self, take: Take) -> Publication:
-        """Raises UsageError, DeniedError, NotFoundError, or IntegrityError for a name that is not
-        trusted."""
+        """Find the publication that a volume's reference means. Raises UsageError, DeniedError,
+        NotFoundError, or IntegrityError for a name that is not trusted."""
         reference = parse_reference(take.reference)
         if isinstance(reference, Link):
             raise UsageError(f"{reference} names a tracker", hint="write NAME:TAG")
