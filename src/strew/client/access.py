@@ -84,7 +84,8 @@ async def _lent_by(tracker: NodeClient, settings: Settings) -> FleetKey | str:
 
 @dataclass(slots=True)
 class Access:
-    """The trackers are `settings.at`. Without a `key`, the token of the settings is shown."""
+    """The credentials and addresses with which a command reaches a fleet. The trackers are
+    `settings.at`. Without a `key`, the token of the settings is shown."""
 
     settings: Settings
     key: FleetKey | None
@@ -134,7 +135,7 @@ class Access:
 
     @property
     def fleet(self) -> str:
-        """Tells this fleet from others in the records of this machine."""
+        """A text that tells this fleet from others in the records of this machine."""
         if (key := self.own_key or self.void_key) is not None:
             return key.fingerprint()
         return ",".join(sorted(map(str, self.settings.at)))
@@ -174,7 +175,8 @@ class Access:
         return result
 
     async def _ask(self, work: Callable[[NodeClient], Awaitable[_T]]) -> _T:
-        """Without a database, only one of several trackers knows a token."""
+        """Do work at a tracker, and try the others if it refuses the token. Without a database,
+        only one of several trackers knows a token."""
         async with self.tracker() as client:
             try:
                 result = await work(client)
@@ -203,7 +205,7 @@ class Access:
 
     @asynccontextmanager
     async def clients(self) -> AsyncIterator[Clients]:
-        """The same, with a session of their own."""
+        """Like `unopened_clients`, but with a session of their own."""
         clients = self.unopened_clients()
         clients.open()
         try:
@@ -220,7 +222,7 @@ class Access:
         return list(self.sources) or nodes_here(self.key)
 
     async def snapshots(self, clients: Clients) -> list[tuple[NodeClient, NodeSnapshot]]:
-        """Those of the own nodes that answer, and their state."""
+        """The own nodes that answer, each with its state."""
         found = []
         for address in self.own_nodes():
             with suppress(StrewError):

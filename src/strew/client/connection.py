@@ -108,14 +108,15 @@ async def connected(
 
 
 def _may_restart(address: Address) -> bool:
-    """False for an unusual port of this machine at which no process is known to have listened."""
+    """Whether a process may be restarting at an address. False for an unusual port of this machine
+    at which no process is known to have listened."""
     is_usual = not is_loopback(address) or address.port == TRACKER_PORT
     return is_usual or bool(folders_listening_at(address))
 
 
 async def _greet(client: NodeClient) -> None:
-    """Raises NoAnswerError unless a process answers. It need not be ready, and any other error
-    is left to the next request."""
+    """Check that a process answers. Raises NoAnswerError if none does. The process need not be
+    ready, and any other error is left to the next request."""
     try:
         await client.greet()
     except NoAnswerError:
@@ -197,7 +198,8 @@ def _known_key(settings: Settings, address: Address) -> FleetKey | None:
 
 
 def _session(*, large: bool = False) -> aiohttp.ClientSession:
-    """By default with small TCP segments, which also pass where large packets are lost (VPNs)."""
+    """Create an HTTP session. Unless `large` is set it uses small TCP segments, which also pass
+    where large packets are lost (VPNs)."""
     connector = aiohttp.TCPConnector(socket_factory=None if large else small_socket)
     return aiohttp.ClientSession(connector=connector)
 
@@ -210,8 +212,8 @@ def _tls(
 
 
 async def resolve(client: NodeClient, reference: Reference) -> Found:
-    """Resolve a reference, without a check of its signature. NotFoundError, UnavailableError,
-    DeniedError; IntegrityError if the answer is for another name."""
+    """Resolve a reference, without a check of its signature. Raises NotFoundError, UnavailableError
+    or DeniedError, and IntegrityError if the answer is for another name."""
     if isinstance(reference, Name | Link):
         name = reference.name if isinstance(reference, Link) else reference
         publication = await client.resolve(name)
@@ -257,7 +259,8 @@ def listen_towards(*addresses: Address) -> Address:
 
 
 def warn_of_node_certificate(agent: Process, out: Listener) -> None:
-    """A peer keeps one link for each id, and a node's certificate is valid for only one."""
+    """Warn if a command uses the certificate of a node. A peer keeps one link for each id, and a
+    node's certificate is valid for only one."""
     if agent.hand_made is not None and agent.hand_made.certified.is_node:
         out.warn(
             f"the certificate {str(agent.settings.tls_cert)!r} is that of a node: while that node "
@@ -316,8 +319,9 @@ class Reached(NamedTuple):
 
 @dataclass(slots=True)
 class Deadline:
-    """A command sets `reached` when it begins to wait; it is called when the time is over. It sets
-    `hint` once running it again would not resume it."""
+    """What a command reports when its time is over. A command sets `reached` when it begins to
+    wait; it is called when the time is over. It sets `hint` once running it again would not resume
+    it."""
 
     reached: Callable[[], Reached] = Reached
     within_s: float | None = None

@@ -41,14 +41,16 @@ from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
 ID_FILE = "node.id"
-"""See strew.agent.data_folder, which takes long to import."""
+"""The file with a node's id. It is repeated from strew.agent.data_folder, which takes long to
+import."""
 
 REUSED_S = 30.0
 """How long commands use the certificate of a token without asking for a new one. It must be less
 than the time for which a replaced authority counts (strew.agent.trust.keeper.OVERLAP_S)."""
 
 KEPT_S = 86_400.0
-"""How long they use it while no tracker answers. It lasts a week, or as long as the token."""
+"""How long commands use the certificate of a token while no tracker answers. It lasts a week, or as
+long as the token."""
 
 
 def tls_for(
@@ -141,7 +143,8 @@ async def _of_machine(folder: Path, address: Address, *, asks: bool = False) -> 
 
 
 def _file_of(data: Path, token: str) -> Path:
-    """It has the key, its certificate and the authority, so that they are replaced together."""
+    """The file for the certificate of a token. It has the key, its certificate and the authority,
+    so that they are replaced together."""
     from strew.client.machine.state_folder import state_folder
 
     return (state_folder(data) or data) / "certificates" / f"{id_of(token)}.pem"

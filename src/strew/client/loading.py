@@ -12,7 +12,8 @@ _AUTHORITIES = "SSL_CERT_FILE"
 
 @contextmanager
 def without_collection() -> Iterator[None]:
-    """Imports leave hardly any garbage, and looking for it takes a quarter of their time."""
+    """Turn off the garbage collector during imports. Imports leave hardly any garbage, and looking
+    for it takes a quarter of their time."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:
@@ -24,9 +25,10 @@ def without_collection() -> Iterator[None]:
 
 @contextmanager
 def without_authorities() -> Iterator[None]:
-    """aiohttp loads the certificates of all public authorities when it is imported, in a tenth
-    of a command's time. strew never uses these: a fleet has its own authority, and sources get
-    their TLS settings from strew.mirrors.sources.authorities."""
+    """Keep an import from loading the public certificate authorities. aiohttp loads all their
+    certificates when it is imported, in a tenth of a command's time. strew never uses these: a
+    fleet has its own authority, and sources get their TLS settings from
+    strew.mirrors.sources.authorities."""
     before = os.environ.get(_AUTHORITIES)
     os.environ[_AUTHORITIES] = os.devnull
     try:
@@ -40,7 +42,8 @@ def without_authorities() -> Iterator[None]:
 
 @contextmanager
 def without_rich() -> Iterator[None]:
-    """structlog imports rich if it can, in 40 ms, for tracebacks that strew does not use."""
+    """Keep structlog from importing rich, which takes 40 ms, for tracebacks that strew does not
+    use."""
     if "rich" in sys.modules:
         yield
         return

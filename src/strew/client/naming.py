@@ -89,7 +89,7 @@ async def publish(
     if machines have been downloading by a notice since then. For `replaces` see NodeClient.
 
     Retries until the origin's announce has reached the tracker, and for as long as the tracker has
-    no database. UnavailableError; DeniedError if the process trusts none of the keys.
+    no database. Raises UnavailableError, and DeniedError if the process trusts none of the keys.
     """
     present: Publication | None = None
     with contextlib.suppress(NotFoundError):
@@ -183,8 +183,8 @@ async def _signed(
 async def withdraw(
     process: NodeClient, present: Publication, settings: Settings, signatory: Signatory | None
 ) -> Publication:
-    """Withdraw a name. NotFoundError; DeniedError if the process trusts none of the keys. Version
-    0.1 needs a record signed here."""
+    """Withdraw a name. Raises NotFoundError if it is unknown, and DeniedError if the process trusts
+    none of the keys. Version 0.1 needs a record signed here."""
     first_address = process.address
     if signatory is not None:
         return await _hand_in_withdrawal(process, present, signatory)

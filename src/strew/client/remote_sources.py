@@ -24,7 +24,8 @@ from strew.settings.hub import ENDPOINT, hub_in
 from strew.tasks import in_thread
 
 HOLD_EVERY_S = 15.0
-"""Well within strew.mirrors.imports.imports.UNWANTED_S."""
+"""How often a reading is asked for, to keep it going. This must be well within
+strew.mirrors.imports.imports.UNWANTED_S."""
 
 
 def is_address(text: str) -> bool:
@@ -100,7 +101,7 @@ class Import:
         scheme, _, rest = address.strip().partition("://")
         self.client = client
         self.report = ImportReport()
-        """The latest."""
+        """The latest report of the reading."""
         self._name = name
         self._is_patient = is_patient
         self._out = out
@@ -148,7 +149,7 @@ class Import:
             out.warn(one_line(warning))
 
     def _other_hub(self, report: ImportReport) -> str:
-        """Says so if a model does not come from the hub that this user's other programs ask."""
+        """A warning if a model does not come from the hub that this user's other programs ask."""
         meant = hub_in(os.environ)
         if not self._request.address.startswith("hf://") or meant in (None, report.hub):
             return ""
@@ -158,13 +159,13 @@ class Import:
         )
 
     async def finish(self, progress: TransferListener | None = None) -> ArtifactId:
-        """Wait until the process has all of it."""
+        """Wait until the process has all of the content."""
         while (artifact := self.artifact) is None:
             await self.poll(progress)
         return artifact
 
     async def provisional(self) -> Manifest | None:
-        """The manifest under which it spreads now, if there is one."""
+        """The manifest under which the content spreads now, if there is one."""
         if self.report.provisional is None or self.artifact is not None:
             return None
         try:
@@ -174,7 +175,7 @@ class Import:
         return await in_thread(Manifest.parse, raw)
 
     async def hold(self) -> Never:
-        """Have the process go on reading and offering it, until cancelled."""
+        """Have the process go on reading and offering the content, until cancelled."""
         while True:
             await asyncio.sleep(HOLD_EVERY_S)
             with contextlib.suppress(StrewError):  # the download says what it lacks

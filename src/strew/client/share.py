@@ -63,7 +63,7 @@ class Share:
     remembers: bool = False
     """Whether the digests of a path are kept, so that its unchanged files are not read again."""
     reads_all: bool = True
-    """Whether they are read all the same."""
+    """Whether unchanged files are read even if their digests are known."""
 
     def __post_init__(self) -> None:
         source = self.push.source
@@ -89,7 +89,8 @@ class Shared:
     manifest: Manifest
     process: Process
     last: LastPush | None
-    """A caller that ends the context by cancelling it says here that it has succeeded."""
+    """The keeper of the source's copy for later patches. A caller that ends the context by
+    cancelling it says here that it has succeeded."""
 
     @property
     def sent_bytes(self) -> int:

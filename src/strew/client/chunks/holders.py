@@ -34,9 +34,9 @@ CONNECTED_WITHIN_S, LATE_S = 2.0, 0.01
 
 
 class NearbyPeer(NamedTuple):
-    """`shared_levels`: how many levels its zone has in common with the reader's. `wider_levels`:
-    the same without their last ones, which may be racks. `is_near`: it is known to be in the
-    reader's site."""
+    """A machine that has the artifact, and how close it is. `shared_levels`: how many levels its
+    zone has in common with the reader's. `wider_levels`: the same without their last ones, which
+    may be racks. `is_near`: it is known to be in the reader's site."""
 
     address: Address
     is_here: bool
@@ -105,8 +105,8 @@ def candidates_of(
 def in_order(
     holders: Iterable[NearbyPeer], round_trips_s: Mapping[Address, float], chance: random.Random
 ) -> list[Address]:
-    """This machine first, then its site, then the closest zones. Among equals those with a short
-    round trip come first, and origins last."""
+    """Sort holders: this machine first, then its site, then the closest zones. Among equals those
+    with a short round trip come first, and origins last."""
     quick_s = AS_QUICK_RATIO * min(round_trips_s.values(), default=0.0) + AS_QUICK_S
 
     def rank(holder: NearbyPeer) -> tuple[bool, bool, int, bool, bool, int, float]:
@@ -125,8 +125,8 @@ def in_order(
 
 
 async def round_trips_to(addresses: Iterable[Address]) -> dict[Address, float]:
-    """The round trips to those that accept a connection about as soon as the first. Nothing is
-    sent on the connections."""
+    """The round trips to the machines that accept a connection about as soon as the first. Nothing
+    is sent on the connections."""
     found: dict[Address, float] = {}
     loop, began_s = asyncio.get_running_loop(), clocks.monotonic_s()
 

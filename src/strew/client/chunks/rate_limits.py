@@ -29,7 +29,7 @@ class Limit:
         """What was given back beyond the debt. The bucket has no room for it."""
 
     async def take(self, size_bytes: int) -> None:
-        """Wait until the earlier requests are paid for, and pay for so many bytes."""
+        """Wait until the earlier requests are paid for, and pay for this many bytes."""
         async with self._turn:
             wait_s = self.bucket.wait_s()
             with suppress(TimeoutError):  # also if others use the bucket meanwhile
@@ -44,7 +44,8 @@ class Limit:
             self.bucket.take(size_bytes - credit_bytes)
 
     def give_back(self, saved_bytes: int) -> None:
-        """Packing or a refusal has kept so many of the bytes that were paid for off the link."""
+        """Give back bytes that were paid for, but that packing or a refusal has kept off the
+        link."""
         size_bytes = max(0, saved_bytes - HEADERS_BYTES)
         debt_bytes = math.ceil(self.bucket.wait_s() * (self.bucket.rate_bytes_per_s or 0.0))
         self.bucket.take(-min(size_bytes, debt_bytes))

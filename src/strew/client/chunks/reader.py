@@ -50,21 +50,23 @@ NO_PEER_S = 30.0
 restarted announces itself sooner."""
 
 FETCHING_S = 300.0
-"""The same while a node is still downloading the chunk itself. Lower: in a large transfer, readers
-fail before their node has its turn; higher: a node that is stuck holds them up for longer."""
+"""Like NO_PEER_S, while a node is still downloading the chunk itself. Lower: in a large transfer,
+readers fail before their node has its turn; higher: a node that is stuck holds them up for
+longer."""
 
 HOLDERS_FOR_S = 30.0
 """The time until the tracker is asked again for machines to read from."""
 
 RETRY_S = 1.0
-"""Until a machine that lacks the artifact is asked again, and between rounds in which all fail."""
+"""The pause until a machine that lacks the artifact is asked again, and between rounds in which all
+fail."""
 
 GONE_AFTER_S = 3.0
-"""For so long all machines must answer that they lack an artifact until it counts as removed. A
+"""An artifact counts as removed when all machines have answered for this long that they lack it. A
 tracker that has just started does not know all artifacts yet."""
 
 AVOIDED_PER_WAIT = 3
-"""An own node that lacks a chunk is avoided so many times as long as it made the reader wait.
+"""An own node that lacks a chunk is avoided this many times as long as it made the reader wait.
 Higher: more crosses the network twice."""
 
 TUNNEL_BYTES_PER_S = 12.5e6
@@ -120,9 +122,10 @@ class Holders:
     event loop. Times are monotonic."""
 
     addresses: list[Address] = field(default_factory=list)
-    """The closest first (strew.client.chunks.holders)."""
+    """The addresses of the holders, the closest first (strew.client.chunks.holders)."""
     senders: BoundedMap[Address, None] = field(default_factory=lambda: BoundedMap(HOLDERS_MAX))
-    """Those that have sent a chunk. They hold a replaced version without being listed for it."""
+    """The machines that have sent a chunk. They hold a replaced version without being listed for
+    it."""
     origins: set[Address] = field(default_factory=set)
     round_trips_s: dict[Address, float] = field(default_factory=dict)
     zones: dict[Address, str] = field(default_factory=dict)
@@ -158,25 +161,27 @@ class ChunkReader:
         self.fetched_bytes = self.origin_bytes = 0
         """The wanted content that has come, and the part of it from an origin."""
         self.link_bytes = 0
-        """What has travelled for that."""
+        """The bytes that have crossed the network for `fetched_bytes`."""
         self._unpacker = Unpacker(manifest, access.settings.pack)
         self._source: Address | None = None
         """The machine that was asked last."""
         self._requests = defaultdict[Address, ChunkRequests](lambda: ChunkRequests(manifest))
         self._is_local = cache(is_local)
-        """Each answer takes system calls, and each chunk asks for all holders."""
+        """`is_local` with a cache: each answer takes system calls, and each chunk asks for all
+        holders."""
         self._asking = asyncio.Lock()
         self._base_id: ArtifactId | None = None
         self._seemed_far: dict[Address, bool] = {}
-        """Unlike `Holders.is_far` it has those that did not answer, which cost a timeout."""
+        """Whether each machine seemed far. Unlike `Holders.is_far`, this includes the machines that
+        did not answer, which cost a timeout."""
 
     @property
     def reader(self) -> "ChunkReader":
-        """It is a Supply of all its chunks."""
+        """This reader itself, which makes it a Supply of all its chunks."""
         return self
 
     def order(self) -> Iterable[int]:
-        """The order that suits disks."""
+        """The indexes of all chunks in ascending order, which suits disks."""
         return range(self.manifest.chunk_count)
 
     @cached_property
@@ -269,8 +274,8 @@ class ChunkReader:
         *,
         avoids: bool = True,
     ) -> Address | None:
-        """Take a chunk from the first that sends it, and return that. If it `avoids`, it asks none
-        that failed lately."""
+        """Take a chunk from the first machine that sends it, and return that machine's address. If
+        it `avoids`, it asks none that failed lately."""
         holders = self._holders
 
         def is_left_out(address: Address) -> bool:
@@ -436,7 +441,8 @@ class ChunkReader:
         return [*holders.addresses, *settings.at]
 
     async def _files_token(self) -> str:
-        """During an outage the own nodes give it."""
+        """The token that opens the files of the artifact. During an outage the own nodes give
+        it."""
         holders, access, artifact = self._holders, self._access, self._found.artifact
         if access.key is not None:
             return access.key.read_token(artifact)
@@ -494,7 +500,7 @@ def _is_coming(error: StrewError) -> bool:
 
 
 async def files_token_at(found: Found, process: NodeClient) -> str:
-    """What opens the files of an artifact at every node. Raises DeniedError."""
+    """Get the token that opens the files of an artifact at every node. Raises DeniedError."""
     if token := (await process.artifact(found.artifact)).files_token:
         return token
     raise DeniedError(

@@ -24,16 +24,17 @@ FIRST_BYTES_PER_S, FIRST_REQUESTS_MAX = 10e6, 64
 link the first chunks come in larger lumps."""
 
 RATE_ROUND_TRIPS, RATE_MIN_S = 4, 0.05
-"""A rate is measured over so many round trips, and at least this time. Lower: chunks that end
+"""A rate is measured over this many round trips, and at least this time. Lower: chunks that end
 together seem to be a quick link."""
 
 RATES_KEPT, RATES_FIRST = 8, 2
-"""The best rate is that of the last few. The first ones say little: connections are in slow
-start."""
+"""How many of the last rates the best rate is chosen from, and how many first rates say little
+because connections are in slow start."""
 
 
 class RequestWindow:
-    """Requests start in the order in which they were made. `chunk_bytes` is their usual size."""
+    """Limits the requests that are under way. Requests start in the order in which they were made.
+    `chunk_bytes` is their usual size."""
 
     def __init__(self, chunk_bytes: float, bytes_max: int) -> None:
         self._chunk_bytes = max(1.0, chunk_bytes)
@@ -48,7 +49,7 @@ class RequestWindow:
         self._under_way = 0
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._turns: dict[object, asyncio.Future[None]] = {}
-        """By the task that has each, or waits for it."""
+        """The turns, by the task that has each or waits for it."""
         self._since_s: float | None = None
         """When the measurement of the next rate began; None before the first chunk."""
         self._received_bytes = self._saved_bytes = 0
@@ -69,7 +70,7 @@ class RequestWindow:
 
     @property
     def requests(self) -> int:
-        """How many may be under way."""
+        """How many requests may be under way."""
         return min(self.most, max(REQUESTS_MIN, math.ceil(self.path_bytes / self._chunk_bytes)))
 
     @property
@@ -78,7 +79,7 @@ class RequestWindow:
         return bool(self._waiting)
 
     def set_round_trip(self, seconds: float) -> None:
-        """The round trip to the machine that is asked now; 0 if unknown. Then the shortest time
+        """Set the round trip to the machine that is asked now; 0 if unknown. Then the shortest time
         of a request stands for it."""
         self._round_trip_s = seconds
         assumed_bytes = GAIN * FIRST_BYTES_PER_S * seconds
@@ -88,7 +89,8 @@ class RequestWindow:
     def on_chunk(
         self, size_bytes: int, requested_s: float, now: float, saved_bytes: int = 0
     ) -> None:
-        """A chunk has come, and packing has kept some of its bytes off the link."""
+        """Count a received chunk for the rate. Packing has kept `saved_bytes` of it off the
+        link."""
         self._round_trip_s = min(self._round_trip_s or math.inf, now - requested_s)
         if self._since_s is None or self._since_s < requested_s - self._period_s:
             self._since_s = requested_s  # the reader has paused

@@ -21,11 +21,12 @@ class _Wanted:
     index: int
     unpacking: Unpacking | None
     answer: asyncio.Future[dict[int, bytes]] | None = None
-    """That of the request which has taken it along."""
+    """The answer to the request that has taken this chunk along."""
 
     @property
     def base(self) -> str | None:
-        """Chunks share a request only if this is the same. None if it takes no record."""
+        """The base of this chunk's record; None if it takes no record. Chunks share a request only
+        if they have the same base."""
         return self.unpacking.base if self.unpacking is not None else None
 
 

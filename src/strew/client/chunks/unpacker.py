@@ -39,12 +39,12 @@ class Unpacker:
 
     @property
     def takes_patches(self) -> bool:
-        """Whether it has a base that has not failed too often."""
+        """Whether this reader has a base that has not failed too often."""
         return self.has_base and self._mode != "never" and self._refused_count < REFUSED_MAX
 
     def terms(self, index: int, rate: float | None, refusals: int) -> Unpacking | None:
-        """What to tell a machine whose link has this rate, after so many of its records of a chunk
-        did not fit; None if no record is taken."""
+        """What to tell a machine whose link has this rate, after `refusals` of its records of a
+        chunk did not fit; None if no record is taken."""
         if self._mode == "never" or refusals >= RECORDS_MAX:
             return None
         told = rate_to_tell(self._mode, rate)
@@ -54,7 +54,8 @@ class Unpacker:
         return Unpacking(told, self._base.manifest.id, self._base_token)
 
     def refuse(self) -> None:
-        """A record did not give its chunk. The base may be damaged, although its mark fits."""
+        """Count a record that did not give its chunk. The base may be damaged, although its mark
+        fits."""
         self._refused_count += 1
 
     def chunk_of(self, index: int, record: bytes) -> bytes:

@@ -293,7 +293,7 @@ def _error_of(code: str, message: str, hint: str) -> StrewError:
 
 
 def _hosts_at_once() -> int:
-    """As many as this process has descriptors for."""
+    """How many hosts this process has file descriptors for."""
     raise_descriptor_limit()
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return max(2, (limit - DESCRIPTORS_OWN) // DESCRIPTORS_EACH)

@@ -80,7 +80,7 @@ def read_hosts(path: Path, warn: Callable[[str], None], group: str | None = None
 
 
 def _at(path: Path, line: int, error: UsageError) -> UsageError:
-    """Line 0 stands for the whole file."""
+    """Add the file and the line to an error. Line 0 stands for the whole file."""
     place = f"{path}, line {line}" if line else path
     return UsageError(f"{place}: {error.message}", hint=error.hint)
 
@@ -115,8 +115,8 @@ class _Listing:
         self._has_mixed_line = False
 
     def patterns_in(self, line: str) -> list[str]:
-        """Empty for a line that was seen before: PBS repeats a host for each of its processors.
-        Raises UsageError."""
+        """The patterns of hosts in a line. Empty for a line that was seen before: PBS repeats a
+        host for each of its processors. Raises UsageError."""
         if line.startswith("#include"):
             raise UsageError("strew does not follow pdsh's #include", hint="join the files")
         if line[0] in "#;" or line in self._seen:
@@ -141,8 +141,8 @@ class _Listing:
         return patterns
 
     def _refuse_columns(self, text: str, patterns: list[str]) -> None:
-        """Names that differ only in their numbers are hosts. Others need commas, and two such lines
-        are a table."""
+        """Raise UsageError if a line may be a row of a table. Names that differ only in their
+        numbers are hosts. Others need commas, and two such lines are a table."""
         if number := next(filter(str.isdecimal, patterns), None):
             raise UsageError(f"{quoted(number)} is a number, not a host", hint=_ONE_ON_A_LINE)
         is_mixed = len({re.sub(r"(\[[^\[\]]*\]|[0-9])+", "0", each) for each in patterns}) > 1

@@ -14,13 +14,15 @@ from typing import Final, NamedTuple
 from strew.errors import UsageError, quoted
 
 HOSTS_MAX: Final = 10_000
-"""As many as an origin plans with (strew.swarm.push.planner). More are a mistake in a range."""
+"""The most hosts of a copy, which is as many as an origin plans with (strew.swarm.push.planner).
+More are a mistake in a range."""
 
 MENTIONS_MAX: Final = 50 * HOSTS_MAX
-"""Hosts with their repetitions. It bounds the work for a text that repeats a large range."""
+"""The most hosts if repetitions are counted. It bounds the work for a text that repeats a large
+range."""
 
 NAME_CHARS_MAX: Final = 253
-"""Of a host, as in DNS (RFC 1035), and of a user."""
+"""The longest name of a host, as in DNS (RFC 1035), and of a user."""
 
 PORT_REMEDY: Final = "set the port in ~/.ssh/config, or give --rsh 'ssh -p PORT'"
 
@@ -35,9 +37,10 @@ _STEPPED = re.compile(
 )
 _USER = re.compile(rf"\w[\w.+@\\-]{{0,{NAME_CHARS_MAX - 1}}}", re.ASCII)
 _NAME = re.compile(rf"\w[\w.-]{{0,{NAME_CHARS_MAX - 1}}}", re.ASCII)
-"""Never begins with a hyphen, which the remote shell would take for a flag."""
+"""A host name. It never begins with a hyphen, which the remote shell would take for a flag."""
 _IPV6 = re.compile(r"[0-9a-fA-F.]*:[0-9a-fA-F.:]+(?:%\w[\w.-]{0,14})?", re.ASCII)
-"""Python takes any text for the name of the interface, and ssh may pass it to a shell."""
+"""An IPv6 address with a safe interface name. Python takes any text for the name of the interface,
+and ssh may pass it to a shell."""
 
 
 class Destination(NamedTuple):
@@ -97,7 +100,8 @@ def check_count(hosts: int, mentions: int) -> None:
 
 
 def is_host(text: str) -> bool:
-    """Whether it is `NAME` or `USER@NAME`, with a name or an address that is safe to pass on."""
+    """Whether a text is `NAME` or `USER@NAME`, with a name or an address that is safe to pass
+    on."""
     user, at, name = text.rpartition("@")
     return bool((not at or _USER.fullmatch(user)) and (_NAME.fullmatch(name) or is_ipv6(name)))
 

@@ -21,14 +21,15 @@ from strew.content.reference import Address
 from strew.protocol.publication import HostText, Port
 
 NEWEST_NAMED: Final = 2
-"""A host is told of the oldest node, and of so many of the newest: the oldest may be in another
+"""A host is told of the oldest node, and of this many of the newest: the oldest may be in another
 network."""
 
 SCOUT_WITHIN_S: Final = 30.0
 """How long the others wait for the node of the host that goes first. It fetches the manifest."""
 
 SINGLE_SCOUTS: Final = 2
-"""After so many have failed, two go for each that fails: the cause may be the same on all hosts."""
+"""After this many hosts that went first have failed, two go for each that fails: the cause may be
+the same on all hosts."""
 
 UNSHARED: Final = (
     "no connection to the other hosts, so this machine sent all that it needed (open a port "
@@ -64,10 +65,12 @@ class Guest:
     """Set when its node runs, or it has the files."""
     told_of: list["Guest"] = field(default_factory=list)
     has_met: bool | None = None
-    """Whether it has reached another host or was reached by one; None if that was not tried."""
+    """Whether the host has reached another host or was reached by one; None if that was not
+    tried."""
 
     def on_met(self, place: object) -> None:
-        """It has reached the node at this place of its introduction, or with None no node."""
+        """Note that the host has reached the node at this place of its introduction. None means
+        that it has reached no node."""
         if isinstance(place, int) and 0 <= place < len(self.told_of):
             self.has_met = self.told_of[place].has_met = True
             return
@@ -76,7 +79,7 @@ class Guest:
 
     @property
     def could_not_share(self) -> bool:
-        """Whether all came from the sender, because it reaches no other host."""
+        """Whether the host got everything from the sender, because it reaches no other host."""
         outcome = self.host.outcome
         return self.has_met is False and outcome is not None and outcome.from_origin_ratio > 0.9
 
@@ -86,7 +89,7 @@ class Introductions:
 
     def __init__(self) -> None:
         self._nodes: dict[Guest, Node] = {}
-        """Those that run, the oldest first."""
+        """The running nodes, the oldest first."""
         self._scouts = asyncio.Semaphore()
         self._failed_scouts = 0
         self._ranks = count()
@@ -109,7 +112,7 @@ class Introductions:
                     self._scouts.release()
 
     def on_serving(self, guest: Guest, node: Node) -> Introduction:
-        """The node of a host runs."""
+        """Note that the node of a host runs, and introduce other hosts to it."""
         others = self._some()
         self._nodes[guest], guest.told_of = node, list(others)
         guest.has_arrived.set()

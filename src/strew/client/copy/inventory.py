@@ -72,7 +72,7 @@ class Inventory:
         self._hosts: dict[str, _Variables] = {}
         self._groups_of: dict[str, set[str]] = defaultdict(set)
         self._parents: dict[str, set[str]] = {"all": set(), "ungrouped": set()}
-        """Has each group that is declared, or is named as a child."""
+        """The parents of each group that is declared, or is named as a child."""
         self._declared = {"all", "ungrouped"}
         self._named: dict[str, int] = {}
         """The first line that refers to each group."""
@@ -128,7 +128,8 @@ class Inventory:
             self._hosts[host] |= variables
 
     def add_hosts(self, pattern: str, group: str = "ungrouped") -> dict[str, bool]:
-        """Returns the hosts of the pattern, each with whether it is new. Raises UsageError."""
+        """Add the hosts of a pattern to a group. Returns them, each with whether it is new. Raises
+        UsageError."""
         hosts = {host: host not in self._hosts for host in expand_hosts(pattern)}
         for host in hosts:
             self._hosts.setdefault(host, {})
@@ -229,7 +230,8 @@ class Inventory:
             warn(_warning(unapplied))
 
     def _files_beside(self, folder: Path) -> Iterator[Path]:
-        """Those that apply to a host. Raises UsageError if a folder cannot be read."""
+        """The files in group_vars and host_vars that apply to a host. Raises UsageError if a folder
+        cannot be read."""
         groups = _closure({"all"}.union(*map(self._own_groups, self._hosts)), self._parents)
         for kind, names in (("group_vars", groups), ("host_vars", self._hosts)):
             for path in _listed(folder / kind):
@@ -248,8 +250,8 @@ def _closure(groups: set[str], related: Mapping[str, set[str]]) -> set[str]:
 
 
 def _listed(folder: Path) -> list[Path]:
-    """Empty if there is no such folder. Raises UsageError if it cannot be read, since a file in it
-    may name another machine."""
+    """List a folder; empty if there is no such folder. Raises UsageError if it cannot be read,
+    since a file in it may name another machine."""
     try:
         return sorted(folder.iterdir())
     except (FileNotFoundError, NotADirectoryError):
@@ -292,8 +294,8 @@ def _is_about_logins(name: str) -> bool:
 
 
 def _variable(name: str, text: str, line: int) -> _Variables:
-    """Empty if the variable has no bearing on a copy. A name with capitals is kept for a warning:
-    Ansible ignores it too, but its author did not."""
+    """Parse a variable. The result is empty if the variable has no bearing on a copy. A name with
+    capitals is kept for a warning: Ansible ignores it too, but its author did not."""
     if name != _PRIORITY and not _is_about_logins(name.lower()):
         return {}
     if value := _VALUE.fullmatch(text):  # Ansible reads a value in quotes as Python does

@@ -38,7 +38,8 @@ LOGIN_PAUSES: Final = Backoff(0.5, 8.0)
 """How often, and after which pauses, a login is tried if sshd drops the connection."""
 
 ASKING_TRIES: Final = 2
-"""The same if the user has to answer each time. sshd drops a login that waits for too long."""
+"""How often a login is tried if the user has to answer each time. sshd drops a login that waits for
+too long."""
 
 BROUGHT_WITHIN_S: Final = 30.0
 """How long a host that is ready waits for those that still get the bundle. One may hang."""

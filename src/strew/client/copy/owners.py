@@ -37,7 +37,8 @@ def require_root() -> None:
 
 
 def give_owners(root: str, manifest: Manifest, step: Step) -> None:
-    """Raises DiskError if a file cannot be changed, or its file system keeps no owners."""
+    """Give the files below `root` the owners and modes of the manifest. Raises DiskError if a file
+    cannot be changed, or its file system keeps no owners."""
     refused = []
     with as_disk_errors("set the owners of", root):
         for folder_fd, name, entry in _differing(root, manifest, step):
@@ -89,12 +90,14 @@ def _differing(root: str, manifest: Manifest, step: Step) -> Iterator[tuple[int,
 
 
 def _with_rights(entry: Entry, manifest: Manifest) -> Entry:
-    """The first name of a file has the rights of all its names."""
+    """The entry that has the rights of a file. The first name of a file has the rights of all its
+    names."""
     return manifest.entries[manifest.find(entry.target)] if entry.kind == "hard" else entry
 
 
 def _is_the_copy(root: str, manifest: Manifest) -> bool:
-    """False for a folder that only gets the files, such as /etc. It keeps its permissions too."""
+    """Whether `root` is the copy itself. False for a folder that only gets the files, such as /etc.
+    It keeps its permissions too."""
     if not manifest.is_tree or os.path.basename(root) == manifest.root.path:
         return True
     return Place.of(Path(root), is_tree=True).read_mark().has_root()
@@ -122,7 +125,8 @@ def _differs(folder_fd: int, name: str, entry: Entry) -> bool:
 
 
 def _is_owner(found: Owner, wanted: Owner) -> bool:
-    """As in rsync, names count where both machines have them, and numbers elsewhere."""
+    """Whether two owners have the same user and group. As in rsync, names count where both machines
+    have them, and numbers elsewhere."""
 
     def is_same(name: str, other: str, number: int, other_number: int) -> bool:
         return name == other if name and other else number == other_number

@@ -34,12 +34,13 @@ class Questions:
         self._modes: list[Any] | None = None
 
     def clock(self) -> float:
-        """Seconds, which stand still while a question is open."""
+        """The time in seconds, by a clock that stands still while a question is open."""
         return (self._asking_since_s or clocks.monotonic_s()) - self._asked_s
 
     def new_line(self, *, is_needed: bool) -> "Line | None":
-        """Without a terminal, and in the background, nobody could answer. A shell then gets a line
-        only if that `is_needed`, to notice its questions. None also if the system has none left."""
+        """Open a pseudo-terminal for a shell, or return None. Without a terminal, and in the
+        background, nobody could answer. A shell then gets a line only if that `is_needed`, to
+        notice its questions. None also if the system has none left."""
         with suppress(OSError, termios.error), _terminal() as terminal:
             if os.tcgetpgrp(terminal) == os.getpgrp():
                 self._modes = self._modes or termios.tcgetattr(terminal)
@@ -83,7 +84,8 @@ class Line:
     """The pseudo-terminal of one shell. It costs two descriptors, and one after the login."""
 
     def __init__(self, modes: list[Any] | None) -> None:
-        """`modes`: those of the user's terminal. Raises OSError if the system has none left."""
+        """Open a pseudo-terminal with the `modes` of the user's terminal. Raises OSError if the
+        system has none left."""
         self.is_attended = modes is not None
         self.has_asked = False
         self.master, slave = os.openpty()
@@ -120,13 +122,14 @@ class Line:
         self._login.close()
 
     def close(self) -> None:
-        """This hangs up on a shell that still runs."""
+        """Close the pseudo-terminal. This hangs up on a shell that still runs."""
         self.end_login()
         os.close(self.master)
 
 
 async def _converse(line: Line, terminal: int, preface: Callable[[], str]) -> None:
-    """Connect both until the question is answered: its line has ended, and echo is on again."""
+    """Connect the user's terminal and the shell's until the question is answered: its line has
+    ended, and echo is on again."""
     line.has_asked = True
     shown = b"\n"
     try:
@@ -161,7 +164,7 @@ def _terminal() -> Iterator[int]:
 
 
 async def _readable(descriptors: Sequence[int], within_s: float | None) -> int | None:
-    """The first that can be read; None after the time."""
+    """Wait for the first descriptor that can be read; None after the timeout."""
     loop = asyncio.get_running_loop()
     ready: asyncio.Queue[int] = asyncio.Queue()
     for descriptor in descriptors:

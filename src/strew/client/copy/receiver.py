@@ -34,14 +34,14 @@ from strew.store.system.textfile import expanded
 from strew.tasks import Tasks, in_thread, stoppable
 
 ALIVE_EVERY_S: Final = 5.0
-"""Well within strew.client.copy.shells.SILENT_S."""
+"""The interval of the event `alive`. It must be well within strew.client.copy.shells.SILENT_S."""
 
 ORDER_BYTES_MAX: Final = 64 << 10
 
 REVISION: Final = 2
-"""Of `Order`, as the event `ready` tells it. A host ignores the fields that it does not know, so a
-field that changes what a host does needs a new revision. The event of revision 1 has only `merges`,
-and that of revision 0 has neither."""
+"""The revision of `Order`, as the event `ready` tells it. A host ignores the fields that it does
+not know, so a field that changes what a host does needs a new revision. The event of revision 1 has
+only `merges`, and that of revision 0 has neither."""
 
 _WORDING: Final = Wording("the folder", "--replace")
 
@@ -57,7 +57,7 @@ class Order(msgspec.Struct, frozen=True):
     selection: Selection = EVERYTHING
     """The patterns that the sharer has applied."""
     source: Source | None = None
-    """None if the source is no path."""
+    """What identifies the source on a host; None if the source is no path."""
     rules: MergeRules = MERGING
     has_tunnel: bool = False
     """Whether the sender answers the events of strew.client.copy.way. It sends nothing more to a
@@ -112,7 +112,8 @@ def _order_in(line: bytes) -> Order:
 
 
 async def _say_alive(out: Listener) -> Never:
-    """Raises BrokenPipeError once the connection is found dead."""
+    """Send the event `alive` regularly. Raises BrokenPipeError once the connection is found
+    dead."""
     while True:
         await asyncio.sleep(ALIVE_EVERY_S)
         out.event("alive")
@@ -179,7 +180,8 @@ async def _source_at(path: Path, order: Order) -> Path | None:
 
 
 async def _source_as_result(source: Source, target: Path, manifest: Manifest) -> Downloaded:
-    """Raises UsageError unless the target has the files of the source."""
+    """The result for a target that is the source itself. Raises UsageError unless the target has
+    the files of the source."""
     await in_thread(source.require_files, target, manifest)
     path, size_bytes = await in_thread(os.path.realpath, target), manifest.size_bytes
     return Downloaded(manifest.id, path, size_bytes, 0, size_bytes, 0.0, 0.0)

@@ -34,11 +34,11 @@ _OLDER: Final = (
     "strew there is older: it may delete files that have left the source if an earlier copy spared "
     "them, as with --no-delete (update it there)",
 )
-"""By the revision of a host."""
+"""The warnings about a host with an older strew, by its revision."""
 
 
 def revision_in(ready: Mapping[str, Any]) -> int:
-    """See strew.client.copy.receiver.REVISION."""
+    """The revision that a host's event `ready` names; see strew.client.copy.receiver.REVISION."""
     revision = ready.get("revision")
     return revision if isinstance(revision, int) else int(bool(ready.get("merges")))
 
@@ -159,7 +159,8 @@ def _by_text(hosts: Iterable[Host], texts_of: Callable[[Host], list[str]]) -> di
 
 
 def _by_cause(failed: Iterable[Host]) -> list[tuple[str, list[str]]]:
-    """The same for errors, which count as one if they differ only in the host that they name."""
+    """Like `_by_text`, for errors. They count as one if they differ only in the host that they
+    name."""
     causes: dict[tuple[str, bool], list[tuple[str, list[str]]]] = {}
     for text, names in _by_text(failed, Host.warnings).items():
         is_own = len(names) == 1
@@ -172,7 +173,8 @@ def _by_cause(failed: Iterable[Host]) -> list[tuple[str, list[str]]]:
 
 
 def _for_any_host(text: str, host: str) -> str:
-    """ssh names a host with or without its user, or by the address that its settings give it."""
+    """Replace the name of a host in an error by ANY_HOST. ssh names a host with or without its
+    user, or by the address that its settings give it."""
     name = re.sub(r"^ssh://(.*):\d+$", r"\1", host).rpartition("@")[2].strip("[]")
     text = re.sub(r"\S*[^\s,](?= port \d)|(?<=@)\S+(?=: Permission denied)", ANY_HOST, text)
     return re.sub(rf"(?i)(?<![\w.-]){re.escape(name)}(?![\w-]|\.\w)", ANY_HOST, text)
@@ -187,7 +189,7 @@ def _named(names: Sequence[str]) -> str:
 
 
 def _plan_of(host: Host) -> list[str]:
-    """A host that is the source has no plan."""
+    """The plan of a host's dry run, as text. A host that is the source has no plan."""
     assert host.outcome is not None
     return ["\n".join(plan_lines(host.outcome.path, host.outcome.merged or Merged()))]
 

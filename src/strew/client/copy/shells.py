@@ -48,7 +48,8 @@ SAID_BYTES_MAX: Final = 4 << 10
 _EVENT: Final = '{"type":'
 
 _PREPARE: Final = "umask u=rwx; [ ! -t 0 ] || stty raw -echo; "
-"""A remote shell may give `sh` a terminal, which would change and repeat what it is sent."""
+"""The first commands for `sh`. A remote shell may give `sh` a terminal, which would change and
+repeat what it is sent."""
 
 _SAY_SHELL: Final = """echo '{"type":"shell"}'; """
 
@@ -77,10 +78,11 @@ class Launcher(Protocol):
 
     @property
     def remedies(self) -> Mapping[str, str]:
-        """By a part of what the program has said, in lower case. The first that fits is shown."""
+        """The remedies for failures, by a part of the program's message in lower case. The first
+        that fits is shown."""
 
     def command(self, host: str) -> list[str]:
-        """Its last word names the `sh` of the host."""
+        """The command that starts `sh` on a host. Its last word names the `sh` of the host."""
 
     def environment(self, host: str) -> Mapping[str, str]: ...
 
@@ -172,7 +174,7 @@ class Session:
     writes a message."""
 
     def __init__(self, shell: Shell, host: str, command: Sequence[str], line: Line | None) -> None:
-        """Start it. Raises UnavailableError if this machine cannot."""
+        """Start the remote shell. Raises UnavailableError if this machine cannot."""
         self._shell = shell
         self._command = command
         self._terminal = line
@@ -278,7 +280,7 @@ class Session:
         return "".join(self._lines_said()[-1:])
 
     def unread(self, event: dict[str, Any]) -> None:
-        """Have `event` return this one again."""
+        """Have `event` return this event again."""
         self._unread = event
 
     async def event(self) -> dict[str, Any]:
@@ -308,7 +310,7 @@ class Session:
         )
 
     async def _line(self) -> str:
-        """Empty if none comes soon."""
+        """Read the next line of the shell; empty if none comes soon."""
         if self._reader.at_eof():
             await asyncio.sleep(END_LOOK_EVERY_S)
         try:

@@ -18,8 +18,9 @@ _SRUN: Final = (
     *("srun", "--nodes=1", "--ntasks=1", "--overlap", "--gres=none", "--mem=0"),
     *("--export=ALL", "--mpi=none", "--cpu-bind=none", "--job-name=strew", "--quiet"),
 )
-"""`--overlap` runs beside the steps of the job, which may hold all its processors. With `--mem=0`
-it may use the job's memory, and takes none away from them."""
+"""The command that starts one task on one node. `--overlap` runs beside the steps of the job, which
+may hold all its processors. With `--mem=0` it may use the job's memory, and takes none away from
+them."""
 
 _OF_SLURM = re.compile(r"_?SLURMD?_|SRUN_|SQUEUE_")
 _KEPT = re.compile(

@@ -21,7 +21,8 @@ from strew.errors import UsageError
 from strew.store.system.posix import as_disk_errors, disk_error, is_local_disk
 
 _NOT_THERE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.EACCES)
-"""A copy cannot change what this user cannot reach."""
+"""The errors that mean that the source is not at a path. A copy cannot change what this user cannot
+reach."""
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -35,7 +36,7 @@ class Identity(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, path: Path) -> Self:
-        """Raises OSError if nothing is at the path."""
+        """Read the identity of a file or folder. Raises OSError if nothing is at the path."""
         status, real = path.stat(), os.fsencode(os.path.realpath(path))
         machine = boot_id() if is_local_disk(path) else ""
         return cls(real, machine, status.st_dev, status.st_ino, status.st_ctime_ns)
@@ -65,7 +66,7 @@ class Source(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, path: Path, manifest: Manifest) -> Self:
-        """Raises DiskError if the path has gone."""
+        """Describe the source at a path. Raises DiskError if the path has gone."""
         with as_disk_errors("read", path):
             return cls(os.fsencode(manifest.root.path), Identity.of(path), _stamp(path, manifest))
 

@@ -18,11 +18,12 @@ _OPTIONS: Final = (
     *("-x", "-a"),
     *("-oRemoteCommand=none", "-oPermitLocalCommand=no", "-oClearAllForwardings=yes"),
 )
-"""As scp does, it turns off what ~/.ssh/config sets up for interactive logins."""
+"""The default options of ssh. As with scp, they turn off what ~/.ssh/config sets up for interactive
+logins."""
 
 _ALWAYS: Final = ("-T", "-oControlMaster=no")
-"""A terminal on the host would change binary data. A shared connection is used if it exists; a new
-one would stay, and give later logins its options."""
+"""The options that ssh gets even with --rsh. A terminal on the host would change binary data. A
+shared connection is used if it exists; a new one would stay, and give later logins its options."""
 
 _TIMEOUT: Final = f"-oConnectTimeout={CONNECT_WITHIN_S}"
 
@@ -86,7 +87,7 @@ class Ssh:
 
     @property
     def tries_passwords(self) -> bool:
-        """Whether it may try empty passwords if it has no terminal. BatchMode prevents that, but
+        """Whether ssh may try empty passwords if it has no terminal. BatchMode prevents that, but
         ssh does not pass it on to the ssh for a jump host."""
         return self._is_ssh and not _has_askpass(os.environ)
 
@@ -117,7 +118,8 @@ class Ssh:
 
 
 def _are_options(words: list[str]) -> bool:
-    """False for `ssh gateway docker exec -i`, whose further words are not for ssh."""
+    """Whether all words are options of ssh. False for `ssh gateway docker exec -i`, whose further
+    words are not for ssh."""
     try:
         return "--" not in words and not getopt.getopt(words, _LETTERS)[1]
     except getopt.GetoptError:
@@ -132,7 +134,8 @@ def _has_askpass(environ: Mapping[str, str]) -> bool:
 
 
 def _has_proxy(showing: Sequence[str]) -> bool:
-    """`showing` makes ssh print its settings for a host."""
+    """Whether ssh uses a jump host or a proxy command. `showing` is the command that prints its
+    settings for a host."""
     with suppress(OSError, subprocess.TimeoutExpired):  # the login will tell what is wrong
         shown = subprocess.run(
             showing,

@@ -36,8 +36,9 @@ MESSAGES: Final = 0
 FRAME_BYTES_MAX: Final = 256 << 10
 
 STREAMS_MAX: Final = 32
-"""Open at once. A link takes two, and a host that reads chunks over HTTP eight. Any user of a host
-can connect to its end, and each stream costs the sender two descriptors."""
+"""The most streams that are open at once. A link takes two, and a host that reads chunks over HTTP
+eight. Any user of a host can connect to its end, and each stream costs the sender two
+descriptors."""
 
 WAITING_BYTES_MAX: Final = 64 << 20
 """If a node leaves more than this unread, all streams wait for it."""
@@ -147,7 +148,7 @@ class HostEnd:
 
     def __init__(self, out: Listener) -> None:
         self.tunnels: dict[tuple[str, int], float] = {}
-        """Its address with its shortest round trip, for strew.net.port."""
+        """The address of this end with its shortest round trip, for strew.net.port."""
         self._out = out
         self._loop = asyncio.get_running_loop()
         self._streams = _Streams(self._send)

@@ -59,7 +59,7 @@ class Way:
         self._out = out
         self._introductions: asyncio.Queue[Introduction] = asyncio.Queue()
         self._rank: int | None = None
-        """None unless it is cut off."""
+        """How many hosts were cut off before this one; None unless it is cut off."""
         self._meeting: asyncio.Task[None] | None = None
 
     def on_message(self, message: bytes) -> None:

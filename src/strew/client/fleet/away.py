@@ -62,7 +62,8 @@ class Retirements:
         self._looked_s = -math.inf
 
     def on_listed(self, client: NodeClient, machines: Iterable[NodeReport | SwarmNode]) -> None:
-        """The process has just listed these machines. A forgotten one that is back counts again."""
+        """Note the machines that the process has just listed. A forgotten one that is back counts
+        again."""
         process, now = client.address, asyncio.get_running_loop().time()
         for machine in machines:
             self._listed[machine.id] = process, now, address_of(machine)
@@ -139,7 +140,8 @@ def away_facts(away: list[NodeReport]) -> list[dict[str, Any]]:
 
 
 def away_text(away: list[NodeReport], reference: str) -> str:
-    """`1 machine that follows app:* is away: n9, silent for 90 s`."""
+    """Describe the machines that are away, such as `1 machine that follows app:* is away: n9,
+    silent for 90 s`."""
     patterns = {
         next((pattern for pattern in machine.follows if follows((pattern,), reference)), reference)
         for machine in away
@@ -161,7 +163,7 @@ def _silent(machine: NodeReport, *, is_unique: bool) -> str:
 
 
 def _roughly(seconds: float) -> str:
-    """`90 s`, `12 min`, `5 h` or `3 days`."""
+    """Format a duration roughly: `90 s`, `12 min`, `5 h` or `3 days`."""
     for unit, length_s, from_s in (("days", 86_400, 172_800), ("h", 3600, 7200), ("min", 60, 120)):
         if seconds >= from_s:
             return f"{seconds // length_s:.0f} {unit}"

@@ -21,7 +21,8 @@ from strew.telemetry.series import Rates
 from strew.telemetry.view import BoardChange, BoardView, MachineRow, Totals
 
 POLL_EVERY_S = 1.0
-"""The report of 1000 machines has 360 kB; polling more often would load the tracker."""
+"""How often the report of a swarm is polled. The report of 1000 machines has 360 kB; polling more
+often would load the tracker."""
 
 RECONNECT_S = 0.5
 

@@ -13,16 +13,16 @@ from strew.errors import StrewError
 from strew.settings.quantity import format_rate_both
 
 ASKED_MAX = 500
-"""Without a tracker, the sites are found by asking each node. In a larger fleet with long round
-trips, that takes longer than a request may."""
+"""The most nodes that are asked for their sites. Without a tracker, the sites are found by asking
+each node. In a larger fleet with long round trips, that takes longer than a request may."""
 
 SETTERS_NAMED_MAX = 2
 
 
 class Site(msgspec.Struct, frozen=True, kw_only=True):
-    """`round_trips` are those to the other sites that were reported, the shortest first.
-    `rate_bytes_per_s` is the lowest `site-rate` there, 0 without, and `rate_set_by` are the
-    machines that have that value."""
+    """One site of a fleet. `round_trips` are those to the other sites that were reported, the
+    shortest first. `rate_bytes_per_s` is the lowest `site-rate` there, 0 without, and `rate_set_by`
+    are the machines that have that value."""
 
     name: str
     machines: int

@@ -82,7 +82,7 @@ class FleetStatus(msgspec.Struct, frozen=True):
     transfers: list[TransferSummary]
     releases: list[ReleaseReport]
     protection: StateReport | None = None
-    """None from a released version."""
+    """The state of the fleet's protection; None from a released version."""
     nodes_in_clear: list[NodeReport] = []
     silent: list[NodeReport] = []
     """The members of a locked fleet that gossip, but neither announce here nor answer."""
@@ -208,7 +208,8 @@ def _with_hooks(report: SwarmReport, rows: Iterable[ReleaseRow]) -> SwarmReport:
 
 
 def _with_hook(node: SwarmNode, row: ReleaseRow) -> SwarmNode:
-    """What a machine reports of its files, such as a repair, comes before its hook."""
+    """Add the state of a machine's hook to its report. What a machine reports of its files, such as
+    a repair, comes before its hook."""
     if row.is_away or not (is_in_hook(node) or node.state == "seeding"):
         return node
     if row.state == "done":
@@ -256,7 +257,7 @@ async def limited_sites(client: NodeClient, *, trackerless: bool = False) -> lis
 
 
 async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
-    """The same for a whole fleet."""
+    """Like `transfer_status`, for a whole fleet."""
     nodes = await (client.gossip_nodes() if trackerless else client.nodes())
     if _lack_sites(nodes):
         nodes = with_sites(nodes, await ask_for_sites(client, len(nodes)))

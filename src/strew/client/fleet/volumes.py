@@ -52,7 +52,7 @@ def warn_of_pods(removed: Publication, pods: Iterable[FleetPods], out: Listener)
 
 
 def machines_text(machines: Sequence[NodeReport]) -> str:
-    """`a, b (away), c and 2 more`."""
+    """Name some machines, such as `a, b (away), c and 2 more`."""
     names = [(name_of(n) or address_of(n)) + (" (away)" if n.away_s else "") for n in machines]
     return one_line(first_few(names, NAMED_MAX))
 

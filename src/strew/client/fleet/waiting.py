@@ -24,42 +24,45 @@ _T = TypeVar("_T")
 # --- how long to wait for ... --------------------------------------------------------------------
 
 TRACKER_S: Final = 60.0
-"""A tracker that does not answer."""
+"""How long to wait for a tracker that does not answer."""
 
 QUIET_S: Final = 5.0
-"""Machines that activate a version, before the command says which ones it waits for."""
+"""How long to wait for machines that activate a version, before the command says which ones it
+waits for."""
 
 JOIN_S: Final = 30.0
-"""Machines of --expect that do not follow the name yet."""
+"""How long to wait for machines of --expect that do not follow the name yet."""
 
 RETRY_S: Final = 3.0
-"""A machine that had failed to begin again, which it does when the name is pushed again. Lower: its
-old failure counts as the result of this push."""
+"""How long to wait until a failed machine begins again, which it does when the name is pushed
+again. Lower: its old failure counts as the result of this push."""
 
 REFETCH_S: Final = 15.0
-"""Machines to begin downloading a version that they had deleted."""
+"""How long to wait for machines to begin downloading a version that they had deleted."""
 
 RESTART_S: Final = 20.0
-"""A process that has stopped, or that the tracker no longer lists. Higher: a release script waits
-longer for a dead machine; lower: a restart counts as a failure."""
+"""How long to wait for a process that has stopped, or that the tracker no longer lists. Higher: a
+release script waits longer for a dead machine; lower: a restart counts as a failure."""
 
 PAUSED_S: Final = 20.0
-"""A machine that cannot write, because its disk is full or missing."""
+"""How long to wait for a machine that cannot write, because its disk is full or missing."""
 
 UPLOAD_S: Final = 30.0
-"""An origin that receives nothing: it cannot connect to this machine, or its disk stays full."""
+"""How long to wait for an origin that receives nothing: it cannot connect to this machine, or its
+disk stays full."""
 
 RECONNECT_S: Final = 40.0
-"""A machine that is missing in the reports of a transfer. Older trackers drop nodes that
-disconnect; nodes try to reconnect every 30 s."""
+"""How long to wait for a machine that is missing in the reports of a transfer. Older trackers drop
+nodes that disconnect; nodes try to reconnect every 30 s."""
 
 START_S: Final = 60.0
-"""A machine that does not begin to download or to activate, has no connections, or lacks chunks
-that no node has."""
+"""How long to wait for a machine that does not begin to download or to activate, has no
+connections, or lacks chunks that no node has."""
 
 STALLED_S: Final = 300.0
-"""Any other machine that receives nothing. Lower: one that waits for a slow origin has failed. A
-machine whose hook runs is not stalled as long as it is heard: the hook has its own timeout."""
+"""How long to wait for any other machine that receives nothing. Lower: one that waits for a slow
+origin has failed. A machine whose hook runs is not stalled as long as it is heard: the hook has its
+own timeout."""
 
 # --- asking --------------------------------------------------------------------------------------
 
@@ -67,7 +70,8 @@ Errors = tuple[type[StrewError], ...]
 
 NO_ANSWER: Final[Errors] = (UnavailableError,)
 FAILOVER: Final[Errors] = (UnavailableError, NotFoundError)
-"""A tracker that takes over from another one may not know the artifact yet."""
+"""The errors after which a request is repeated during a failover. A tracker that takes over from
+another one may not know the artifact yet."""
 
 _TRACKER_PAUSES: Final = Backoff(0.05, 0.5)
 
@@ -149,7 +153,8 @@ class StallTimer:
         self._amount: object = None
 
     def update(self, amount: object, now: float, *, is_busy: bool = False) -> None:
-        """It has moved if the `amount` that it has received has changed, or if it is busy."""
+        """Note the progress of the download. It has moved if the `amount` that it has received has
+        changed, or if it is busy."""
         if is_busy or amount != self._amount:
             self._amount, self.moved_s = amount, now
 
@@ -216,7 +221,8 @@ NAMED_MAX: Final = 20
 def tell_of(
     machines: Sequence[Machine[Node]], say: Callable[[str], None], more: str, one: str = ""
 ) -> None:
-    """A line for each machine. `more` follows the number of those left out, `one` each name."""
+    """Say a line about each machine. `more` follows the number of those left out, `one` each
+    name."""
     for machine in machines[:NAMED_MAX]:
         hint = f" ({one_line(machine.remedy)})" if machine.remedy else ""
         say(f"{label_of(machine.node)}{one}: {one_line(machine.why)}{hint}")

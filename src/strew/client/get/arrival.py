@@ -39,7 +39,7 @@ from strew.store.target.changes import mark_at
 from strew.tasks import in_thread
 
 NAME_PAUSES = Backoff(0.05, 1.0)
-"""Between two questions to the tracker; a whole fleet may wait for the same name."""
+"""The pauses between two questions to the tracker; a whole fleet may wait for the same name."""
 
 NODE_PAUSE_S = 0.1
 
@@ -123,7 +123,8 @@ async def _fill(
 
 
 def _link(held: HeldVersion, installed: OnDisk) -> bool:
-    """False if the files were edited or replaced. Raises OSError if they cannot be linked."""
+    """Link the installed files to the held place. Returns False if the files were edited or
+    replaced. Raises OSError if they cannot be linked."""
     mark = mark_at(installed.path)
     if not _is_in_place(installed):  # the mark may be that of the next version
         return False
@@ -177,8 +178,9 @@ async def _at_follower(found: Found, access: Access, out: Listener) -> OnDisk | 
 async def _installed(
     node: NodeClient, found: Found, key: FleetKey, progress: TransferListener
 ) -> OnDisk | None:
-    """None if the node does not install it where this process sees it: it has a newer version, does
-    not begin, or is in a container."""
+    """Wait until a node has installed a version, and return its place. None if the node does not
+    install it where this process sees it: it has a newer version, does not begin, or is in a
+    container."""
     size_bytes = found.publication.size_bytes if found.publication is not None else 0
     now = asyncio.get_running_loop().time
     until_s, is_over = now() + START_S, False

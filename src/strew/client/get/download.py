@@ -69,7 +69,7 @@ class Job:
     rules: MergeRules = MERGING
     """What happens to the files that are at the target."""
     stays: bool = False
-    """Whether it serves the artifact afterwards."""
+    """Whether the job serves the artifact afterwards."""
     keeps_state: bool = True
     """Whether its store, its lock and its record are in the data folder. If not, a data folder that
     it creates stays only while it lists an unfinished download."""
@@ -229,7 +229,8 @@ async def _transfer(job: Job, agent: Process, out: Listener) -> Transfer:
 
 
 async def _warn_of_fallbacks(way: Way, agent: Process, out: Listener) -> None:
-    """BBR is left out, because it matters only to a sender."""
+    """Warn of the fallbacks of the download's node. BBR is left out, because it matters only to a
+    sender."""
     from strew.agent.links.watch import NO_BBR
     from strew.agent.packs.packs import NO_SENDER
 

@@ -36,7 +36,8 @@ LOOK_EVERY_S: Final = 0.1
 """How often a command looks whether the one before it has ended."""
 
 SHARED_LOOK_EVERY_S: Final = 0.5
-"""The same if that one runs on another machine: all that wait ask one file server."""
+"""Like LOOK_EVERY_S, if the earlier command runs on another machine. All commands that wait then
+ask one file server."""
 
 
 def place_for(settings: Settings, target: Path | None, artifact: ArtifactId) -> Path | None:
@@ -63,7 +64,7 @@ def download_folder(
     *,
     keep_free: KeepFree = None,
 ) -> Iterator[Path]:
-    """The store of one download: at its place, or else a temporary one with so much room.
+    """The store of one download: at its place, or else a temporary one with this much room.
 
     It is removed after success. After a failure it stays for the next attempt: it records
     what was written beside the target, or contains it if there is no target. That of attempts that
@@ -139,7 +140,7 @@ class Turn:
         self.shared: SharedTurn | None = None
 
     def begin(self) -> bool:
-        """False while another process has it. Raises OSError."""
+        """Try to take the turn. Returns False while another process has it. Raises OSError."""
         self.is_ours = self._path is None or self._lock(self._path)
         return self.is_ours
 
@@ -205,7 +206,7 @@ def boot_id() -> str:
 
 
 def _holder_of(place: Path | None) -> str:
-    """A text that only processes have which take the same lock."""
+    """A text that is the same only for processes that take the same lock."""
     with contextlib.suppress(OSError):
         if place is not None and is_local_disk(place.parent):
             folder = place.parent.stat()

@@ -67,7 +67,7 @@ class ExcerptSupply:
         self._offsets: dict[int, int] = {}
         """Where each trimmed chunk is in the file."""
         self.digests: dict[int, Digest] = {}
-        """Those of the trimmed chunks."""
+        """The digests of the trimmed chunks."""
         self.kept_bytes = 0
 
     def order(self) -> list[int]:

@@ -64,7 +64,7 @@ class Get:
     """The flags of `strew get`. With STANDARD_OUTPUT the file is kept in the download folder."""
 
     reference: str = field(repr=False)
-    """It may be a ticket, which is secret."""
+    """What to download. It may be a ticket, which is secret."""
     output: str | None = None
     replace: bool = False
     rules: MergeRules = REPAIRING
@@ -76,7 +76,7 @@ class Get:
     """Whether a hub that is away is waited for without a limit, as the caller has one."""
     keeps_state: bool = True
     trusts_records: bool = False
-    """For these two, see `Job`."""
+    """For `keeps_state` and `trusts_records`, see `Job`."""
     wording: Wording = FLAGS
 
     @property
@@ -125,7 +125,7 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
 async def getting_patiently(
     request: Get, settings: Settings, out: Listener, limit: Deadline | None = None
 ) -> AsyncIterator[Got]:
-    """The same, and it outlasts an outage of the tracker."""
+    """Like `getting`, but outlast an outage of the tracker."""
     request = replace(request, has_deadline=limit is not None and limit.within_s is not None)
     async with AsyncExitStack() as running:
         yield await patiently(
@@ -256,7 +256,7 @@ async def _shared_folder(way: Way) -> str | None:
         return None
     async with access.clients() as clients:
         sharer = access.client_at(clients, access.settings.at[0])
-        # those are the answers of another machine and of an older version
+        # another machine and an older version answer with these errors
         with suppress(NotFoundError, DeniedError):
             place, proof = await sharer.place(artifact, path, access.key.read_token(artifact))
             with as_disk_errors("read", place), suppress(*_ELSEWHERE):
@@ -290,7 +290,8 @@ async def _begin_model(model: Import, request: Get, out: Listener) -> Manifest:
 
 
 def _has_content(target: Path | None) -> bool:
-    """True for standard output too: its download is resumed by the final id."""
+    """Whether something is at a target already. True for standard output too: its download is
+    resumed by the final id."""
     if target is None or not target.is_dir():
         return target is None or target.exists()
     with suppress(OSError), os.scandir(target) as entries:

@@ -106,14 +106,16 @@ def _link_or_copy(source: str, path: str) -> None:
 
 
 def _is_lock_at(fd: int, path: str) -> bool:
-    """False if another process has deleted the file while this one waited for its lock."""
+    """Whether an open lock file is still at its path. False if another process has deleted the file
+    while this one waited for its lock."""
     with suppress(FileNotFoundError):
         return os.path.samestat(os.fstat(fd), os.stat(path))
     return False
 
 
 def _delete_unless_held(folder: Path) -> None:
-    """On a shared file system nothing is deleted: the locks of other machines may not show."""
+    """Delete the folder of a version, unless a process holds it. On a shared file system nothing is
+    deleted: the locks of other machines may not show."""
     lock = f"{folder}{_LOCK}"
     with suppress(OSError), open(lock, "r+b") as file:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -40,7 +40,8 @@ async def predecessor_of(survey: Survey, access: Access) -> Base | None:
 
 
 async def _manifest_in_fleet(access: Access, artifact: ArtifactId) -> bytes:
-    """Empty during an outage, which a download does not wait out for patches."""
+    """Fetch the manifest of a base. Returns empty bytes during an outage, because a download does
+    not wait for the tracker just to get patches."""
 
     async def asked(tracker: NodeClient) -> bytes:
         return await tracker.manifest(artifact)
@@ -52,7 +53,8 @@ async def _manifest_in_fleet(access: Access, artifact: ArtifactId) -> bytes:
 
 
 def _base_at(survey: Survey, raw: bytes, step: Callable[[], None]) -> Base | None:
-    """None if nothing of it is left. `step` is called regularly; what it raises ends the work."""
+    """The version at a target as a base for patches; None if nothing of it is left. `step` is
+    called regularly; what it raises ends the work."""
     manifest, root = Manifest.parse(raw), survey.place.root
     lost, doubtful = bytearray(manifest.chunk_count), set[int]()
     for index, is_missing in _unknown_files(survey, manifest):

@@ -16,8 +16,8 @@ from strew.tasks import in_thread
 TOUCH_EVERY_S: Final = 2.0
 
 SILENT_S: Final = 30.0
-"""A file that stays untouched for so long is that of a dead machine. It is measured by the clock of
-the machine that waits, as clocks may differ."""
+"""A file that stays untouched for this long belongs to a dead machine. It is measured by the clock
+of the machine that waits, as clocks may differ."""
 
 _HOLDER_BYTES_MAX: Final = 4096
 
@@ -35,8 +35,8 @@ class SharedTurn:
         self._seen_s = 0.0
 
     def begin(self) -> bool:
-        """False while another machine has the turn. True also if no file can be made here: the
-        download then reports why."""
+        """Try to take the turn. Returns False while another machine has it. True also if no file
+        can be made here: the download then reports why."""
         try:
             with self._path.open("xb") as file:
                 self._is_ours = True

@@ -70,21 +70,23 @@ Show = Callable[["Transfer"], None]
 
 @dataclass(frozen=True, kw_only=True)
 class Way:
-    """By the swarm of the artifact, or only from the sources of the access."""
+    """Downloads from the swarm of the artifact, or only from the sources of the access."""
 
     access: Access
     found: Found
     manifest: Manifest
-    """It is that of an excerpt if only some files of what was found are downloaded."""
+    """The manifest to download. It is an excerpt's if only some files of what was found are
+    wanted."""
     supply: Supply | None = None
     """Gives the chunks that no peer brings."""
     idle_s: float | None = None
-    """It fails after this time without a chunk, even if it has peers."""
+    """The download fails after this time without a chunk, even if it has peers."""
     awaits_intact_copy: bool = False
-    """It goes on for as long as it has peers, even if these have sent only damaged chunks."""
+    """Whether the download goes on for as long as it has peers, even if these have sent only
+    damaged chunks."""
 
     def for_excerpt(self, manifest: Manifest, supply: Supply) -> Way:
-        """The way of some of its files."""
+        """The way to download only some of the files."""
         return replace(self, manifest=manifest, supply=supply)
 
     async def by_own_node(self) -> Way | None:
@@ -200,11 +202,12 @@ class Way:
 
 @dataclass(frozen=True, kw_only=True)
 class TokenWay(Way):
-    """Without the fleet key a node has no peers. Its `supply` brings all chunks."""
+    """Downloads with only a token. Without the fleet key a node has no peers. Its `supply` brings
+    all chunks."""
 
     @asynccontextmanager
     async def beside(self) -> AsyncIterator[None]:
-        """The reader asks its questions while the node starts."""
+        """Let the reader make its first requests while the node starts."""
         assert self.supply is not None
         async with Tasks() as tasks:
             tasks.start(self.supply.reader.prepare())
@@ -222,7 +225,8 @@ class TokenWay(Way):
 
 @dataclass(frozen=True, kw_only=True)
 class ModelWay(Way):
-    """From the process that reads a model. Until it has all, the manifest may be provisional."""
+    """Downloads from the process that reads a model. Until it has all, the manifest may be
+    provisional."""
 
     model: Import
 
@@ -258,7 +262,7 @@ class ModelWay(Way):
 
 @dataclass(frozen=True, kw_only=True)
 class TicketWay(Way):
-    """As a member of the fleet of a ticket."""
+    """Downloads as a member of the fleet of a ticket."""
 
     fleet: TicketFleet
 

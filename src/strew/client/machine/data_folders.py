@@ -22,7 +22,8 @@ from strew.store.system.posix import write_whole
 
 ADDRESSES_FILE = "addresses"
 ADDRESSES_BYTES_MAX = 8192
-"""Its own address and 16 that it joined, with names of 253 characters."""
+"""The longest file `addresses`. It has room for a process's own address and 16 that it joined, with
+names of 253 characters."""
 
 IMAGES_FILE = "serves-images"
 """An empty file, while the last process in a data folder had the mirror of images."""

@@ -61,7 +61,7 @@ class Leftover(NamedTuple):
     remove: Callable[[Path], object] | None
 
     def delete(self) -> None:
-        """Raises DiskError if it cannot be deleted."""
+        """Delete the file or folder. Raises DiskError if that fails."""
         assert self.remove is not None
         try:
             with contextlib.suppress(FileNotFoundError):
@@ -104,7 +104,8 @@ def _unfinished_in(data: Path) -> Iterator[Leftover]:
 
 
 def _stores_in(data: Path) -> Iterator[Leftover]:
-    """A download without a target has its content in its store."""
+    """The stores of downloads in a data folder. A download without a target has its content in its
+    store."""
     for store in sorted((data / "fetch").glob("*")):
         if _STORE.fullmatch(store.name) and os.path.isfile(store / LOCK_FILE):
             locks = [store.with_name(f"{store.name}.lock"), store / LOCK_FILE]
@@ -114,7 +115,8 @@ def _stores_in(data: Path) -> Iterator[Leftover]:
 
 
 def _versions_in(data: Path) -> Iterator[Leftover]:
-    """A name's copy may be written to while any version of the name is held."""
+    """The versions and copies that `strew.wait_for` has left in a data folder. A name's copy may be
+    written to while any version of the name is held."""
     for parent, folders, files in os.walk(data / "files"):
         for name in sorted((*folders, *files)):
             if found := _VERSION.fullmatch(name):
@@ -128,7 +130,8 @@ def _versions_in(data: Path) -> Iterator[Leftover]:
 
 
 def _records_in(data: Path) -> Iterator[Leftover]:
-    """They stay, because programs find their files by them while no tracker answers."""
+    """The records of the latest downloads. They stay, because programs find their files by them
+    while no tracker answers."""
     if (folder := data / "downloaded").is_dir():
         yield _measured(folder, "records of the latest downloads", None)
 
@@ -161,7 +164,7 @@ def _remove_locked(locks: list[Path], folder: Path) -> None:
 
 
 def _remove_version(locks: list[Path], path: Path) -> None:
-    """The same for a file or a folder in `files`, with its hold and its marks."""
+    """Like `_remove_locked`, for a file or a folder in `files`, with its hold and its marks."""
     with _locking(locks) as is_ours:
         if is_ours:
             (shutil.rmtree if stat.S_ISDIR(path.lstat().st_mode) else os.unlink)(path)
@@ -174,7 +177,8 @@ def _remove_version(locks: list[Path], path: Path) -> None:
 def _measured(
     path: Path, what: str, remove: Callable[[Path], object] | None, *, owns_links: bool = False
 ) -> Leftover:
-    """Files that have another name too count only for the one leftover that `owns_links`."""
+    """Build a leftover with the size of its files. Files that have another name too count only for
+    the one leftover that `owns_links`."""
     below = [os.path.join(parent, name) for parent, _, names in os.walk(path) for name in names]
     size_bytes = 0
     for file in below if path.is_dir() else [str(path)]:

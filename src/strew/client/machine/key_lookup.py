@@ -44,8 +44,8 @@ CONNECT_WITHIN_S = 1.0
 
 def fleet_key(settings: Settings, *towards: Address) -> FleetKey:
     """The key for connections to `towards`, processes of one fleet: the configured one, or that of
-    a process on this machine which listens there or joined one. ConfigurationError with a hint if
-    there is none."""
+    a process on this machine which listens there or joined one. Raises ConfigurationError with a
+    hint if there is none."""
     if settings.fleet_key is not None:
         return FleetKey.parse(settings.fleet_key)
     folders = [folder for address in towards for folder in folders_listening_at(address)]

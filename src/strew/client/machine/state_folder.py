@@ -15,7 +15,7 @@ from pathlib import Path
 from strew.store.system.posix import is_local_disk
 
 TEMPORARY_FOLDERS = ("/var/tmp", "/tmp", "/dev/shm")
-"""They are tried in this order if the folder of `tempfile` is of no use either."""
+"""The folders that are tried in this order if the folder of `tempfile` is of no use either."""
 
 
 def state_folder(data: Path | None) -> Path | None:

@@ -34,7 +34,7 @@ LOOK_EVERY_S: Final = 0.2
 def temporary_folder(
     data: Path | None = None, need_bytes: int | None = 0, keep_free: KeepFree = None
 ) -> Iterator[Path]:
-    """A temporary folder with room for so many bytes (None: as many as there are). First deletes
+    """A temporary folder with room for this many bytes (None: as many as there are). First deletes
     those that killed commands left. `data`: the data folder. Raises DiskError."""
     try:
         places = temporary_places(data)

@@ -20,7 +20,8 @@ BEGINS_WITHIN_S: Final = 86_400.0
 """A link without parts stays for this long: its download may still be comparing the target."""
 
 _ATTEMPTS: Final = 3
-"""Another download that ends may remove the empty folder just before the link is made."""
+"""How often the making of a link is tried. Another download that ends may remove the empty folder
+just before the link is made."""
 
 
 def list_unfinished(data: Path, anchor: str) -> None:

@@ -32,8 +32,8 @@ class TransferState:
 
 
 class TransferListener(Protocol):
-    """Transfers by key. `update` may be called often, and from any thread; `close` at the end, also
-    after a failure."""
+    """Is told of the progress of transfers, by key. `update` may be called often, and from any
+    thread; `close` at the end, also after a failure."""
 
     def update(self, key: str, transfer: TransferState) -> None: ...
 
@@ -49,20 +49,21 @@ class Watch:
 
 
 class Listener(Protocol):
-    """Fields of events and results are those of --json."""
+    """Receives what a command reports. Fields of events and results are those of --json."""
 
     def event(self, kind: str, **fields: Any) -> None:
-        """Something has happened, for programs."""
+        """Report an event, for programs."""
 
     def line(self, text: str) -> None:
-        """A part of the result, for people."""
+        """Report a line of the result, for people."""
 
     def note(self, text: str) -> None: ...
 
     def warn(self, text: str) -> None: ...
 
     def result(self, **fields: Any) -> None:
-        """Called at most once. A failure may follow, if only some machines have succeeded."""
+        """Report the result, at most once. A failure may follow, if only some machines have
+        succeeded."""
 
     def failure(self, error: StrewError) -> None: ...
 

@@ -32,17 +32,18 @@ def one_line(text: str) -> str:
 
 
 def counted(count: int, word: str) -> str:
-    """`1 chunk`, `2 chunks`."""
+    """A number with its noun, such as `1 chunk` or `2 chunks`."""
     return f"{count} {word}{'' if count == 1 else 's'}"
 
 
 def short_id(artifact: str) -> str:
-    """`blake3:` and the first 12 digits."""
+    """Shorten an id to `blake3:` and the first 12 digits."""
     return f"{artifact[:19]}…"
 
 
 def first_few(texts: Sequence[str], most: int, separator: str = ", ") -> str:
-    """`a, b and 3 more`. A semicolon as `separator` also stands before `and`."""
+    """Join the first texts and count the others, such as `a, b and 3 more`. A semicolon as
+    `separator` also stands before `and`."""
     before = separator if ";" in separator else " "
     more = f"{before}and {len(texts) - most} more" if len(texts) > most else ""
     return separator.join(texts[:most]) + more

@@ -41,10 +41,10 @@ GONE_S: Final = 10.0
 
 @dataclass(slots=True)
 class ExpectedNode(Machine[SwarmNode]):
-    """`failed_before`: it had failed with this artifact already, and has reported nothing else.
-    `has_files`: it has failed only by its hook or its link. `has_all`: it has reported all chunks.
-    `seems_done`, `seems_failed`: what the reports of its download say. `is_mute`: only gossip knows
-    it, and it cannot be asked whether its hook runs."""
+    """A node that a push waits for. `failed_before`: it had failed with this artifact already, and
+    has reported nothing else. `has_files`: it has failed only by its hook or its link. `has_all`:
+    it has reported all chunks. `seems_done`, `seems_failed`: what the reports of its download say.
+    `is_mute`: only gossip knows it, and it cannot be asked whether its hook runs."""
 
     failed_before: bool = False
     has_files: bool = False
@@ -55,7 +55,7 @@ class ExpectedNode(Machine[SwarmNode]):
 
 
 class ExpectedNodes(Roster[ExpectedNode]):
-    """Updated with each report of the swarm; see the module.
+    """The nodes that a push waits for, updated with each report of the swarm; see the module.
 
     `published_s` is None if the artifact already had the name: then reports from before count.
     `activation` judges the rows; it is None for a version that is only to be downloaded.
@@ -138,8 +138,8 @@ class ExpectedNodes(Roster[ExpectedNode]):
                 self.replaced += 1
 
     def _replaces(self, node: SwarmNode, lacking_at: dict[tuple[str, int], PeerId]) -> bool:
-        """Whether it is an expected machine with a new id, because it lost its data folder. The old
-        id is dropped then."""
+        """Whether a node is an expected machine with a new id, because it lost its data folder. The
+        old id is dropped then."""
         peer = lacking_at.pop((node.host, node.port), None)
         if peer is None or peer not in self.machines or self.machines[peer].is_done:
             return False

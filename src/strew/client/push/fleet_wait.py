@@ -172,7 +172,8 @@ class FleetWait:
         )
 
     async def _ask(self, request: Callable[[NodeClient], Awaitable[_T]]) -> _T:
-        """A request before or after the transfer, which outlasts an outage as its reports do."""
+        """Make a request before or after the transfer. It outlasts an outage, as the requests for
+        reports do."""
         return await self._pushing.at_tracker(
             lambda tracker: waiting.retrying(partial(request, tracker))
         )
@@ -435,7 +436,8 @@ def _progress_of(nodes: ExpectedNodes, report: SwarmReport) -> TransferState:
 
 
 def _mean_received(nodes: list[SwarmNode]) -> _Received | None:
-    """None if no node has reported counts, which gossip does not carry."""
+    """What the average node has received; None if no node has reported counts, which gossip does
+    not carry."""
     takers = [node for node in nodes if node.received_bytes and not node.origin]
     if not takers:
         return None

@@ -23,7 +23,8 @@ from strew.store.ingest.scanning import KeptAttributes
 from strew.tasks import in_thread
 
 LARGE_BYTES = 2 << 30
-"""Smaller files are hashed before a second swarm would pay."""
+"""The smallest file that gets a head start. Smaller files are hashed before a second swarm would
+pay."""
 
 RENEWAL_CHECK_S = 5.0
 

@@ -111,7 +111,7 @@ def outdated(names: Iterable[Publication], pushed: Publication) -> list[Publicat
 async def withdraw_outdated(
     client: NodeClient, pushed: Publication, settings: Settings, out: Listener
 ) -> None:
-    """Withdraw these, as far as the caller may."""
+    """Withdraw the outdated names, as far as the caller may."""
     signatory = own_signatory(settings)
     for record in outdated(await client.names(), pushed):
         with suppress(NotFoundError, DeniedError):

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from strew.store.disk import DiskStore
 
 KEPT_S = 14 * 86400.0
-"""A push deletes the copies that are older, unless it is run with `--pack never`."""
+"""A push deletes the copies that are older than this, unless it is run with `--pack never`."""
 
 DISK_SHARE = 0.1
 """All copies together take at most this share of their disk; the oldest are deleted first."""
@@ -74,15 +74,16 @@ class LastPush:
         self._copying: asyncio.Task[None] | None = None
 
     def attach(self, packs: Packs) -> None:
-        """The process with these packs sends the artifact. The copy begins with its first record,
-        while a slow link leaves time for it."""
+        """Give the bases to the packs of the process that sends the artifact. The copy begins with
+        its first record, while a slow link leaves time for it."""
         packs.given.update((base.key, base) for base in self._bases)
         if self._copying is None and self._part is not None:
             self._has_packed = packs.has_packed
             self._copying = self._tasks.start(self._copy(self._part))
 
     async def keep(self) -> None:
-        """The push has succeeded: its copy replaces the last one, if there is to be one."""
+        """Replace the last copy with the new one, if there is one. Call this when the push has
+        succeeded."""
         if self._copying is not None and self._has_packed.is_set():
             assert self._part is not None and self._path is not None
             await self._copying
@@ -131,7 +132,8 @@ class LastPush:
             raise
 
     def _put(self, part: Path, path: Path) -> None:
-        """Raises OSError if there is no part, or the earlier copy has gone."""
+        """Put a new copy in place, or append an update to the earlier copy. Raises OSError if there
+        is no part, or the earlier copy has gone."""
         if self._earlier is None:
             part.replace(path)
             return
@@ -152,8 +154,8 @@ async def last_push(
     kept: KeptAttributes,
     out: Listener | None = None,
 ) -> AsyncIterator[LastPush]:
-    """For the time in which an artifact is published. `subject` is what its versions have in
-    common, such as their NAME. The path of `--base` in `request` is read as `kept` says.
+    """Provide the `LastPush` of an artifact while it is published. `subject` is what its versions
+    have in common, such as their NAME. The path of `--base` in `request` is read as `kept` says.
 
     Raises NotFoundError, UsageError or DiskError if that path cannot be read."""
     base, is_piped = request.base, not isinstance(request.source, str)

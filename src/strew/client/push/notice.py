@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from strew.security.trust.signing import Signatory
 
 LARGE_BYTES, SLOW_S = 16 << 20, 0.5
-"""Notice is given at once for so many bytes, and for fewer once their upload has taken this long.
+"""Notice is given at once for this many bytes, and for fewer once their upload has taken this long.
 Lower: each machine announces itself once more, for a gain of milliseconds."""
 
 RENEW_EVERY_S = NOTICE_LIFE_S / 3
@@ -48,7 +48,7 @@ class UploadNotice:
         self._priority = priority
         self._prioritised: set[ArtifactId] = set()
         self.given_s: float | None = None
-        """When the process first took it, by the event loop's clock."""
+        """When the process first accepted the notice, by the event loop's clock."""
         self.client = client
         self._signatory = signatory
         self._now = asyncio.get_running_loop().time
@@ -56,7 +56,8 @@ class UploadNotice:
         self._sent_s = -math.inf
 
     def is_due(self, size_bytes: int) -> bool:
-        """Whether to `give` it now; to be called regularly from the beginning of the upload."""
+        """Whether to `give` the notice now; to be called regularly from the beginning of the
+        upload."""
         now = self._now()
         if self._begun_s is None:
             self._begun_s = now
@@ -76,14 +77,14 @@ class UploadNotice:
             self.is_priority_refused = True
 
     async def before_sending(self, artifact: ArtifactId) -> None:
-        """An unusual priority must be known before the first chunk. The usual one need not wait
-        for that request. Raises MovedError."""
+        """Send an unusual priority, which must be known before the first chunk. A push with the
+        usual priority need not wait for that request. Raises MovedError."""
         if self._priority != USUAL:
             await self.give_priority(artifact)
 
     async def give(self, manifest: Manifest) -> None:
-        """Send it; see NoticeRequest. If the process is an earlier release or refuses it, machines
-        wait for the name. Raises MovedError."""
+        """Send the notice; see NoticeRequest. If the process is an earlier release or refuses it,
+        machines wait for the name. Raises MovedError."""
         await self.before_sending(manifest.id)
         self._sent_s = self._now()
         try:

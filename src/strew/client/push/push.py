@@ -68,8 +68,8 @@ from strew.tasks import Step, Tasks, in_detached_thread, stoppable
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Push:
-    """What to publish, and what to wait for; the fields are the flags of `strew push`. UsageError
-    if they do not fit together."""
+    """What to publish, and what to wait for; the fields are the flags of `strew push`. Raises
+    UsageError if they do not fit together."""
 
     source: str | BinaryIO
     """A path, an address, the id of a stored artifact, or standard input."""
@@ -116,12 +116,12 @@ class Push:
 
     @property
     def sha256(self) -> str:
-        """That of `digest`; empty without it."""
+        """The SHA-256 in `digest`; empty if none was given."""
         return digest_in(self.digest) if self.digest is not None else ""
 
     @property
     def waits(self) -> bool:
-        """Whether it waits for nodes."""
+        """Whether the push waits for nodes."""
         return self.wait or self.expect is not None or self.fail_if_away
 
 
@@ -180,7 +180,7 @@ async def run_push(
 async def _push_image(
     image: Image, request: Push, settings: Settings, out: Listener, limit: Deadline
 ) -> int:
-    """The same for a container image, which the tracker only describes."""
+    """Like `run_push`, for a container image, which the tracker only describes."""
     given = parse_name(request.name, LATEST) if request.name is not None else None
     if given is not None and (is_pointer(str(given)) or is_image_name(str(given))):
         raise UsageError(f"an image cannot be named {given}", hint="choose another name, or none")

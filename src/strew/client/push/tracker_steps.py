@@ -45,7 +45,7 @@ class HandedOver(NamedTuple):
 
     artifact: ArtifactId
     raw: bytes
-    """Its manifest."""
+    """The bytes of the artifact's manifest."""
     new_bytes: int
     saved_bytes: int = 0
 
@@ -63,22 +63,22 @@ class Pushing:
     activates: bool = True
     """Whether the version is still to be activated."""
     stages: bool = False
-    """Whether it is a version that is not to be activated. An image is neither."""
+    """Whether the push is of a version that is not to be activated. An image is neither."""
     waits: bool = False
     """Whether the command also waits for nodes."""
     is_patient: bool = False
     """Whether a tracker that stops answering is waited for. The user's deadline ends that."""
     background: bool = False
     is_model: bool = False
-    """Whether it comes from a hub, where many owners use the same names."""
+    """Whether the artifact comes from a hub, where many owners use the same names."""
     second_name: Name | None = None
-    """Is published first, for the same artifact."""
+    """Another name for the same artifact, which is published first."""
     published: PublishedName | None = None
     activation: PushActivation | None = None
     new_bytes: int = 0
     saved_bytes: int = 0
     origin: Address | None = None
-    """The tracker at which it was first published."""
+    """The tracker at which the name was first published."""
     earlier_bytes: int = 0
     """What the origin had sent of this artifact before this push."""
     begun_s: float | None = None
@@ -182,7 +182,7 @@ class Pushing:
     async def _conclude(
         self, tracker: NodeClient, notice: UploadNotice, artifact: ArtifactId
     ) -> None:
-        """The steps after the publication, which can be repeated."""
+        """Do the steps after the publication, which can be repeated."""
         await notice.give_priority(artifact)  # it may have been pushed in the background before
         # asked again: a machine that came during the upload would activate no version by itself
         checked = await check(tracker, self.name, Path(self.name.name), 0, self.signatory)

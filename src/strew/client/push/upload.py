@@ -65,14 +65,15 @@ if TYPE_CHECKING:
     from strew.store.ingest.known import KnownDigests
 
 REDIAL_S, DIAL_S = 0.5, 5.0
-"""Without a link for so long, as after the fleet was locked, this side dials again; and how long it
-waits for that dial."""
+"""Without a link for this long, as after the fleet was locked, this side dials again; and how long
+it waits for that dial."""
 
 PAUSES = Backoff(0.01, 0.1)
-"""Between two questions to the origin about its progress; short at first, for small files."""
+"""The pauses between two questions to the origin about its progress; short at first, for small
+files."""
 
 LAST_PAUSES = Backoff(0.005, 0.02)
-"""The same at the end of an upload: machines that have everything wait for the name."""
+"""Like PAUSES, at the end of an upload, when machines that have everything wait for the name."""
 
 UPLOADING = "to upload files"
 
@@ -93,7 +94,7 @@ class LocalInput(msgspec.Struct, frozen=True):
     store: DiskStore
     last: LastPush | None = None
     begun_s: float | None = None
-    """When it began to travel unhashed (`head_start`), by the event loop's clock."""
+    """When the file began to travel unhashed (`head_start`), by the event loop's clock."""
     is_at_origin: bool = False
     """Whether the store is the origin's own, so that there is nothing to upload."""
 
@@ -326,7 +327,8 @@ async def require_unchanged(store: DiskStore, artifact: ArtifactId) -> None:
 
 
 def _pauses(report: TransferReport) -> Backoff:
-    """Short ones when nearly all chunks are there, unless it is the disk that takes long."""
+    """The pauses between two questions to the origin. They are short when nearly all chunks are
+    there, unless it is the disk that takes long."""
     is_last = report.stage == "finishing" or report.have_chunks >= 0.98 * report.chunk_count > 0
     return LAST_PAUSES if is_last and report.stage != "paused" else PAUSES
 

@@ -56,7 +56,7 @@ ARTIFACTS_MAX = 8
 
 @dataclass(slots=True)
 class _Known:
-    """An artifact."""
+    """What this process remembers of an artifact."""
 
     tree: Tree
     holders: Holders = field(default_factory=Holders)
@@ -79,7 +79,7 @@ class _Memory:
                 self._size_bytes -= len(self.chunks.popitem(last=False)[1])
 
     def unlock(self) -> None:
-        """After a fork: the thread that may have taken the lock is gone."""
+        """Replace the lock after a fork, because the thread that may have taken it is gone."""
         self.lock = threading.Lock()
 
 
@@ -101,7 +101,8 @@ class _Pool:
         self.tasks.start(self._keep())
 
     async def _keep(self) -> Never:
-        """The loop refers to this task, so the session is not collected while Python exits."""
+        """Keep the session open until cancelled. The loop refers to this task, so the session is
+        not collected while Python exits."""
         while True:
             await asyncio.sleep(HOLDERS_FOR_S)
 
@@ -125,7 +126,7 @@ class _Pool:
         return known[0]
 
     def limits(self, settings: Settings) -> RateLimits:
-        """Files with the same limits share them."""
+        """The rate limits for these settings. Files with the same limits share them."""
         rates = settings.rate_down_bytes_per_s, settings.site_rate_bytes_per_s
         limits = self._limits[rates] = self._limits.get(rates) or RateLimits(settings)
         return limits
@@ -140,7 +141,8 @@ class _Pool:
 
 
 _pools: dict[asyncio.AbstractEventLoop, _Pool] = {}
-"""A process has one. After a fork it also keeps that of its parent, which it must not close."""
+"""The pool of each event loop. A process has one. After a fork it also keeps that of its parent,
+which it must not close."""
 
 
 def _pool_for(located: "Located") -> _Pool:

@@ -15,7 +15,8 @@ class NoEntryError(NotFoundError, FileNotFoundError):
 
 
 class Tree:
-    """A single file counts as a folder with that file. Links that lead out are not followed."""
+    """The entries of a manifest by path. A single file counts as a folder with that file. Links
+    that lead out are not followed."""
 
     def __init__(self, manifest: Manifest) -> None:
         self.manifest = manifest

@@ -44,7 +44,8 @@ STAGED_WITHIN_S = 60.0
 Lower: a version that is just being staged is published again."""
 
 GOSSIP_WITHIN_S = 5.0
-"""Lower: an activation that follows its push at once may be refused; higher: a refusal is late."""
+"""How long gossip may take to say that enough machines have the version. Lower: an activation that
+follows its push at once may be refused; higher: a refusal is late."""
 
 REFETCH_PAUSE_S = 0.5
 
@@ -287,8 +288,9 @@ class _Waves:
         return _Begun(record, before, done)
 
     async def _repeat_flat_hooks(self, members: list[NodeReport]) -> None:
-        """A machine with the layout flat takes the first `current` of a version for a part of its
-        push. So a hook that has failed there runs again only if the version is published again."""
+        """Publish the version again if its hook has failed on a machine with the layout flat. Such
+        a machine takes the first `current` of a version for a part of its push. So a hook that has
+        failed there runs again only if the version is published again."""
         name, pointing = self._name, self._rollout.pointing
         flat = (node for node in members if not keeps_versions(node))
         if not hook_results(flat, name.name, self._artifact)[0]:

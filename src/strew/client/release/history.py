@@ -128,7 +128,7 @@ async def save_history(
         await until_accepted(attempt, out)
     except NotFoundError:
         return  # `read_history` says so when the history is needed
-    except DeniedError as error:  # of a token or key that is limited to some tags
+    except DeniedError as error:  # the token or key is limited to some tags
         out.warn(f"the history of {name} is not saved: {error}")
 
 

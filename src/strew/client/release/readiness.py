@@ -46,7 +46,7 @@ class Readiness:
 
     @property
     def downloading(self) -> list[SwarmNode]:
-        """Those of the lacking machines that are getting the version."""
+        """The lacking machines that are downloading the version."""
         found = (self._in_swarm.get(node.id) for node in self.lacking)
         return [node for node in found if node is not None and node.state == "fetching"]
 

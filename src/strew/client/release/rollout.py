@@ -54,7 +54,7 @@ class Rollout:
         self._name = name
         self._artifact = artifact
         self._progress: WaveProgress | None = None
-        """That of the last wait."""
+        """The progress of the last wait."""
         self._unknown: list[NodeReport] = []
         """The followers whose layout was unknown at the last call of `machines`."""
         self._retirements = Retirements()
@@ -76,7 +76,7 @@ class Rollout:
         return followers
 
     def followers_among(self, nodes: Iterable[NodeReport]) -> list[NodeReport]:
-        """As `machines`, for a caller that has the list of all."""
+        """Like `machines`, for a caller that has the list of all nodes."""
         is_follower = follower_of([f"{self._name}:{CURRENT}"])
         nodes = [node for node in nodes if is_follower(node.follows)]
         self._unknown = [node for node in nodes if node.deployment is None]
@@ -212,7 +212,7 @@ async def activate_pushed(
             return None
     try:
         record = await rollout.pointing.make_current(await rollout.pointing.pointers(), out)
-    except DeniedError as error:  # of a token or key that is limited to some names
+    except DeniedError as error:  # the token or key is limited to some names
         out.warn(f"{name} is published, but not activated: {error}")
         return None
     return PushActivation(rollout, record, nodes)

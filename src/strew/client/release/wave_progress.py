@@ -41,7 +41,7 @@ class Tolerance(NamedTuple):
 
 
 WAIT_FOR_ALL: Final = Tolerance(ALL)
-"""No failure ends the wait early."""
+"""The tolerance with which no failure ends the wait early."""
 
 
 @dataclass(slots=True, kw_only=True)

@@ -20,7 +20,7 @@ class Share(NamedTuple):
     is_ratio: bool
 
     def among(self, total: int) -> float:
-        """How many of so many machines this is."""
+        """The number of machines that this share is of a total."""
         return self.value * total if self.is_ratio else self.value
 
     def least(self, total: int) -> int:
@@ -33,7 +33,7 @@ NONE: Final = Share(0.0, is_ratio=False)
 
 
 def parse_share(text: str) -> Share:
-    """`10%`, or a number of machines. Raises UsageError."""
+    """Parse `10%`, or a number of machines. Raises UsageError."""
     found = _SHARE.fullmatch(text.strip())
     if found is None or (not found[2] and "." in found[1]) or len(found[1]) > 12:
         raise UsageError(
@@ -54,7 +54,7 @@ class WaveRule(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """`canary` or `10%`. Raises UsageError."""
+        """Parse a wave, such as `canary` or `10%`. Raises UsageError."""
         word = text.strip().lower().removeprefix("wave=")
         if re.fullmatch(r"[a-z][a-z0-9_-]*", word, re.ASCII):
             return cls(word, label=word)
@@ -111,7 +111,8 @@ def keeps_versions(node: NodeReport) -> bool:
 
 
 def parse_waves(text: str) -> list[WaveRule]:
-    """Waves separated by commas. Raises UsageError if one is invalid, or adds no machines."""
+    """Parse waves that are separated by commas. Raises UsageError if one is invalid, or adds no
+    machines."""
     waves = [WaveRule.parse(part) for part in text.split(",") if part.strip()]
     if not waves:
         raise UsageError("no wave given", hint="for example canary,10%,100%")

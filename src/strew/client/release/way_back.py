@@ -34,7 +34,7 @@ class WayBack(NamedTuple):
 
     @property
     def returns(self) -> bool:
-        """Whether it undoes another rollback."""
+        """Whether this rollback undoes another rollback."""
         return self.target.rolled_back and not self.has_begun
 
 

@@ -28,7 +28,7 @@ class Certificates(NamedTuple):
 
 class _Timeless(Authority):
     def without_dates(self, certificate: x509.Certificate) -> bytes:
-        """One of its certificates, in PEM, as valid at any date."""
+        """Issue a certificate of this authority again, valid at any date, and return it in PEM."""
         since, until = ALWAYS
         builder = x509.CertificateBuilder(
             issuer_name=certificate.issuer,

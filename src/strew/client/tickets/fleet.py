@@ -249,8 +249,8 @@ async def reach_patiently(
 async def reach_at_once(
     addresses: Sequence[Address], artifact: ArtifactId, clients: Clients
 ) -> Contact | None:
-    """One attempt, at the addresses that accept a connection in time. None if it fails: the caller
-    has another way."""
+    """Try once to reach a member, at the addresses that accept a connection in time. None if it
+    fails: the caller has another way."""
     until_s = asyncio.get_running_loop().time() + ACCEPT_WITHIN_S
     reached = await _contact(addresses, artifact, clients, until_s)
     return reached if isinstance(reached, Contact) else None
@@ -267,7 +267,8 @@ async def _contact(
     addresses: Sequence[Address], artifact: ArtifactId, clients: Clients, until_s: float | None
 ) -> Contact | StrewError:
     async def greet(address: Address) -> None:
-        """Other machines may have the same private addresses as a member, but not its key."""
+        """Check that a member answers at an address. Other machines may have the same private
+        addresses as a member, but not its key."""
         if until_s is not None:
             await _knock(address, until_s)
         await clients.at(address).node()

@@ -34,7 +34,8 @@ from strew.store.system.textfile import decode_text
 PREFIX: Final = TICKET_PREFIX
 
 INPUT_BYTES_MAX: Final = 4096
-"""Far more than the longest reference, or a ticket in UTF-16."""
+"""The most input that is read for a reference. It is far more than the longest reference, or a
+ticket in UTF-16."""
 
 HOSTS_MAX: Final = 8
 """Addresses of the sharing machine in one ticket. Each makes it longer, and is tried by all."""

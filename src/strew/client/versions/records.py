@@ -76,7 +76,7 @@ def remember_name(data: Path | None, fleet: str, publication: Publication) -> No
 
 
 def forget_name(data: Path | None, fleet: str, reference: str) -> None:
-    """A version was removed. Failures are ignored."""
+    """Delete the records of a name whose version was removed. Failures are ignored."""
     for home in _homes(data):
         for record in (home / _FOLDER).glob(f"*/{_name_record(fleet, reference)}"):
             with suppress(OSError):
@@ -173,7 +173,8 @@ def _folders_of(data: Path | None, artifact: str) -> list[Path]:
 
 
 def _place_record(folder: Path, root: str) -> Path:
-    """Containers that share a data folder can have different disks at the same path."""
+    """The file that records a place. Its name depends on the inode too, because containers that
+    share a data folder can have different disks at the same path."""
     return folder / (_PLACE + short_digest(f"{root}\0{os.lstat(root).st_ino}"))
 
 
@@ -205,7 +206,8 @@ def _marks(folder: Path, only: str | None = None) -> Iterator[tuple[str, Mark]]:
 
 
 def _identity(root: str) -> tuple[int, int]:
-    """Another version at the same path has a mark too, and may have the same inode and times."""
+    """The inode of a place and the time of its last change. Another version at the same path has a
+    mark too, and may have the same inode and times."""
     status = os.lstat(root)
     return status.st_ino, status.st_ctime_ns
 

@@ -32,7 +32,8 @@ _T = TypeVar("_T")
 PIECE_BYTES: Final = 64 << 10
 
 ADDRESSES_MAX: Final = 3
-"""Of a holder. Each one that does not answer costs a host some seconds."""
+"""How many addresses of a holder are tried. Each one that does not answer costs a host some
+seconds."""
 
 SPARE_BYTES: Final = 8 << 20
 """Room that the bundle leaves for the temporary files of strew."""
@@ -43,7 +44,8 @@ from importlib import machinery, util
 assert util.MAGIC_NUMBER.hex() == "{MAGIC_NUMBER.hex()}"
 assert machinery.EXTENSION_SUFFIXES[0] == "{EXTENSION_SUFFIXES[0]}"
 """
-"""Runs on a Python that can load this one's modules, and has the optional ones that strew needs."""
+"""A script that succeeds only on a Python that can load this one's modules, and has the optional
+ones that strew needs."""
 
 
 class UnfitError(ConfigurationError):
@@ -122,7 +124,7 @@ class Bringing:
         self._sent_bytes = 0
         self._hosts = self._begun = 0
         self._needed_bytes = self._arrived_bytes = 0
-        """Of all hosts together."""
+        """The bytes that all hosts together need, and that have arrived."""
         self._alone: dict[str, None] = {}
         """The hosts to which a part was sent that another host had got before."""
 
@@ -231,7 +233,7 @@ class Bringing:
 
 
 def _parts_for(host: _Host) -> list[str]:
-    """Raises UnfitError if no parts will do."""
+    """The parts of the bundle that a host needs. Raises UnfitError if no parts will do."""
     system = f"{os.uname().sysname} {os.uname().machine}"
     if host.system != system:
         raise UnfitError(f"the host runs {host.system}, and this machine {system}")
@@ -247,7 +249,7 @@ def _parts_for(host: _Host) -> list[str]:
 
 
 def _glibc(text: str) -> tuple[int, ...]:
-    """Empty for another C library."""
+    """Parse the version of glibc; empty for another C library."""
     found = re.match(r"glibc (\d+)\.(\d+)", text)
     return tuple(map(int, found.groups())) if found else ()
 

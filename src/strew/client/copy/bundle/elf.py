@@ -20,7 +20,8 @@ _ENTRY: Final = struct.Struct("@lL")
 
 
 class Binary(NamedTuple):
-    """`needed`: the file names of its libraries. `loader`: empty unless it is a program."""
+    """A program or a shared library. `needed`: the file names of its libraries. `loader`: empty
+    unless it is a program."""
 
     content: bytes
     needed: list[str]

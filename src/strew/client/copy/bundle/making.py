@@ -58,7 +58,7 @@ LEFT_OUT: Final = (
 _C_LIBRARY: Final = re.compile(r"(ld(64)?[-.]|lib(c|m|dl|rt|pthread|util|resolv|anl|mvec)\.).*")
 
 _SUFFIXES: Final = (*EXTENSION_SUFFIXES, ".py", ".pyc")
-"""In the order in which Python prefers them."""
+"""The suffixes of modules, in the order in which Python prefers them."""
 
 _MAIN: Final = """\
 import gc, sys
@@ -70,10 +70,11 @@ sys.exit(main())
 """
 
 LEVEL: Final = 3
-"""Of gzip, which every host can unpack. The hosts wait while it packs."""
+"""The compression level of gzip, which every host can unpack. The hosts wait while the bundle is
+packed."""
 
 PIECE_BYTES: Final = 1 << 20
-"""Pieces are compressed side by side; gzip reads them as one stream."""
+"""The size of the pieces that are compressed in parallel. gzip reads them as one stream."""
 
 BLOCK_BYTES: Final = 4096
 

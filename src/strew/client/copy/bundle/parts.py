@@ -33,7 +33,8 @@ with without_authorities():
 from strew.client.copy.bundle.making import write_parts
 write_parts(names.split())
 """
-"""A new process shows which libraries a host imports, whatever else is installed or in use here."""
+"""The script that packs the parts. A new process shows which libraries a host imports, whatever
+else is installed or in use here."""
 
 
 class Part(msgspec.Struct, frozen=True):
