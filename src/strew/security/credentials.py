@@ -48,7 +48,7 @@ class Credentials:
     ) -> None:
         self._readers = readers
         self.salt = salt_of(key) if readers is not None else ""
-        """Empty if derived verifiers are not accepted."""
+        """The salt of derived verifiers; empty if they are not accepted."""
         self._key = key
         self._vault = vault
         self._strict = strict

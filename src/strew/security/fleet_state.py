@@ -14,13 +14,14 @@ from strew.security.certificates.keyring import FleetState
 from strew.store.system.posix import disk_error, write_whole
 
 STATE_FILE = "fleet.state"
-"""One word. The data folders of released versions do not have it."""
+"""The file with the state, as one word. The data folders of released versions do not have it."""
 
 TOKENS_FILE = "tokens.json"
 """See strew.security.vault."""
 
 TOKENS_BYTES_MAX = 4 << 20
-"""Several times the size of a full table; a larger file is not ours."""
+"""The largest `tokens.json` that is read. That is several times the size of a full table; a larger
+file is not ours."""
 
 LOCKED_VERSION = 4
 """The version of `tokens.json` in a locked folder. The format is that of version 3."""

@@ -34,8 +34,8 @@ def read_signing_key(path: Path) -> SigningKey:
 
 
 def new_signing_key(path: Path) -> SigningKey:
-    """Create a key in a new file with mode 0600. UsageError if the file exists; DiskError if it
-    cannot be written."""
+    """Create a key in a new file with mode 0600. Raises UsageError if the file exists, and
+    DiskError if it cannot be written."""
     key = SigningKey(secrets.token_bytes(KEY_BYTES))
     partial = path.with_name(f"{path.name}.{secrets.token_hex(8)}")  # containers share pid 1
     try:

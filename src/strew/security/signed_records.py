@@ -104,7 +104,8 @@ def copy_floors(folder: Path, floors: list[Floor]) -> None:
 
 
 def _copy_in(folder: Path) -> list[Floor]:
-    """Raises OSError if the file is there, and cannot be read."""
+    """Read the floors that `copy_floors` has saved in a folder. Raises OSError if the file is
+    there, and cannot be read."""
     try:
         return msgspec.json.decode((folder / COPY_FILE).read_bytes(), type=list[Floor])
     except _ABSENT:
@@ -131,7 +132,8 @@ class SignedRecords:
     """The open file; thread-safe. Errors of SQLite become DiskErrors."""
 
     def __init__(self, folder: Path) -> None:
-        """DiskError; ConfigurationError if the file is from a newer version or another program."""
+        """Open the file. Raises DiskError if that fails, and ConfigurationError if the file is from
+        a newer version or another program."""
         self._path = folder / SIGNED_FILE
         self._lock = threading.Lock()
         try:
@@ -210,8 +212,9 @@ class SignedRecords:
         run("COMMIT")
 
     def _switch_to_wal(self) -> None:
-        """If several processes switch a new file at once, SQLite refuses all but one without
-        waiting. The others wait for the write lock, and then find the file switched."""
+        """Switch the file to write-ahead logging. If several processes switch a new file at once,
+        SQLite refuses all but one without waiting. The others wait for the write lock, and then
+        find the file switched."""
         deadline_s = clocks.monotonic_s() + LOCK_WAIT_S
         while True:
             try:

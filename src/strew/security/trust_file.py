@@ -29,7 +29,7 @@ ANCHORS_MAX = 1024
 """Maximum number of keys. More would only cost memory, as signatures name their key."""
 
 FILE_BYTES_MAX = 1 << 20
-"""An anchor has at most 400 bytes."""
+"""The largest trust file that is read. An anchor has at most 400 bytes."""
 
 FORM = 1
 """Version of the file format."""
@@ -77,7 +77,7 @@ class TrustFile:
         self.path = folder / TRUST_FILE
 
     def stamp(self) -> tuple[int, ...]:
-        """Changes whenever the file is changed; empty if there is no file."""
+        """A value that changes whenever the file is changed; empty if there is no file."""
         try:
             found = self.path.stat()
         except OSError:
@@ -112,9 +112,9 @@ class TrustFile:
         return Policy(anchors, tuple(KeyId(key) for key in file.revoked))
 
     def change(self, edit: Callable[[Policy], Policy]) -> Policy:
-        """Apply `how` to the content and save the result, which a running process then loads.
-        Concurrent commands wait for each other. DiskError; UsageError if there are too many
-        keys."""
+        """Apply `edit` to the content and save the result, which a running process then loads.
+        Concurrent commands wait for each other. Raises DiskError if the file cannot be written, and
+        UsageError if there are too many keys."""
         folder = self.path.parent
         try:
             make_private_folder(folder)

@@ -85,7 +85,7 @@ class Vault:
         self.owners_pin = b""
         """The pin of the token in `admin.token`."""
         self.pin = b""
-        """What new tokens have of the authority of this process, if it has one."""
+        """The pin of this process's authority for new tokens, if it has an authority."""
 
     def records(self) -> list[Record]:
         """All records, oldest first."""
@@ -147,7 +147,8 @@ class Vault:
             return self._tokens.revoke(token_id, self._clock())
 
     def _make_room(self) -> None:
-        """A full disk must not keep a token valid."""
+        """Free the reserved disk space if it is needed, because a full disk must not keep a token
+        valid."""
         with suppress(OSError):  # saving the change reports what is wrong with the disk
             reserve.use(self._folder)
 
@@ -306,7 +307,7 @@ def read_token(path: Path) -> str | None:
 
 
 def _token_in(path: Path) -> str | None:
-    """None if the file is missing or has no token. Raises OSError."""
+    """Read the token in a file; None if the file is missing or has no token. Raises OSError."""
     try:
         text = path.read_text("ascii").strip()
     except (FileNotFoundError, UnicodeDecodeError):

@@ -9,12 +9,14 @@ from typing import Final, Literal
 from strew.limits.bounded import BoundedMap
 
 RECENT_S: Final = 3600.0
-"""Lower: a client that comes seldom is missed; higher: one that is gone is listed for longer."""
+"""How long a client is listed after its last request. Lower: a client that comes seldom is missed;
+higher: one that is gone is listed for longer."""
 
 CALLERS_MAX: Final = 8192
 
 Way = Literal["plain", "key", "publishes", "token"]
-"""Without TLS; over TLS with the fleet key; the same, to publish; over TLS with a token."""
+"""How a client has come: without TLS; over TLS with the fleet key; the same, to publish; over TLS
+with a token."""
 
 
 class Callers:
@@ -29,9 +31,9 @@ class Callers:
         self._last_s[host, program, way] = now
 
     def shut_out(self, now: float, nodes_up_s: Mapping[str, float]) -> list[tuple[str, str, Way]]:
-        """The address, program and way of each. `nodes_up_s` says by address for how long a node
-        has run: what came from there before was its predecessor, and commands there can use its
-        certificate."""
+        """The address, program and way of each client that a lock would shut out. `nodes_up_s` says
+        by address for how long a node has run: what came from there before was its predecessor, and
+        commands there can use its certificate."""
         found = []
         for (host, program, way), at_s in self._last_s.items():
             token_s = self._last_s.get((host, program, "token"), -RECENT_S)

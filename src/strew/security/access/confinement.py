@@ -14,8 +14,8 @@ from strew.protocol.messages import Wire, swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
 
 OPERATIONS: Final = frozenset(("healthz", "readyz", "node", "gossip", "manifest", "swarm", "files"))
-"""By `op` of strew.security.access.routes. `node` tells only the node's id. The last two are for
-those who fetch some of the files."""
+"""The allowed operations, by `op` of strew.security.access.routes. `node` tells only the node's id.
+The last two are for those who fetch some of the files."""
 
 
 @dataclass(slots=True)

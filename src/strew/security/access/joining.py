@@ -48,7 +48,7 @@ CHALLENGE_S = 30.0
 """How long a challenge is valid. Lower: joining over a slow link fails; higher: no benefit."""
 
 WELCOME_BYTES_MAX = 64 << 10
-"""A fleet key, and trust anchors of some 60 bytes each."""
+"""The longest welcome. It has a fleet key, and trust anchors of some 60 bytes each."""
 
 TRUST_MAX = 256
 """Maximum number of trust anchors in a welcome."""
@@ -57,7 +57,7 @@ TAKEN_MAX = 50_000
 """Challenges remembered after a right proof: more than a tracker answers within CHALLENGE_S."""
 
 MEMBER_ID = "0" * 16
-"""In place of a token's id, for the fleet key."""
+"""The id that stands for the fleet key in place of a token's id."""
 
 COPY_HELD_S = 20.0
 """How long a tracker keeps the request of another one waiting for a change."""
@@ -114,7 +114,7 @@ class Machine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def covered(self) -> bytes:
-        """As the proof covers it."""
+        """These fields as the bytes that the proof covers."""
         return f"{self.node} {self.zone} {self.token} {self.request}".encode()
 
 

@@ -49,7 +49,7 @@ def session_token(key: FleetKey, now_s: float, life_s: float = SESSION_S) -> str
 
 
 def is_open(key: FleetKey, kind: str, token: str, now_s: float) -> bool:
-    """Whether it is a valid token of this fleet and kind (LINK or SESSION)."""
+    """Whether `token` is a valid token of this fleet and kind (LINK or SESSION)."""
     if len(token) > TOKEN_CHARS_MAX:
         return False
     ends = token.removeprefix(kind).partition(".")[0]

@@ -48,7 +48,7 @@ class SharedKey(msgspec.Struct, frozen=True):
         return f"SharedKey(number={self.number})"
 
     def follows(self, other: SharedKey | None) -> bool:
-        """Whether it replaces another. A tracker that was restored may have an older one."""
+        """Whether this key replaces another. A tracker that was restored may have an older one."""
         return other is None or other.authority != self.authority or other.number < self.number
 
     @property
@@ -67,7 +67,8 @@ class Readers(msgspec.Struct, frozen=True, omit_defaults=True):
     shared: SharedKey | None = None
 
     def within(self, limit: Limit) -> Readers:
-        """For a node whose certificate is limited: without the patterns of other names."""
+        """This list without the patterns of other names, for a node whose certificate is
+        limited."""
         own = [pattern for patterns in limit.patterns for pattern in patterns]
 
         def overlaps(pattern: str) -> bool:
@@ -82,7 +83,7 @@ class Readers(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def salt_of(key: FleetKey) -> str:
-    """32 hex digits, which are not secret."""
+    """The salt of a key: 32 hex digits, which are not secret."""
     return key.proof(b"token salt").hex()[:32]
 
 

@@ -74,8 +74,9 @@ _GONE: Final = object()
 
 
 class Limit(msgspec.Struct, frozen=True):
-    """`patterns` has a tuple for each credential; a name must match one pattern of each. `names`
-    returns the index of all known names, `upcoming` the name that an artifact is about to get."""
+    """The names that a request may read. `patterns` has a tuple for each credential; a name must
+    match one pattern of each. `names` returns the index of all known names, `upcoming` the name
+    that an artifact is about to get."""
 
     patterns: tuple[tuple[str, ...], ...]
     names: Callable[[], NameIndex]
@@ -95,8 +96,8 @@ class Limit(msgspec.Struct, frozen=True):
         return nameless or self._has_text(self.upcoming(artifact))
 
     def check(self, op: str, artifact: ArtifactId | None, reference: str | None) -> None:
-        """Check the artifact or name in a request. DeniedError, also for unknown artifacts: callers
-        must not learn which ones exist."""
+        """Check the artifact or name in a request. Raises DeniedError if it is not readable, and
+        also for unknown artifacts: callers must not learn which ones exist."""
         rule = RULES.get(op)
         if rule is None:
             raise DeniedError(f"{self} does not allow {op}")

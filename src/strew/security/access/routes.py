@@ -54,10 +54,11 @@ class Route(msgspec.Struct, frozen=True):
     held: bool = False
     """The response may stay open for long; its duration is not measured."""
     scoped: bool = False
-    """It acts on a name that must be within the token's scope: the one in the path, or `name` in
-    the query. Older clients do not send the latter."""
+    """Whether the route acts on a name that must be within the token's scope: the one in the path,
+    or `name` in the query. Older clients do not send the latter."""
     forgets: bool = False
-    """It also admits role admin, if the name is that of the record which forgets a machine."""
+    """Whether the route also admits role admin, if the name is that of the record which forgets a
+    machine."""
     uncounted: bool = False
     """No rate limit: the response costs no more than a refusal, or the handler has its own
     limit."""
@@ -80,7 +81,8 @@ HF_WRITES: Final = {method: f"hf-{method.lower()}" for method in ("PUT", "PATCH"
 OCI_WRITES: Final = {
     method: f"oci-{method.lower()}" for method in ("POST", "PUT", "PATCH", "DELETE")
 }
-"""These routes only refuse, in the form that clients of a registry can show."""
+"""The writing operations of a registry, by method. These routes only refuse, in the form that
+clients of a registry can show."""
 
 ROUTES: Final[tuple[Route, ...]] = (
     # without authentication
@@ -166,7 +168,7 @@ ROUTES: Final[tuple[Route, ...]] = (
 )
 
 PLAIN_WHEN_LOCKED: Final = frozenset(("healthz", "readyz", "authority"))
-"""Besides the mirrors, these answer without TLS in a locked fleet."""
+"""Besides the mirrors, these operations answer without TLS in a locked fleet."""
 
 
 def route_of(op: str) -> Route:

@@ -92,7 +92,7 @@ class Signed(NamedTuple):
     base: bytes
 
     def proves(self, secret: bytes) -> bool:
-        """Whether it was signed with this secret, in constant time."""
+        """Whether the request was signed with this secret, in constant time."""
         return hmac.compare_digest(self.mac, _mac(secret, self.base))
 
 

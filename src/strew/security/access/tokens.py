@@ -40,7 +40,7 @@ ROLES: Final[dict[TokenRole, Role]] = {
 }
 
 ID_BYTES = 8
-"""Ids must be unique, not secret."""
+"""The length of a token's id. Ids must be unique, not secret."""
 
 _PUBLISHES = 0x80
 """This bit of an id's first byte is set for the role publish. It grants nothing, and only spares
@@ -53,14 +53,15 @@ PIN_BYTES = 16
 wrong secrets need no rate limit."""
 
 _PINNED = 0x40
-"""The 43 characters of a secret have two bits to spare. They are 01 if it has a pin, else 00."""
+"""The mark of a secret that has a pin. The 43 characters of a secret have two bits to spare. They
+are 01 if it has a pin, else 00."""
 
 USES_MAX = 100_000
 
 TOKEN_TEXT = re.compile(r"([0-9a-f]{16})\.([A-Za-z0-9_-]{43})\Z", re.ASCII)
 
 NAME_PATTERN: Final = r"^([A-Za-z0-9][A-Za-z0-9._@-]{0,31})?\Z"
-"""A token's name must fit into the history (strew.protocol.history_changes)."""
+"""The form of a token's name, which must fit into the history (strew.protocol.history_changes)."""
 
 TokenName = Annotated[str, msgspec.Meta(pattern=NAME_PATTERN, max_length=32)]
 
@@ -78,8 +79,9 @@ others for programs. Lower: they expire while in use; higher: a lost token stays
 
 LIFE_MAX_S = 366 * DAY_S
 JOIN_LIFE_MAX_S = 7 * DAY_S
-"""A join token reveals the fleet key, so it must not be valid for long. One for many machines may
-last as long as other tokens, because it is built into their image."""
+"""The longest lifetime of a join token for one machine. A join token reveals the fleet key, so it
+must not be valid for long. One for many machines may last as long as other tokens, because it is
+built into their image."""
 
 TOKENS_MAX = 1000
 """Maximum number of valid tokens; more is a mistake in a script. Those of the owners of data
@@ -125,10 +127,10 @@ class Grant(msgspec.Struct, frozen=True):
     by: str = BY_FLEET_KEY
     scope: str = ""
     only_downloads: bool = False
-    """It is a tracker's token, shown to a node."""
+    """Whether the credential is a tracker's token, shown to a node."""
 
     def may_name(self, reference: str) -> bool:
-        """Whether it allows to publish this NAME:TAG."""
+        """Whether the credential may publish this NAME:TAG."""
         return not self.scope or any_matches(self.scope.split(","), reference)
 
     @property
@@ -145,7 +147,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     verifier: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
     made_s: float
     name: TokenName = ""
-    """What people call it, such as its holder. Several tokens may have one name."""
+    """What people call the token, such as its holder. Several tokens may have one name."""
     made_by: Annotated[str, msgspec.Meta(max_length=16)] = ""
     """The admin token it was made with; empty for the owner's own, and with older releases."""
     expires_s: float = 0.0
@@ -155,17 +157,17 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     uses: int = 1
     """How many machines a join token lets in."""
     joined: int = 0
-    """How many it has let in."""
+    """How many machines the token has let in."""
     used_s: float = 0.0
-    """When the last of them used it up."""
+    """When the last machine used the token up."""
     used_from: Annotated[str, msgspec.Meta(max_length=64)] = ""
     pinned: bool = False
-    """Whether it has a pin. Tokens of older releases have none."""
+    """Whether the token has a pin. Tokens of older releases have none."""
     gets_key: bool = False
     """Whether its holder may have the fleet key, with which a command exchanges chunks. Whoever
     made a publish token with an older release did not grant that."""
     owner: Annotated[str, msgspec.Meta(max_length=32)] = ""
-    """The id of the process that has it in `admin.token`; empty with older releases."""
+    """The id of the process that has the token in `admin.token`; empty with older releases."""
     tracker: bool = False
     """Whether a join token lets in trackers, which get all secrets of the fleet."""
     ephemeral: bool = False
@@ -173,7 +175,8 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def is_owners(self) -> bool:
-        """Whether it was made for the owner of a data folder. No other token lasts for ever."""
+        """Whether the token was made for the owner of a data folder. No other token lasts for
+        ever."""
         return self.role == "admin" and not (self.expires_s or self.made_by)
 
     def merged(self, other: Record | None) -> Record:
@@ -194,7 +197,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return msgspec.structs.replace(self, **fields)
 
     def state(self, now: float) -> Literal["live", "used", "revoked", "expired"]:
-        """Whether it is valid, or why not."""
+        """Whether the token is valid, or why not."""
         if self.revoked_s:
             return "revoked"
         if self.used_s:
@@ -202,7 +205,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return "expired" if 0 < self.expires_s <= now else "live"
 
     def ended_s(self, now: float) -> float:
-        """When it became invalid; `now` if it is valid."""
+        """When the token became invalid; `now` if it is valid."""
         return self.revoked_s or self.used_s or (self.expires_s if self.expires_s else now)
 
 
@@ -271,7 +274,7 @@ def parse_scope(text: str) -> str:
 
 
 def check_name(name: str) -> None:
-    """Raises UsageError, which does not repeat it, unless a token can have this name."""
+    """Raises UsageError unless a token can have this name. The message does not repeat the name."""
     if not re.match(NAME_PATTERN, name):
         raise UsageError(
             "the name of a token has at most 32 letters, digits and . _ @ -",
@@ -280,7 +283,7 @@ def check_name(name: str) -> None:
 
 
 def check_uses(role: TokenRole, uses: int) -> None:
-    """Raises UsageError unless a token of this role can have so many uses."""
+    """Raises UsageError unless a token of this role can have this many uses."""
     if uses != 1 and role != "join":
         raise UsageError(
             f"tokens with role {role} can be used any number of times",
@@ -291,8 +294,9 @@ def check_uses(role: TokenRole, uses: int) -> None:
 
 
 def _check_for_tracker(role: TokenRole, maker: Record | None) -> None:
-    """A tracker gets more than an admin token allows. So only the token of a tracker's data folder,
-    whose holder can read all that anyway, lets one in."""
+    """Check that a token for a tracker may be made. A tracker gets more than an admin token allows.
+    So only the token of a tracker's data folder, whose holder can read all that anyway, lets one
+    in."""
     if role != "join":
         raise UsageError("only a join token can be for a tracker", hint="use --role join")
     if maker is not None and not maker.is_owners:
@@ -303,7 +307,7 @@ def _check_for_tracker(role: TokenRole, maker: Record | None) -> None:
 
 
 def id_of(token: str) -> str:
-    """The public part."""
+    """The id of a token, which is its public part."""
     return token.partition(".")[0]
 
 

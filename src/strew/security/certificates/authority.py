@@ -76,7 +76,8 @@ ISSUED_FOR_S = 7 * 86_400.0
 sooner; higher: a stolen certificate is valid for longer."""
 
 ISSUED_FOR_MAX_S = 398 * 86_400.0
-"""Thirteen months. Browsers require shorter lifetimes only from public CAs."""
+"""The longest lifetime of a certificate: thirteen months. Browsers require shorter lifetimes only
+from public CAs."""
 
 CLOCK_SKEW_S = 300.0
 """Certificates begin this long before they are issued, because clocks differ. For lifetimes under
@@ -142,7 +143,8 @@ class Authority:
 
     @classmethod
     def make(cls, folder: Path, name: str, now: datetime.datetime) -> "Authority":
-        """Create an authority in `folder`. Raises UsageError if there is one already; DiskError."""
+        """Create an authority in `folder`. Raises UsageError if there is one already, and DiskError
+        if it cannot be written."""
         for file in (KEY_FILE, CERTIFICATE_FILE):
             if is_there(folder / file):
                 raise UsageError(
@@ -176,7 +178,7 @@ class Authority:
     def in_file(cls, path: Path, name: str) -> "Authority":
         """The authority whose key and certificate are in one file, which is created if it is
         missing. It never ends: nobody would replace it, and the clock may be wrong at a first
-        start. Raises ConfigurationError if it is damaged; DiskError."""
+        start. Raises ConfigurationError if it is damaged, and DiskError if it cannot be saved."""
         if not is_there(path):
             key = ec.generate_private_key(ec.SECP256R1())
             write_private(path, _key_pem(key) + pem_of(_root_certificate(key, name, None)))
@@ -384,7 +386,7 @@ class Authority:
         *,
         after: datetime.datetime | None = None,
     ) -> x509.Certificate:
-        """`after`: the certificate must begin later than this."""
+        """Build and sign a certificate. With `after`, it begins later than that time."""
         if not 0 < for_s <= ISSUED_FOR_MAX_S:
             raise UsageError(f"a certificate lasts at most {ISSUED_FOR_MAX_S / 86_400:.0f} days")
         skew_s = min(CLOCK_SKEW_S, for_s / SKEW_PARTS)
@@ -494,7 +496,7 @@ def peer_of(authority: x509.Certificate, name: str, *, is_user: bool = False) ->
 
 
 def pin_of_authority(certificate: x509.Certificate) -> bytes:
-    """What tokens have of the authority with this certificate."""
+    """The pin by which tokens identify the authority with this certificate."""
     return digest_of(certificate.public_key())
 
 

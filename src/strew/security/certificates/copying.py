@@ -39,7 +39,7 @@ HOLDERS_AT_ONCE = 5000
 """Machines in one copy, about 1 MB. The next request brings the next ones."""
 
 _GCM_NONCE = bytes(12)
-"""Each key encrypts once."""
+"""The nonce for AES-GCM. It can be fixed, because each key encrypts only once."""
 
 _ECDSA = ec.ECDSA(hashes.SHA256())
 

@@ -41,9 +41,9 @@ def load(
     evictions: Evictions | None = None,
     renewed: bytes | None = None,
 ) -> TlsCredentials:
-    """Read and check the files, with a `renewed` certificate in place of its file.
-    ConfigurationError names the file and the remedy. Connections of the keyring end when their peer
-    is evicted; see `evictions`."""
+    """Read and check the files, with a `renewed` certificate in place of its file. Raises
+    ConfigurationError, which names the file and the remedy. Connections of the keyring end when
+    their peer is evicted; see `evictions`."""
     hint = "create it with 'strew key ca' and 'strew key issue', or get it from your own CA"
     authorities = _certificates(files.ca, public_bytes(files.ca, hint))
     raw = public_bytes(files.certificate, hint) if renewed is None else renewed
@@ -112,7 +112,8 @@ def _check_dates(path: Path, own: x509.Certificate, now: datetime.datetime) -> N
 
 
 def _check_purpose(path: Path, own: x509.Certificate) -> None:
-    """A node is both server and client. If the certificate has purposes, it must have both."""
+    """Check the purposes of a certificate. A node is both server and client. If the certificate has
+    purposes, it must have both."""
     try:
         usage = own.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except x509.ExtensionNotFound:

@@ -57,7 +57,7 @@ class Derived(NamedTuple):
 
     @property
     def pin(self) -> bytes:
-        """What the tokens of a process without an authority have of the certificate; see
+        """The pin of this certificate, for the tokens of a process without an authority; see
         strew.security.certificates.authority.digest_of."""
         return hashlib.sha256(self.public).digest()[:PIN_BYTES]
 
@@ -161,7 +161,7 @@ def _integer(number: int) -> bytes:
 
 
 def _der(tag: int, *parts: bytes) -> bytes:
-    """One value of less than 64 KiB (ITU-T X.690, section 8.1)."""
+    """Encode one DER value of less than 64 KiB (ITU-T X.690, section 8.1)."""
     body = b"".join(parts)
     size = len(body).to_bytes(1 if len(body) < 0x100 else 2)
     return bytes((tag,) if len(body) < 0x80 else (tag, 0x80 + len(size))) + size + body

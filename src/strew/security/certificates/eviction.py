@@ -52,9 +52,9 @@ class Evictions:
         return True
 
     def end_credential(self, token_id: str, at_s: float) -> None:
-        """A token was revoked; without an id, the fleet was locked. That ends the user
-        certificates of the token. It also ends those of machines that were let in with it later,
-        by a tracker that was restored from a backup. For the time see Issuer.end_of."""
+        """Note that a token was revoked or, without an id, that the fleet was locked. That ends the
+        user certificates of the token. It also ends those of machines that were let in with it
+        later, by a tracker that was restored from a backup. For the time see Issuer.end_of."""
         if at_s < self._ended_s.get(token_id, math.inf):
             self._ended_s[token_id] = at_s
             self._end_connections()

@@ -8,7 +8,8 @@ from pathlib import Path
 from strew.errors import ConfigurationError, DiskError
 
 FILE_BYTES_MAX = 1 << 20
-"""A list of public CAs has some 200 KiB; a larger file is the wrong one."""
+"""The largest file that is read. A list of public CAs has some 200 KiB; a larger file is the wrong
+one."""
 
 OTHERS = 0o077
 """Permissions that a private key must not have."""
@@ -27,7 +28,7 @@ def is_there(path: Path) -> bool:
 
 
 def public_bytes(path: Path, hint: str) -> bytes:
-    """Read a file. ConfigurationError with `hint`."""
+    """Read a file. Raises ConfigurationError with `hint` if that fails."""
     return _read(path, hint)[0]
 
 
@@ -46,7 +47,8 @@ def _read(path: Path, hint: str) -> tuple[bytes, int]:
 
 
 def private_bytes(path: Path, hint: str) -> bytes:
-    """Read a private key file. ConfigurationError also if other users can read it."""
+    """Read a private key file. Raises ConfigurationError if that fails, or if other users can read
+    it."""
     raw, mode = _read(path, hint)
     if mode & OTHERS:
         raise ConfigurationError(

@@ -43,14 +43,14 @@ class Holder(msgspec.Struct, frozen=True, omit_defaults=True):
     has: str = ""
     source: str = ""
     name: str = ""
-    """The host name that it claims."""
+    """The host name that the machine claims."""
     token_name: str = ""
     token_maker: str = ""
     """What people called its join token and the maker of that, whose records end long before it."""
     is_tracker: bool = False
-    """Whether it has the authority, or may ask for it."""
+    """Whether the machine has the authority, or may ask for it."""
     is_ephemeral: bool = False
-    """Whether it is an instance of an image, which is not expected back."""
+    """Whether the machine is an instance of an image, which is not expected back."""
     renewed_s: int = 0
     """The unix time of its newest certificate; 0 if a released version has issued that."""
     revision: int = 0
@@ -63,7 +63,7 @@ class Holder(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def has_lapsed(self) -> bool:
-        """Whether it is ephemeral, and has not renewed its certificate for too long."""
+        """Whether the machine is ephemeral, and has not renewed its certificate for too long."""
         return self.ends_s is not None and clocks.unix_s() > self.ends_s
 
 
@@ -71,11 +71,11 @@ holder_decoder = msgspec.json.Decoder(Holder)
 
 
 class Holders:
-    """The list in a data folder. Its methods block. A change that the disk refuses is kept in
-    memory, until `save` succeeds."""
+    """The list of enrolled machines in a data folder. Its methods block. A change that the disk
+    refuses is kept in memory, until `save` succeeds."""
 
     def __init__(self, folder: Path) -> None:
-        """Raises DiskError if the file cannot be read."""
+        """Load the list. Raises DiskError if the file cannot be read."""
         self._path = folder / HOLDERS_FILE
         self._lock = threading.RLock()
         self._holders: dict[str, Holder] = {}
@@ -200,12 +200,14 @@ class Holders:
 
 
 def _lines_of(holders: Iterable[Holder]) -> bytes:
-    """Each line break comes before its line, so that a line that was cut off spoils no other."""
+    """Encode holders as lines of JSON. Each line break comes before its line, so that a line that
+    was cut off spoils no other."""
     return b"".join(b"\n" + msgspec.json.encode(holder) for holder in holders)
 
 
 def _is_newer(holder: Holder, known: Holder | None) -> bool:
-    """Of two entries with one revision, all trackers choose the same."""
+    """Whether an entry is newer than the known one. Of two entries with one revision, all trackers
+    choose the same."""
 
     def rank(entry: Holder) -> tuple[int, bool, bytes]:
         return entry.revision, entry.is_tracker, msgspec.json.encode(entry)

@@ -31,8 +31,9 @@ from strew.store.system.private import make_private, make_private_folder
 
 
 class Holding:
-    """What one data folder has. Each part is None or empty if its file is missing or damaged.
-    `certificate` is also None if it does not fit the key or the authority."""
+    """The key, the certificate and the authority in one data folder. Each part is None or empty if
+    its file is missing or damaged. `certificate` is also None if it does not fit the key or the
+    authority."""
 
     def __init__(self, folder: Path) -> None:
         self.files = files_in(folder)
@@ -46,7 +47,7 @@ class Holding:
         self._key = b""
         self._lock = threading.RLock()
         self._stamp: tuple[object, ...] | None = self.files.stamp()
-        """That of the files when they were as the memory is; None if they are behind."""
+        """The stamp of the files when they last matched the memory; None if they are behind."""
         with contextlib.suppress(OSError, *UNREADABLE):
             self.authority = x509.load_pem_x509_certificate(self.files.ca.read_bytes())
         with contextlib.suppress(OSError, DeniedError, *UNREADABLE):
@@ -155,7 +156,8 @@ class Holding:
     def _use(
         self, chain: list[x509.Certificate], authority: x509.Certificate | None, key: bytes
     ) -> Certified:
-        """Raises DeniedError or one of UNREADABLE unless the three belong together."""
+        """Use a certificate with its authority and key, and return its identity. Raises DeniedError
+        or one of UNREADABLE unless the three belong together."""
         own, *lineage = chain
         if serialization.load_pem_private_key(key, None).public_key() != own.public_key():
             raise ValueError("another key")

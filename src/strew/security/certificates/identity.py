@@ -68,7 +68,7 @@ class Enrolment(msgspec.Struct, frozen=True):
     """How a certificate was first earned. Renewals keep it, so they cannot undo an eviction."""
 
     at_ms: int
-    """Unix time."""
+    """The unix time of the enrolment."""
     holder: str
     """The id of the node or token whose eviction ends the certificate."""
     token: str = ""
@@ -76,7 +76,7 @@ class Enrolment(msgspec.Struct, frozen=True):
 
     @property
     def uri(self) -> str:
-        """As it is written in the certificate."""
+        """The enrolment as the URI that is written in the certificate."""
         return f"{ENROLLED_URI}{self.at_ms}:{self.holder}:{self.token}"
 
 
@@ -87,13 +87,13 @@ class Certified(msgspec.Struct, frozen=True):
     digits: str
     reads: tuple[str, ...] = ()
     zone: str | None = None
-    """None if the certificate says nothing about it."""
+    """The zone of the machine; None if the certificate names none."""
     enrolment: Enrolment | None = None
     is_ephemeral: bool = False
 
     @property
     def is_node(self) -> bool:
-        """Whether it belongs to one node, and not to a user."""
+        """Whether the certificate belongs to one node, and not to a user."""
         return len(self.digits) == NODE_DIGITS
 
     def owns(self, peer: str) -> bool:

@@ -56,7 +56,7 @@ class Issuer:
         self.authority = authority
         self.holders = holders
         self.evictions = Evictions()
-        """To be replaced by those of the process."""
+        """The known evictions. The process replaces this object with its own."""
         self.strayed: set[str] = set()
         """The enrolled machines that have shown a certificate of an unknown authority."""
         self._let_in: dict[str, set[str]] | None = {}
@@ -69,7 +69,7 @@ class Issuer:
 
     @property
     def pin(self) -> bytes:
-        """What tokens have of the authority."""
+        """The pin by which tokens identify the authority."""
         return pin_of_authority(self.authority.certificate)
 
     # --- certificates ----------------------------------------------------------------------------
@@ -243,8 +243,8 @@ class Issuer:
     # --- credentials that end --------------------------------------------------------------------
 
     def end_of(self, token: str) -> float:
-        """This tracker ends a join token, or without an id the fleet key. Returns a unix time that
-        is after all enrolments with it, whatever the clock said at each of them."""
+        """Note that this tracker ends a join token or, without an id, the fleet key. Returns a unix
+        time that is after all enrolments with it, whatever the clock said at each of them."""
         if self._let_in is not None:
             self._let_in.pop(token, None)
         try:
@@ -262,8 +262,8 @@ class Issuer:
         return [node for nodes in ended for node in nodes if not evictions.has(node)]
 
     def has_fellows(self) -> None:
-        """Another tracker has the same tokens and machines. It may end a credential at any time,
-        and keeps this one from letting anybody in with it afterwards."""
+        """Note that another tracker has the same tokens and machines. It may end a credential at
+        any time, and keeps this one from letting anybody in with it afterwards."""
         self._let_in = None
 
     def drop_lapsed(self) -> None:

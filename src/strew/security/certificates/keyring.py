@@ -29,7 +29,8 @@ from strew.security.certificates.identity import TRACKER_HOST, Certified
 from strew.security.certificates.pem import TlsBytes, TlsFiles
 
 FleetState = Literal["clear", "encrypted", "locked"]
-"""It only moves on in this order. In a clear fleet, links between nodes are plain."""
+"""The state of a fleet, which only moves on in this order. In a clear fleet, links between nodes
+are plain."""
 
 Certify = Callable[[Address], Awaitable[TlsFiles | TlsBytes | None]]
 """Gets a command its certificate for the locked fleet at an address. Raises StrewError."""
@@ -59,9 +60,10 @@ def _canonical(host: str) -> str:
 
 
 class Keyring:
-    """Without a `key`, only certificates of the authority are accepted. `pin` identifies that
-    authority (strew.security.access.tokens). `holder` is whose certificate `certify` will give.
-    `recheck` asks the tracker about that holder, and raises its refusal. If the own certificate
+    """Holds the certificates of a process, and builds its TLS contexts. Without a `key`, only
+    certificates of the authority are accepted. `pin` identifies that authority
+    (strew.security.access.tokens). `holder` is whose certificate `certify` will give. `recheck`
+    asks the tracker about that holder, and raises its refusal. If the own certificate
     `is_hand_made`, the process takes nothing without TLS, and no client without a certificate."""
 
     def __init__(
@@ -160,9 +162,9 @@ class Keyring:
         self.vouched, self._client = vouched, None
 
     async def certify(self, address: Address) -> bool:
-        """The process at an address is locked. Returns whether there is an own certificate, which
-        a command gets now. Connections from before the lock have not shown it, so there is a new
-        client context. Raises StrewError."""
+        """Use the own certificate, because the process at an address is locked. A command gets its
+        certificate now. Returns whether there is one. Connections from before the lock have not
+        shown it, so there is a new client context. Raises StrewError."""
         files: TlsFiles | TlsBytes | None = self.files
         if files is None and self._certify is not None:
             files = await self._certify(address)
@@ -171,9 +173,10 @@ class Keyring:
         return files is not None
 
     async def recheck(self, address: Address) -> bool:
-        """The process at an address has closed a connection without a word. Raises DeniedError if
-        the reason is that the own certificate has ended. Returns True if that was outdated, and a
-        new one is in use: the process has then refused the connection before any request."""
+        """Find out why the process at an address has closed a connection without an answer. Raises
+        DeniedError if the reason is that the own certificate has ended. Returns True if that was
+        outdated, and a new one is in use: the process has then refused the connection before any
+        request."""
         if self.files is None or self._recheck is None:
             return False
         try:
@@ -193,12 +196,14 @@ class Keyring:
 
     @property
     def server(self) -> ssl.SSLContext | None:
-        """For accepted connections; None if it is locked and has no certificate."""
+        """The TLS context for accepted connections; None if the fleet is locked and there is no own
+        certificate."""
         return self._own if self.is_locked else self._unlocked_server
 
     @property
     def client(self) -> ssl.SSLContext:
-        """For connections to any process of the fleet. Addresses are not compared."""
+        """The TLS context for connections to any process of the fleet. Addresses are not
+        compared."""
         if self._client is None:
             self._client = self._client_context(self.files)
             if self.vouched:
@@ -206,9 +211,9 @@ class Keyring:
         return self._client
 
     def client_for(self, host: str, *, is_pinned: bool = False) -> ssl.SSLContext:
-        """For an address that a person has named. A certificate of the authority must be that of a
-        tracker, or have been issued for that address, so that no node can answer in their place.
-        If it `is_pinned`, the derived certificate is refused."""
+        """The TLS context for an address that a person has named. A certificate of the authority
+        must be that of a tracker, or have been issued for that address, so that no node can answer
+        in their place. If it `is_pinned`, the derived certificate is refused."""
         if self._named.get((host, is_pinned), (None,))[0] is not self.client:
             context = self._client_context(self.files, is_pinned=is_pinned)
             context.sslobject_class = type("Named", (_NamedConnection,), {"host": host})
@@ -226,7 +231,7 @@ class Keyring:
 
     @property
     def server_name(self) -> str | None:
-        """What a client asks for."""
+        """The server name that a client asks for in the TLS handshake."""
         if self.takes_derived:
             return derived.host_of(self._usable[0].certificate)
         return derived.host_of(ssl.PEM_cert_to_DER_cert(self.authority)) if self.authority else None

@@ -37,7 +37,8 @@ class TlsBytes(msgspec.Struct, frozen=True):
 
 
 class TlsFiles(msgspec.Struct, frozen=True):
-    """The same in three files, such as those of the settings tls-ca, tls-cert and tls-key."""
+    """The contents of `TlsBytes` in three files, such as those of the settings tls-ca, tls-cert and
+    tls-key."""
 
     ca: Path
     certificate: Path

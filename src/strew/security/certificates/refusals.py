@@ -147,7 +147,7 @@ def without_pin(error: DeniedError, token: str, whence: str) -> DeniedError:
 
 
 def _not_verified(error: ssl.SSLCertVerificationError, whence: str) -> PeerError:
-    """This side refused the peer's certificate."""
+    """The error for a peer's certificate that this side has refused."""
     reason = (error.verify_message or "not verified").rstrip(".")
     hint = "check that it belongs to this fleet and that its certificate is current"
     if "mismatch" in reason or "not valid for" in reason:

@@ -68,14 +68,14 @@ def holds(signature: Signature, key: PublicKey, kind: str, payload: bytes) -> bo
 
 
 def envelope(kind: str, payload: bytes, signatures: tuple[Signature, ...]) -> bytes:
-    """The JSON form."""
+    """The JSON form of an envelope."""
     signed = tuple(_Signed(_text(signature.value), signature.key) for signature in signatures)
     return msgspec.json.encode(_Envelope(_text(payload), kind, signed))
 
 
 def open_envelope(body: bytes) -> ParsedEnvelope:
-    """Parse the JSON form without verifying signatures. IntegrityError. A `keyid` in another format
-    than ours matches no key."""
+    """Parse the JSON form without verifying signatures. Raises IntegrityError if it is malformed. A
+    `keyid` in another format than ours matches no key."""
     try:
         read = _decoder.decode(body)
         payload = _bytes(read.payload)

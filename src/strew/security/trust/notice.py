@@ -15,8 +15,8 @@ NOTICE_LIFE_S = 3600.0
 
 
 class Notice(msgspec.Struct, frozen=True, array_like=True):
-    """`publisher` is where the upload comes from, if nodes on that machine may download there. It
-    is not signed, and says no more than a plan does."""
+    """The notice of a coming name. `publisher` is where the upload comes from, if nodes on that
+    machine may download there. It is not signed, and says no more than a plan does."""
 
     record: Publication
     publisher: tuple[HostText, Port] | None = None
@@ -27,7 +27,7 @@ _decoder = msgspec.msgpack.Decoder(Notice)
 
 
 def encode_notice(notice: Notice) -> bytes:
-    """The form in which a Join carries it."""
+    """Encode a notice in the form in which a Join carries it."""
     return _encoder.encode(notice)
 
 

@@ -104,7 +104,7 @@ class Trust:
                 self._by_id.setdefault(anchor.key.id, []).append(anchor)
 
     def distrust_members(self) -> None:
-        """From now on the fleet key signs nothing."""
+        """Stop trusting the signing key that follows from the fleet key."""
         self._member = None
         self.change(self.anchors, self.revoked)
 
@@ -119,7 +119,7 @@ class Trust:
         return self._refusal(publication, dsse.NAME_TYPE)
 
     def notice_refusal(self, notice: Publication) -> Refusal | None:
-        """The same for a notice (strew.security.trust.notice)."""
+        """Like `refusal`, for a notice (strew.security.trust.notice)."""
         return self._refusal(notice, dsse.NOTICE_TYPE)
 
     def _refusal(self, publication: Publication, kind: str) -> Refusal | None:
@@ -220,7 +220,7 @@ class Trust:
         return rank(publication) in self._floors.get(publication.reference, {}).values()
 
     def recall(self, floors: Iterable[Floor]) -> None:
-        """Reject everything older than these from now on."""
+        """Reject everything older than these floors from now on."""
         for floor in floors:
             by_key = self._floors.setdefault(floor.reference, {})
             lowest = (floor.version, floor.artifact)
