@@ -41,7 +41,8 @@ from strew.protocol.addresses import parse_ip
 from strew.settings.settings import Settings
 
 PORT_MIN = 1024
-"""In `model:1/a:b` the number is a tag, unless an IP address stands before it."""
+"""Where a number could be a tag or a port, one below this is a tag, as in `model:1/a:b`, unless an
+IP address stands before it."""
 
 _T = TypeVar("_T")
 
@@ -52,7 +53,8 @@ class Meaning(NamedTuple):
     reference: Reference
     inside: str = ""
     is_unlikely: bool = False
-    """It is a link only if a word is a host, as in `strew://team/app:1`. Its errors are ignored."""
+    """Whether the text is a link only if a word is a host, as in `strew://team/app:1`. Its errors
+    are ignored."""
 
 
 def is_model(text: str) -> bool:
@@ -79,7 +81,8 @@ def meanings_of_path(path: str) -> list[Meaning]:
 
 
 def _parse(prefix: str, parts: list[str]) -> Reference:
-    """Commands know no link to an id. Here it is a link to the reserved name `blake3`."""
+    """Parse the parts of a path as a reference. Commands know no link to an id. Here it is a link
+    to the reserved name `blake3`."""
     if prefix and len(parts) == 2 and parts[1].startswith(ARTIFACT_ID_PREFIX):
         addresses = tuple(map(parse_address, parts[0].split(",")))
         return Link(addresses, Name(*parse_artifact_id(parts[1]).split(":")))

@@ -71,7 +71,7 @@ class Call(Generic[_T]):
         self.ended.set_result(None)
 
     def cancel(self) -> None:
-        """Cancel it, but only once: a second cancellation would interrupt the cleanup."""
+        """Cancel the task, but only once: a second cancellation would interrupt the cleanup."""
         if not self._is_cancelled and not self.ended.done() and self._pid == os.getpid():
             self._is_cancelled = True
             self.loop.call_soon_threadsafe(self._cancel)
@@ -83,14 +83,15 @@ class Call(Generic[_T]):
 
     @waiting_for_loop()
     def stop(self) -> None:
-        """Cancel it, and wait for its end, unless the loop cannot run while this thread waits."""
+        """Cancel the task, and wait for its end, unless the loop cannot run while this thread
+        waits."""
         self.cancel()
         is_loop = asyncio._get_running_loop() is self.loop
         if self._pid == os.getpid() and not is_loop and not sys.is_finalizing():
             self.ended.result()
 
     async def stopped(self) -> None:
-        """The same in an event loop."""
+        """Cancel the task, and await its end in an event loop."""
         self.cancel()
         await asyncio.wrap_future(self.ended)
 
@@ -168,7 +169,7 @@ class Operation(Generic[_T]):
             raise UsageError(f"timeout {self.timeout_s}: must be 0 or more seconds, or None")
 
     def call(self, on_progress: OnProgress) -> Call[_T]:
-        """`on_progress` is called in other threads."""
+        """Make the `Call` of this operation. `on_progress` is called in other threads."""
         return Call(self._limited(Reporter(on_progress if self.progress is not None else None)))
 
     async def _limited(self, out: Reporter) -> _T:
@@ -177,7 +178,8 @@ class Operation(Generic[_T]):
 
     @waiting_for_loop()
     def run(self) -> _T:
-        """Block until it ends. Any exception in this thread cancels it, and waits for that."""
+        """Run the operation, and block until it ends. Any exception in this thread cancels it, and
+        waits for that."""
         reports: deque[Progress | None] = deque()
         waiting = threading.Semaphore(0)  # under gevent, queues do not work between threads
 
@@ -197,7 +199,7 @@ class Operation(Generic[_T]):
         return call.result()
 
     async def run_async(self) -> _T:
-        """The same in an event loop. What the function for progress returns is awaited."""
+        """Like `run`, in an event loop. What the function for progress returns is awaited."""
         loop, reports = asyncio.get_running_loop(), asyncio.Queue[Progress | None]()
 
         def put(report: Progress | None) -> None:
@@ -229,7 +231,7 @@ def blocking(prepare: Callable[_P, Operation[_T]], name: str = "") -> Callable[_
 def awaitable(
     prepare: Callable[_P, Operation[_T]], name: str = ""
 ) -> Callable[_P, Coroutine[Any, Any, _T]]:
-    """Its twin in `strew.aio`."""
+    """The coroutine function of `strew.aio` that runs an operation; see `blocking`."""
 
     @wraps(prepare)
     async def function(*arguments: _P.args, **keywords: _P.kwargs) -> _T:
@@ -239,7 +241,7 @@ def awaitable(
 
 
 def _exported(function: Callable[_P, _T], module: str, name: str) -> Callable[_P, _T]:
-    """For pickle and help()."""
+    """Give a function its public module, name and signature, for pickle and help()."""
     signature = inspect.signature(function)
     function.__module__ = module
     function.__name__ = function.__qualname__ = name or function.__name__

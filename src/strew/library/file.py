@@ -40,7 +40,7 @@ PIECE_BYTES = 8 << 20
 """Requested at once for a larger read that does not come from the disk."""
 
 DESCRIPTORS_MAX = 128
-"""So many files on the disk stay open, and can be read there even after they were replaced. Any
+"""This many files on the disk stay open, and can be read there even after they were replaced. Any
 further one is opened for each read, so a program can have more files than descriptors."""
 
 _READING = os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW
@@ -64,7 +64,7 @@ class RawFile(io.RawIOBase):
         self._entry_index = entry_index
         self._position = 0
         self._reading: tuple[int, FileReading] | None = None
-        """With the id of the process whose loop it uses."""
+        """The reading by chunks, with the id of the process whose loop it uses."""
         self._fd, self.on_disk = -1, on_disk
         if on_disk is not None and len(_descriptors) < DESCRIPTORS_MAX:
             with contextlib.suppress(OSError):
@@ -139,7 +139,7 @@ class RawFile(io.RawIOBase):
         return 0
 
     def request(self, size_bytes: int) -> Future[bytes]:
-        """Up to so many bytes at the position, by chunks. The position stays."""
+        """Request up to this many bytes at the position, by chunks. The position stays."""
         first, end = self._position, self._position + min(size_bytes, PIECE_BYTES)
         if self._reading is None or self._reading[0] != os.getpid():
             reading = FileReading(self.located, self._entry_index)
@@ -196,7 +196,7 @@ def _reopened(settings: Settings, artifact: str, path: str, position: int) -> Fi
 
 
 class AsyncFile:
-    """The same for an event loop, which it does not block."""
+    """Like `File`, for an event loop, which it does not block."""
 
     def __init__(self, file: File) -> None:
         self._file = file

@@ -54,7 +54,8 @@ Info = dict[str, Any]
 
 
 class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no types
-    """Takes the keywords of strew.Options, and raises TypeError for others."""
+    """The fsspec file system for `strew://`. It takes the keywords of strew.Options, and raises
+    TypeError for others."""
 
     protocol = "strew"
     cachable = False
@@ -71,7 +72,8 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         teach_pyarrow()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Worker processes get the versions too: they read chunks without opening the array."""
+        """Pickle the resolved versions too, because worker processes read chunks without opening
+        the array."""
         return *super().__reduce__(), (dict(self._versions), set(self._untagged))
 
     def __setstate__(self, state: tuple[dict[Reference, Found], set[str]]) -> None:
@@ -112,7 +114,8 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     def expand_path(
         self, path: Any, recursive: bool = False, maxdepth: int | None = None, **keywords: Any
     ) -> list[str]:
-        """A single file that is listed as a folder ends with a slash, so that `get` makes one."""
+        """Expand patterns and folders to paths. A single file that is listed as a folder ends with
+        a slash, so that `get` makes one."""
         given = [path] if isinstance(path, str | os.PathLike) else list(path)
         literal = {each for each in map(self._strip_protocol, given) if self._is_literal(each)}
         others = [each for each in given if self._strip_protocol(each) not in literal]
@@ -136,7 +139,8 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         return "*" not in path and has_magic(path) and self.exists(path)
 
     def get(self, rpath: Any, lpath: Any, *words: Any, **keywords: Any) -> Any:
-        """fsspec would make a folder of `lpath` for a file whose name looks like a pattern."""
+        """Copy files to this machine. By itself, fsspec would make a folder of `lpath` for a file
+        whose name looks like a pattern."""
         is_file = isinstance(rpath, str) and self._is_literal(rpath) and self.isfile(rpath)
         if is_file and isinstance(lpath, str) and not (lpath.endswith("/") or os.path.isdir(lpath)):
             rpath, lpath = [rpath], [make_path_posix(lpath)]
@@ -157,7 +161,8 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         detail: bool = False,
         **keywords: Any,
     ) -> Any:
-        """With one request for a whole artifact, not one for each of its folders."""
+        """List the paths below a path, with one request for a whole artifact, not one for each of
+        its folders."""
         path = self._strip_protocol(path)
         if ":" not in self._tagged(path) or (maxdepth is not None and maxdepth < 1):
             return super().find(path, maxdepth, withdirs, detail, **keywords)
@@ -171,7 +176,8 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         return found if detail else list(found)
 
     def glob(self, path: str, maxdepth: int | None = None, **keywords: Any) -> Any:
-        """With `detail`, the paths know their version; see `_Listed`."""
+        """Find the paths that match a pattern. With `detail`, the paths know their version; see
+        `_Listed`."""
         found: Any
         if self._is_literal(literal := self._strip_protocol(path)):
             found = {literal: self.info(literal)} if keywords.get("detail") else [literal]
@@ -200,8 +206,9 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         return self._type(path) == "directory"
 
     def _type(self, path: str) -> str | None:
-        """None if nothing is there. The inherited checks take any error for a missing file. A
-        version that is gone does not exist; asking for a path inside it raises GoneError."""
+        """The type of what is at a path; None if nothing is there. The inherited checks take any
+        error for a missing file. A version that is gone does not exist; asking for a path inside it
+        raises GoneError."""
         try:
             return str(self.info(path)["type"])
         except FileNotFoundError:
@@ -214,8 +221,8 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     def cat(
         self, path: Any, recursive: bool = False, on_error: str = "raise", **keywords: Any
     ) -> Any:
-        """`on_error` is only for errors of single files, because fsspec's mapper drops every error
-        that it gets in place of a file's bytes."""
+        """Read whole files. `on_error` is only for errors of single files, because fsspec's mapper
+        drops every error that it gets in place of a file's bytes."""
         if on_error == "raise":
             return super().cat(path, recursive, on_error, **keywords)
         found = super().cat(path, recursive, "return", **keywords)
@@ -237,7 +244,7 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         on_error: str = "return",
         **_: Any,
     ) -> list[bytes | Exception]:
-        """Opens each file once."""
+        """Read ranges of files, and open each file only once."""
         firsts = starts if isinstance(starts, Sequence) else [starts] * len(paths)
         lasts = ends if isinstance(ends, Sequence) else [ends] * len(paths)
         by_path: dict[str, dict[int, slice]] = {}
@@ -268,7 +275,8 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     _rm = rm_file = rmdir = mkdir = makedirs = cp_file = put_file = _refuse
 
     def _folder(self, path: str) -> "_Files | _Names":
-        """What knows a path. Raises FileNotFoundError if no version has it."""
+        """The object that can list a path: the files of a version, or the names above them. Raises
+        FileNotFoundError if no version has it."""
         if ":" in (tagged := self._tagged(path)):
             return _Files(*self._version_of(tagged))
         return _Names(self._references(self._settings))
@@ -339,7 +347,8 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
             raise NoEntryError(f"{LINK_PREFIX}{path}: {error.message}") from None
 
     async def _locate(self, reference: Reference) -> Located:
-        """If several threads resolve a name at once, the first answer counts for all."""
+        """Locate the artifact of a reference, and remember its version. If several threads resolve
+        a name at once, the first answer counts for all."""
         found = self._versions.get(reference)
         try:
             located = await locate(self._settings, reference, found)
@@ -382,7 +391,7 @@ class _Blocks(AbstractBufferedFile):  # type: ignore[misc]
 
 
 def _beginnings(path: str) -> list[str]:
-    """`a`, `a/b` and `a/b/c` for `a/b/c`."""
+    """The prefixes of a path: `a`, `a/b` and `a/b/c` for `a/b/c`."""
     return list(accumulate(path.split("/"), "{}/{}".format))
 
 
@@ -403,13 +412,14 @@ class _Files:
         return self._info(path, self._index)
 
     def info_of_opened(self, path: str) -> Info:
-        """Of what `open` finds at this path: a single file needs no name."""
+        """The details of what `open` finds at this path: a single file needs no name."""
         is_single_file = self._index is None and not self._tree.manifest.is_tree
         return self._info(path, 0 if is_single_file else self._index)
 
     def _info(self, path: str, index: int | None) -> Info:
-        """Caches notice a new version by `ETag` or by `mtime`. So the time is that of the name,
-        not a published time of the file, which two versions can share. An id has the time 0."""
+        """The details of an entry, as fsspec wants them. Caches notice a new version by `ETag` or
+        by `mtime`. So the time is that of the name, not a published time of the file, which two
+        versions can share. An id has the time 0."""
         manifest = self._tree.manifest
         tag = f"{manifest.id.removeprefix(ARTIFACT_ID_PREFIX)}-{index or 0}"
         info = _folder_info(path) | {"artifact": manifest.id, "ETag": tag}
@@ -419,7 +429,8 @@ class _Files:
         return info
 
     def below(self, path: str, depth: int | None) -> Iterator[Info]:
-        """Links to folders are listed, and not entered; broken ones are left out."""
+        """The details of the entries below a path. Links to folders are listed, and not entered;
+        broken ones are left out."""
         left = [(path, self._index, 1)]
         while left:
             above, folder, level = left.pop()

@@ -44,12 +44,13 @@ from strew.store.system.textfile import expanded
 
 
 def absolute(path: str) -> str:
-    """The program may change its working folder while the call runs."""
+    """Make a path absolute, because the program may change its working folder while the call
+    runs."""
     return str(expanded(path).absolute())
 
 
 def _working_folder() -> str | None:
-    """None if it was deleted."""
+    """The working folder; None if it was deleted."""
     with suppress(FileNotFoundError):
         return os.getcwd()
     return None
@@ -57,7 +58,7 @@ def _working_folder() -> str | None:
 
 @contextmanager
 def _keeping_working_folder() -> Iterator[None]:
-    """A download replaces a folder as a whole. A program that was in it goes on in the new one."""
+    """Enter the working folder again if a download has replaced it as a whole."""
     before = _working_folder()
     yield
     if before is not None and _working_folder() is None:
@@ -408,7 +409,8 @@ def wait_for(
 
 
 def _loadable(root: Path) -> Path:
-    """A model that was pushed with --hf-cache has its files in its one snapshot."""
+    """The path that a program should load. A model that was pushed with --hf-cache has its files in
+    its one snapshot."""
     snapshots = [*root.glob("snapshots/*")] if root.name.startswith("models--") else []
     return snapshots[0] if len(snapshots) == 1 else root
 

@@ -85,8 +85,8 @@ def settings_of(options: Options) -> Settings:
 
 
 def selection_of(include: Patterns, exclude: Patterns) -> Selection:
-    """Raises UsageError if a pattern is invalid, or if `include` is an empty list, which must not
-    select all files."""
+    """Build a selection of files from patterns. Raises UsageError if a pattern is invalid, or if
+    `include` is an empty list, which must not select all files."""
     selection = Selection.of(include, exclude)
     if include is not None and not selection.include:
         raise UsageError("include is empty", hint="give a pattern, or None for all files")

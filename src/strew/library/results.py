@@ -109,7 +109,8 @@ class Pushed:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wave:
-    """One wave of an activation: the version is `active` on so many of its `machines`."""
+    """One wave of an activation: `active` says on how many of its `machines` the version is
+    active."""
 
     wave: str
     machines: int
@@ -166,5 +167,5 @@ class Status:
 
 
 def result_of(facts: dict[str, Any], kind: type[_T]) -> _T:
-    """One of these from the fields of --json."""
+    """Build a result of this kind from the fields of --json."""
     return msgspec.convert(facts, kind, dec_hook=lambda _kind, text: Path(text))
