@@ -40,11 +40,11 @@ REPEAT_AFTER_S = 0.25
 SWEEP_EVERY_S = 10.0
 
 STARTING_S, STARTING_EVERY_S = 30.0, 0.05
-"""For so long after a mount, the driver looks so often whether its pod has a user namespace. The
-kubelet saves that only when it makes the pod's sandbox, a moment before the first container."""
+"""For this long after a mount, the driver checks this often whether its pod has a user namespace.
+The kubelet saves that only when it makes the pod's sandbox, a moment before the first container."""
 
 WAITING_MAX = 4096
-"""Volumes of which it is known since when they wait."""
+"""The most volumes for which the driver remembers since when they wait."""
 
 _OF_KUBELET = "csi.storage.k8s.io/"
 """The kubelet sets the attributes with this prefix, and overwrites those that a pod gives."""

@@ -18,7 +18,8 @@ from strew.store.system.posix import reason_of, write_whole
 from strew.tasks import in_thread
 
 CHECK_EVERY_S = 10.0
-"""The probe takes a result that is a minute old for a driver that hangs."""
+"""The interval of the checks. If a result is a minute old, the probe assumes that the driver
+hangs."""
 
 READY = "ready"
 

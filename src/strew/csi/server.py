@@ -19,7 +19,8 @@ from strew.errors import ConfigurationError, StrewError, UsageError
 from strew.logs import Logger
 
 STOP_WITHIN_S = 1.0
-"""Calls that still wait for a download are cancelled then. The kubelet repeats them."""
+"""When the driver stops, calls that still wait for a download are cancelled after this time. The
+kubelet repeats them."""
 
 _STATUS = {
     "usage": grpc.StatusCode.INVALID_ARGUMENT,
@@ -48,7 +49,8 @@ class Services:
         self.refused: asyncio.Future[StrewError] = asyncio.get_running_loop().create_future()
 
     def handlers(self) -> list[Any]:
-        """All other methods are answered with UNIMPLEMENTED."""
+        """The gRPC handlers of the three services. All other methods are answered with
+        UNIMPLEMENTED."""
         plugin = MESSAGES["PluginInfo"](
             type="CSIPlugin", name=self._name, supported_versions=["1.0.0"]
         )
