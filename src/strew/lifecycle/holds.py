@@ -37,7 +37,7 @@ class WishRules(NamedTuple):
     """What a kind of wish needs from its download."""
 
     pauses: bool
-    """It waits while the disk is full or failing. Other wishes fail then."""
+    """Whether the wish waits while the disk is full or failing. Other wishes fail then."""
     stays: bool
     """The hold remains after the download, until its holder releases it."""
 
@@ -82,12 +82,13 @@ class Hold:
     notice: Notice | None = None
     has_manifest: bool = False
     converts: bool = False
-    """It brings the files of a provisional artifact, which the download is to take over."""
+    """Whether the wish brings the files of a provisional artifact, which the download is to take
+    over."""
 
     @property
     def rank(self) -> int:
-        """A download goes to the place of the wish with the highest rank. A notice has the lowest,
-        because a download to its place cannot finish."""
+        """The rank of this wish. A download goes to the place of the wish with the highest rank. A
+        notice has the lowest, because a download to its place cannot finish."""
         if self.kind is HoldKind.NOTICE:
             return 0
         if isinstance(self.place, Inside):

@@ -123,9 +123,10 @@ class Life:
         self._notice: Notice | None = None
         """The notice that this process gives as the origin."""
         self._is_abandoned = False
-        """The incomplete data is to be deleted as soon as nothing holds it."""
+        """Whether the incomplete data is to be deleted as soon as nothing holds it."""
         self._is_stopped = False
-        """It is to be set aside then, unless it is deleted."""
+        """Whether the incomplete data is to be set aside as soon as nothing holds it, unless it is
+        deleted."""
         self._changed_s = -math.inf
         """When the copy in the store last changed. What was read from the store before is stale."""
         self._due_s = 0.0
@@ -206,7 +207,7 @@ class Life:
                 self._end_search()
 
     def _end_search(self) -> None:
-        """The manifest is here now, so stop looking for it in the fleet."""
+        """Stop looking for the manifest in the fleet, because it is here now."""
         if self.state is LifeState.LOCATING:
             assert self._download is not None
             if not any(wish.has_manifest for wish in self._download.working_for):
@@ -317,8 +318,9 @@ class Life:
         self._work(LifeState.SETTLING, Settle(download.plan.lead, kinds), fulfilled)
 
     def _on_failure(self, failure: WorkFailed) -> None:
-        """An error that a retry may overcome concerns all wishes. Any other ends those that the
-        work was for, and a wish for another place gets an attempt of its own."""
+        """Handle work that has failed. An error that a retry may overcome concerns all wishes. Any
+        other ends those that the work was for, and a wish for another place gets an attempt of its
+        own."""
         download, state, error = self._download, self.state, failure.error
         assert download is not None
         self._enter(LifeState.IDLE)
@@ -339,7 +341,8 @@ class Life:
             self._pause(error)
 
     def _pause(self, error: StrewError) -> None:
-        """The disk does not take the download now. Wishes that cannot wait for it fail."""
+        """Pause a download that the disk does not take now. Wishes that cannot wait for the disk
+        fail."""
         assert self._download is not None
         concerned, place = self._download.working_for, self._download.plan.lead.place
         self._end_holds([wish for wish in concerned if not WISHES[wish.kind].pauses], error)
@@ -439,7 +442,7 @@ class Life:
         return next((w for w in self.wishes if w.converts and w not in download.converted), None)
 
     def _complete(self, download: _Download) -> None:
-        """All chunks are here. Finish, or wait for the name or the final artifact."""
+        """Finish a download that has all chunks, or wait for its name or its final artifact."""
         if not (download.plan.is_early or download.is_provisional):
             self._work(LifeState.FINISHING, Finish())
         elif self.state is LifeState.FILLING and download.is_provisional:
@@ -516,7 +519,8 @@ class Life:
         return terms._replace(only_sources=terms.only_sources and plan.only_sources)
 
     def _with_all_chunks(self, serving: Serving, notice: Notice | None) -> Terms:
-        """A download from certain sources keeps to them afterwards, unless it becomes an origin."""
+        """The terms of a swarm in which this process has all chunks. A download from certain
+        sources keeps to them afterwards, unless it becomes an origin."""
         only_sources = self.swarm is not None and self.swarm.only_sources and not serving.origin
         return Terms(Chunks.ALL, serving.listed, serving.origin, notice, (), only_sources)
 

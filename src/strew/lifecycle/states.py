@@ -27,7 +27,7 @@ from typing import Final
 
 
 class LifeState(Enum):
-    """See the module."""
+    """The state of an artifact's download; the module lists them."""
 
     IDLE = auto()
     LOCATING = auto()
