@@ -19,7 +19,8 @@ RECENT_RANGES_MAX = 2
 one takes at least 2.5 MiB of memory; lower: they are read and indexed again and again."""
 
 WIDE_OVER_CHUNK = 4
-"""A range that is so much longer than a chunk is kept, because other patches need it too."""
+"""A range that is this many times longer than a chunk is kept, because other patches need it
+too."""
 
 _Made = TypeVar("_Made")
 

@@ -11,13 +11,13 @@ from strew.packing.bases import Base
 from strew.packing.landmarks import Landmarks
 
 FAILURES_PER_SKIP, SKIPS_MAX = 6, 31
-"""After each so many chunks in a row that no search has helped, one more chunk is skipped between
-two searches. Lower: content that has moved is noticed later; higher: new content packs more
-slowly."""
+"""Whenever no search has helped this many chunks in a row, one more chunk is skipped between two
+searches. Lower: content that has moved is noticed later; higher: new content packs more slowly."""
 
 GRADES = 8
-"""Failures are counted separately for patches of different lengths. Weights in which every value
-has changed have long patches that no search improves, but need one as soon as they shift."""
+"""The number of grades of patches. Failures are counted separately for patches of different
+lengths. Weights in which every value has changed have long patches that no search improves, but
+need one as soon as they shift."""
 
 
 class Earlier:
@@ -38,7 +38,8 @@ class Earlier:
 
     @classmethod
     def of(cls, manifest: Manifest, base: Base) -> Earlier:
-        """This takes time for each chunk of both versions, but reads none."""
+        """Relate a new version to a base. This takes time for each chunk of both versions, but
+        reads none."""
         return cls(manifest, base, Alignment(manifest, base.manifest))
 
     def place(self, index: int, offset: int, *, has_moved: bool) -> None:
@@ -64,5 +65,5 @@ class Earlier:
         return True
 
     def search_helped(self, share: float) -> None:
-        """A search has shortened a patch that had this share."""
+        """Note that a search has shortened a patch that had this share of its chunk's length."""
         self._failures[int(share * GRADES)] = self._skips[int(share * GRADES)] = 0

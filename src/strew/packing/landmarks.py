@@ -25,7 +25,8 @@ SAMPLE_BYTES, SAMPLES_PER_CHUNK, LANDMARKS_PER_PLANE = 2048, 4, 2
 """How densely a base is sampled. Higher: smaller pieces are found, but more is read and kept."""
 
 SAMPLES_MAX = 1 << 15
-"""This bounds the table to 4 MiB. A base of more than 128 GiB has fewer samples than chunks."""
+"""The most samples of a base, which bounds the table to 4 MiB. A base of more than 128 GiB has
+fewer samples than chunks."""
 
 NEAR_SAMPLES, FAR_SAMPLES = 64, 512
 """The samples that one search may read: around the expected place, and all over the base. Higher: a
@@ -37,14 +38,15 @@ PLACES_MAX = 4
 _STRIDE = max(PLANES)
 
 _LANDMARK_BYTES = 16
-"""The exponents of so many weights have about 40 bits of entropy."""
+"""The length of a landmark. The exponents of this many weights have about 40 bits of entropy."""
 
 _PARITY = bytes(value.bit_count() & 1 for value in range(256))
 _PATTERN = bytes((0, 0, 1, 0, 1, 1, 1))
 """The parities with which a landmark begins. Parity is evenly spread also in text and exponents."""
 
 _MODULUS = 0x1F3D5B79A2C4E6B5
-"""Any odd number of 61 bits without a pattern. The built-in hash differs between processes."""
+"""The modulus of a landmark's hash: any odd number of 61 bits without a pattern. The built-in hash
+differs between processes."""
 
 _CHECK_BITS = 21
 _CHECK_MASK = (1 << _CHECK_BITS) - 1

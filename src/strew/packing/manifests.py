@@ -2,8 +2,8 @@
 
     "strewp" 0x00 0x01 · length u32 · one record
 
-That of a folder with many files is far longer than the patches of a small update. The artifact's id
-verifies the result.
+The manifest of a folder with many files is far longer than the patches of a small update. The
+artifact's id verifies the result.
 """
 
 from __future__ import annotations
@@ -31,7 +31,8 @@ PACKED_BYTES_MAX = 2 << 20
 """A manifest whose packed form is longer travels as it is, as a sender keeps several of them."""
 
 WORTH_SHARE = 0.8
-"""A longer packed form is not used, because it cannot be passed on to every node as it arrives."""
+"""A packed form that is longer than this share of its manifest is not used, because it cannot be
+passed on to every node as it arrives."""
 
 _MAGIC = b"strewp\x00\x01"
 _HEAD = struct.Struct("!8sI")

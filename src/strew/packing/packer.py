@@ -33,10 +33,11 @@ WORTH_SHARE = 0.95
 """A record that is longer than this share of its chunk is not worth decoding."""
 
 GOOD_PATCH_SHARE = 0.25
-"""A longer patch is compared with compression alone."""
+"""A patch that is longer than this share of its chunk is compared with compression alone."""
 
 SAMPLE_PIECES, SAMPLE_PIECE_BYTES = 8, 1024
-"""Larger: content that does not compress costs more time; smaller: Huffman tables distort it."""
+"""The number and the size of the pieces in a chunk's sample. Larger: content that does not compress
+costs more time; smaller: Huffman tables distort it."""
 
 SAME_SHARE, SIMILAR_SHARE = 0.95, 0.5
 """Shares of equal bytes at equal places. Above the first a dictionary gives as short a patch as
@@ -59,7 +60,7 @@ WIDE_BYTES_PER_S, WIDE_FROM_SHARE = 25e6, 0.04
 narrow patch, and if the narrow patch has more than this share of the chunk."""
 
 INDEXING_OVER_WIDE = 10
-"""A dictionary is indexed about so many times as quickly as WIDE_BYTES_PER_S."""
+"""A dictionary is indexed about this many times as quickly as WIDE_BYTES_PER_S."""
 
 
 class Effort(NamedTuple):
@@ -76,7 +77,7 @@ QUICK, THOROUGH = Effort(1, math.inf, 0.25), Effort(3, WIDE_FROM_SHARE)
 
 
 def thorough_at(rate: float) -> Effort:
-    """The thorough effort for a link of so many bytes/s for each core that packs."""
+    """The thorough effort for a link of this many bytes/s for each core that packs."""
     return Effort(THOROUGH.level, max(WIDE_FROM_SHARE, rate / WIDE_BYTES_PER_S))
 
 

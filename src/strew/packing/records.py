@@ -40,7 +40,7 @@ TRAINED_MAGIC = bytes.fromhex("37a430ec")
 
 _STEP_BYTES = 256 << 10
 """A chunk is decoded in pieces of this size, so that it is in memory only once. XOR holds the
-interpreter lock, for about a millisecond for so many bytes."""
+interpreter lock, for about a millisecond for this many bytes."""
 
 _HEAD = struct.Struct("!BB")
 _RANGE = struct.Struct("!QQI")
@@ -119,7 +119,8 @@ def patch_of(data: bytes, source: BaseRange, old: Data) -> bytes:
 
 
 def options_for(source: BaseRange) -> Options:
-    """The window and the tables are large enough to find all of a dictionary."""
+    """The options of zstd for a patch against a range. The window and the tables are large enough
+    to find all of a dictionary."""
     bits = source.length_bytes.bit_length()
     return {
         Parameter.compression_level: 3,
