@@ -46,7 +46,8 @@ def race_with_liars(races: Races, kind: str) -> float:
         for machine in races.machines
     ]
     print(
-        f"  {took_s:.1f} s, links {[liar.links for liar in liars]}, asked {[liar.requests for liar in liars]}, "
+        f"  {took_s:.1f} s, links {[liar.links for liar in liars]}, "
+        f"asked {[liar.requests for liar in liars]}, "
         f"bad chunks by victim {[int(count) for count in bad]}, bans {[len(b) for b in banned]}"
     )
     assert not races.banned_among_themselves()
