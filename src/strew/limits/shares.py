@@ -14,8 +14,8 @@ HEADROOM_RATIO = 1.25
 
 
 def fair_shares(total: float, demands: Mapping[K, float]) -> dict[K, float]:
-    """Nobody gets less than its demand while another gets more. What nobody demands is divided
-    evenly, so the shares add up to `total`."""
+    """Divide `total` so that no user gets less than its demand while another gets more. What nobody
+    demands is divided evenly, so the shares add up to `total`."""
     shares: dict[K, float] = {}
     left = total
     for key in sorted(demands, key=demands.__getitem__):
@@ -29,14 +29,15 @@ class Demand:
 
     def __init__(self, moved_bytes: int, now: float) -> None:
         self.bytes_per_s = math.inf
-        """Infinite at first, and while the allowance is what limits the user."""
+        """The estimated demand. It is infinite at first, and while the allowance limits the
+        user."""
         self._moved_bytes = moved_bytes
         self._allowed_bytes = 0.0
         self._since_s = self._last_s = now
 
     def measure(self, moved_bytes: int, allowed_per_s: float, over_s: float, now: float) -> None:
-        """`moved_bytes` is a running total, `allowed_per_s` the allowance since the last call. The
-        estimate changes once in `over_s`."""
+        """Update the estimate. `moved_bytes` is a running total, `allowed_per_s` the allowance
+        since the last call. The estimate changes once in `over_s`."""
         self._allowed_bytes += allowed_per_s * (now - self._last_s)
         self._last_s = now
         if now - self._since_s < over_s:

@@ -3,12 +3,13 @@
 import msgspec
 
 _ROUNDING = 1e-9
-"""A timer that was set to `wait_s` must find its token."""
+"""The tolerance for rounding errors, so that a timer that was set to `wait_s` finds its token."""
 
 
 class TokenBucket(msgspec.Struct, frozen=True, gc=False):
-    """Had `tokens` at `at_s`, and earns `per_s` a second up to `burst`. It is a value, so that a
-    decision can use it without changing it. A clock that goes back takes no tokens away."""
+    """A bucket that had `tokens` at `at_s`, and earns `per_s` tokens a second up to `burst`. It is
+    a value, so that a decision can use it without changing it. A clock that goes back takes no
+    tokens away."""
 
     per_s: float
     burst: float
