@@ -8,13 +8,14 @@ from strew.protocol.zones import are_apart, canonical
 IPAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 CACHED_MAX = 32_768
-"""Trackers and gossip look at the addresses of all peers again and again."""
+"""The number of addresses in each cache. Trackers and gossip look at the addresses of all peers
+again and again."""
 
 
 @lru_cache(maxsize=CACHED_MAX)
 def parse_ip(host: str) -> IPAddress | None:
-    """None for anything but an IP address. An IPv4-mapped IPv6 address (RFC 4291, 2.5.5.2) becomes
-    IPv4."""
+    """Parse an IP address; None for any other text. An IPv4-mapped IPv6 address (RFC 4291, 2.5.5.2)
+    becomes IPv4."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:

@@ -51,7 +51,8 @@ PREFACE = b"\x00strew\r\n"
 """First bytes of a peer connection. No HTTP request begins with a zero byte."""
 
 CONTROL_FRAME_BYTES_MAX = 1 << 20
-"""Large enough for a plan of 10,000 machines, and for a bitfield of 2^20 chunks."""
+"""The size limit of a control frame. It is large enough for a plan of 10,000 machines, and for a
+bitfield of 2^20 chunks."""
 
 HANDSHAKE_FRAME_BYTES_MAX = 1024
 """Limit before the peer has proved the fleet key."""
@@ -123,7 +124,7 @@ _CHUNK_BODY_BYTES = CHUNK_HEADER_BYTES - 4
 class ChunkHeader(NamedTuple):
     """Header of a slice. `total` is the length of the chunk or its record in bytes. `plan` is sent
     as 0 and ignored; earlier versions name a plan there. `form` has the bits of
-    strew.protocol.packing.Form. In a run, so many `further` chunks follow the first, and `offset`
+    strew.protocol.packing.Form. In a run, this many `further` chunks follow the first, and `offset`
     and `total` count the bytes of all."""
 
     kind: int
@@ -144,7 +145,8 @@ class ChunkHeader(NamedTuple):
 
 
 CAN_ENCRYPT, MUST_ENCRYPT = 1, 2
-"""A plain link is refused if both sides can encrypt, and one must."""
+"""What a HELLO says about encryption. A plain link is refused if both sides can encrypt, and one
+must."""
 
 
 PAYLOAD_IN_TLS, PAYLOAD_SEALED, PAYLOAD_PLAIN = 0, 1, 2

@@ -54,7 +54,8 @@ TEXT_CHARS_MAX: Final = 255
 """The length of a file name."""
 
 DECODED_MAX: Final = 1024
-"""Records that are kept decoded. A decoded history takes five times the memory of its envelope."""
+"""The number of records that are kept decoded. A decoded history takes five times the memory of its
+envelope."""
 
 _FORGOTTEN_NAME: Final = "strew.forgotten"
 _OWN_NAMES: Final = tuple(f"{name}:" for name in (*RECORD_NAMES, _FORGOTTEN_NAME))
@@ -134,12 +135,13 @@ def is_history(reference: str) -> bool:
 
 
 def takes_access(publication: Publication) -> bool:
-    """Whether it is about the state of the fleet, an eviction or a token, even if it is Unknown."""
+    """Whether a record is about the state of the fleet, an eviction or a token, even if it is
+    Unknown."""
     return publication.reference.partition(":")[0] in RECORD_NAMES and is_withdrawn(publication)
 
 
 def is_lasting(publication: Publication) -> bool:
-    """Whether it takes access away for ever. The record of a token ends with that token."""
+    """Whether a record takes access away for ever. The record of a token ends with that token."""
     return takes_access(publication) and subject_in(Revocation, publication.reference) is None
 
 
@@ -210,7 +212,7 @@ def _history_in(found: re.Match[str]) -> History:
 
 
 def _changes_in(text: str) -> tuple[NameChange, ...]:
-    """Those that can be read; none if the page has another format."""
+    """Parse the readable changes of a page; none if the page has another format."""
     start, *texts = text.split(" ")
     return tuple(
         NameChange(
@@ -260,7 +262,7 @@ def text_of(record: FleetRecord) -> str:
 
 
 def _encoded(record: FleetRecord) -> tuple[str, str]:
-    """The reference and the text."""
+    """Encode a record as its reference and its text."""
     match record:
         case Withdrawal(reference, successor=by):
             return reference, f"replaced by {by.tag} {by.version}" if by is not None else ""

@@ -13,7 +13,7 @@ class Prospect:
 
     NO_BASE: Final = 0
     NO_SENDER: Final = 1
-    """It has a base, but the origin has not."""
+    """The gateway has a base, but the origin has none."""
     PATCHES: Final = 2
 
 

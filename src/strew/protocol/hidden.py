@@ -6,7 +6,7 @@ from strew.protocol.messages import Wire
 from strew.protocol.publication import Publication
 
 PART_BYTES = 256 << 10
-"""Of a manifest in one message. Other messages wait behind it."""
+"""The most bytes of a manifest in one message. Other messages wait behind it."""
 
 
 class NewName(Wire, frozen=True, array_like=True, gc=False):

@@ -34,11 +34,11 @@ if TYPE_CHECKING:
     from strew.protocol.name_index import NameIndex
 
 ACTIVATIONS_MAX: Final = 10
-"""As many as fit into the 255 characters of a file name."""
+"""The most activations in a history: as many as fit into the 255 characters of a file name."""
 
 Result = Literal["unknown", "succeeded", "failed"]
-"""`failed`: the hook has failed on at least half of the machines on which it ended, or the rollout
-undid itself. `unknown`: no machine has reported a result."""
+"""The result of an activation. `failed`: the hook has failed on at least half of the machines on
+which it ended, or the rollout undid itself. `unknown`: no machine has reported a result."""
 
 ID_BYTES: Final = 12
 """The record has only the beginning of each artifact's id. To make another artifact that begins
@@ -164,7 +164,8 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
     # --- changes ---------------------------------------------------------------------------------
 
     def activating(self, artifact: str, at_s: float, *, partial: bool = False) -> History:
-        """With one more activation. One of the same version as the last continues that."""
+        """The history with one more activation. If the last activation is of the same version, it
+        is continued instead."""
         entries = list(self.activations)
         if entries and entries[-1].is_of(artifact):
             entries[-1] = replace(entries[-1], partial=partial and entries[-1].partial)
@@ -193,7 +194,8 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         return next((way for way in ways if way is not None and way.is_of(artifact)), None)
 
     def leaving(self, artifact: str, *, failed: bool = False) -> History:
-        """With the mark that a rollback begins, if the last activation is one of this artifact."""
+        """The history with the mark that a rollback begins, if the last activation is one of this
+        artifact."""
         last = self.last
         if last is None or not last.is_of(artifact):
             return self
@@ -201,7 +203,8 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         return replace(self, activations=(*self.activations[:-1], last))
 
     def arrived(self, artifact: str) -> History:
-        """With the rollback to an artifact as one that has succeeded, if it is the last change."""
+        """The history with the rollback to an artifact marked as successful, if that is the last
+        change."""
         left, last = self.left, self.last
         if left is None or last is None or not last.is_of(artifact):
             return self
@@ -209,9 +212,9 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         return replace(self, activations=(*self.activations[:-2], *arrived))
 
     def with_results(self, name: str, deployments: Iterable[Deployment | None]) -> History:
-        """With the results that machines report of this NAME: that of the last activation, and
-        those that were not known yet when their version was replaced. Without reports a saved
-        result stays."""
+        """The history with the results that machines report of this NAME: that of the last
+        activation, and those that were not known yet when their version was replaced. Without
+        reports a saved result stays."""
         reported = [deployment for deployment in deployments if deployment is not None]
         active = [r for deployment in reported for r in deployment.releases if r.name == name]
         late = [r for deployment in reported for r in deployment.replaced if r.name == name]

@@ -25,8 +25,8 @@ from strew.protocol.records import NameChange as NameChange
 from strew.protocol.releases import CURRENT, is_active_name, is_pointer, is_previous
 
 PAGES: Final = 8
-"""A page holds three changes with short tags. Higher: a longer history; but gossip keeps a limited
-number of records, and each page counts."""
+"""The number of pages of changes for each NAME. A page holds three changes with short tags. Higher:
+a longer history; but gossip keeps a limited number of records, and each page counts."""
 
 SHOWN_MAX: Final = 32
 """Changes in an answer, the last ones."""

@@ -61,24 +61,24 @@ class Scope(IntEnum):
     """Which machines a plan is for."""
 
     FLEET = 0
-    """Those of all sites: the plan of an earlier release."""
+    """The machines of all sites: the plan of an earlier release."""
     ORIGIN = 1
-    """Those of the origin's site."""
+    """The machines of the origin's site."""
     GATEWAY = 2
-    """Those of another site, whose gateway made it."""
+    """The machines of another site, whose gateway made the plan."""
 
 
 class Ban(StrEnum):
     """Why a peer is banned."""
 
     BAD_CHUNKS = "bad-chunks"
-    """It sent chunks with wrong digests."""
+    """The peer sent chunks with wrong digests."""
     BREACH = "breach"
-    """It violated the protocol."""
+    """The peer violated the protocol."""
     STALLED = "stalled"
-    """It sent or read too slowly."""
+    """The peer sent or read too slowly."""
     DUPLICATES = "duplicates"
-    """It repeatedly sent chunks that this node had already."""
+    """The peer repeatedly sent chunks that this node had already."""
 
 
 # --- wire messages ------------------------------------------------------------------------------
@@ -381,7 +381,8 @@ class MembersNamed(Event, frozen=True, gc=False):
     members: tuple[tuple[PlanMember, str], ...]
     """The machines with their zones."""
     seen: bool = False
-    """They are connected to this node. Otherwise the information may be out of date."""
+    """Whether the machines are connected to this node. Otherwise the information may be out of
+    date."""
 
 
 # --- actions of a swarm -------------------------------------------------------------------------
@@ -483,9 +484,9 @@ class PeerFault(IntEnum):
     NONE = 0
     """The peer closed the link, or the network failed."""
     TOO_SLOW = 1
-    """It sent or read more slowly than any working machine would."""
+    """The peer sent or read more slowly than any working machine would."""
     BREACH = 2
-    """It violated the protocol."""
+    """The peer violated the protocol."""
 
 
 class LinkLost(Event, frozen=True, gc=False):

@@ -13,7 +13,8 @@ from strew.protocol.messages import Wire
 from strew.protocol.packing import Number, PackMode
 
 CLAIMS_MAX = 4096
-"""Machines of one site that move chunks between sites at the same time."""
+"""The most claims in a message: one for each machine of a site that moves chunks between sites at
+the same time."""
 
 UNBOUNDED = 1 << 60
 """The demand of a machine that could use more than it has."""

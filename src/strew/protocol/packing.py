@@ -16,13 +16,13 @@ BASES_MAX = 2
 versions share a patch, and each download reads more manifests first."""
 
 REFUSED_MAX = 64
-"""After so many records that did not give their chunks, a node offers no base for this download any
-more. Higher: a machine with an edited base gets more chunks twice."""
+"""After this many records that did not give their chunks, a node offers no base for this download
+any more. Higher: a machine with an edited base gets more chunks twice."""
 
 GUESSED_BYTES_MAX, GUESSED_BYTES_PER_S = 32 << 20, 12.5e6
-"""Between sites, so much of an artifact is patched as for a link of this rate before the link is
-measured, which takes whole chunks. Lower: those cost more than the patch; higher: a fast link waits
-for the processor for longer."""
+"""Until a link between sites is measured, patch at most this many bytes of an artifact, and assume
+this rate. Measuring takes whole chunks. Lower: those chunks cost more than the patch; higher: a
+fast link waits for the processor for longer."""
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
@@ -43,9 +43,9 @@ class Patching:
     UNKNOWN: Final = 0
     NO_BASE: Final = 1
     READY: Final = 2
-    """It has one of them, or keeps the patches against it."""
+    """The node has one of the bases, or keeps the patches against one."""
     NEEDLESS: Final = 3
-    """It could patch, but the link is fast or the push forbids packing."""
+    """The node could patch, but the link is fast or the push forbids packing."""
 
 
 class OfferedBase(msgspec.Struct, frozen=True, array_like=True, gc=False):

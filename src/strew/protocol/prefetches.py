@@ -35,7 +35,7 @@ from strew.protocol.zones import canonical, levels_of
 PREFIX = "strew.image"
 
 FETCHED_FOR_S = 7 * 86_400.0
-"""For so long after its push machines fetch an image and report on it. Higher: new machines fetch
+"""For this long after its push machines fetch an image and report on it. Higher: new machines fetch
 more images that nobody starts; lower: a machine that was off misses more."""
 
 TAGS_KEPT, TAG_KEPT_S = 3, 3600.0
@@ -43,13 +43,14 @@ TAGS_KEPT, TAG_KEPT_S = 3, 3600.0
 recent ones, which machines may still be fetching."""
 
 STEPS = 1000
-"""A node reports its progress with the layers as if they were so many chunks."""
+"""A node reports its progress with the layers as if they were this many chunks."""
 
 DELETED = "the cache has deleted layers of it since (raise --mirror-keep, and push it again)"
 """The reason of a failure that is no fault of the machine."""
 
 _LABEL_CHARS_MAX = 20
-"""Of a zone or a wave in a name. A member's patterns have 128 characters in all."""
+"""The length limit of a zone or a wave in a name. A member's patterns have 128 characters in
+all."""
 
 _WIDER_MAX = 5
 """Wider zones that a mirror announces, the widest ones. More do not fit into these characters."""

@@ -16,7 +16,8 @@ from strew.protocol.history import SavedHistory
 from strew.protocol.publication import Publication
 
 ID_DIGITS: Final = 12
-"""Of an artifact's id, as many as commands show. Nothing is decided by them."""
+"""The digits of an artifact's id in a record: as many as commands show. Nothing is decided by
+them."""
 
 Action = Literal["published", "activated", "rolled back", "removed"]
 

@@ -158,7 +158,7 @@ def urgency_of(pods: Pods) -> tuple[bool, str, str]:
 
 
 def reworded(reason: str) -> str:
-    """A node's reason as users see it: a hook is called a hook, and not a hook."""
+    """A node's reason as users see it: `HOOK_FAILED` at its start becomes "its hook"."""
     if reason.startswith(HOOK_FAILED):
         return f"its hook {reason.removeprefix(HOOK_FAILED)}"
     return reason

@@ -21,8 +21,9 @@ class RestStep(IntEnum):
 
 
 class Rest(Wire, frozen=True, array_like=True, gc=False):
-    """It is about no swarm. `names` is the sponsor's sum of the digests of all names. `entries` is
-    empty, or an encoded strew.discovery.gossip.protocol.Entries."""
+    """A message between a resting node and its sponsor. It belongs to no swarm. `names` is the
+    sponsor's sum of the digests of all names. `entries` is empty, or an encoded
+    strew.discovery.gossip.protocol.Entries."""
 
     step: RestStep
     names: int = 0
