@@ -85,12 +85,14 @@ class DiskStore:
         keeps_owners: bool = False,
         keep_free: KeepFree = None,
     ) -> None:
-        """With `keeps_owners`, installed files get the owners and attributes that were published,
-        which only root may give. `keep_free` is the space that stays free on each disk: a method
-        that would write into it raises NoRoomError, whose `need_bytes` includes that space.
+        """Open the store in a data folder. With `keeps_owners`, installed files get the owners and
+        attributes that were published, which only root may give. `keep_free` is the space that
+        stays free on each disk: a method that would write into it raises NoRoomError, whose
+        `need_bytes` includes that space.
 
         Raises InUseError if another store has the folder open, and DiskError if the folder cannot
-        be used."""
+        be used.
+        """
         self._keeps_owners = keeps_owners
         self.folder = Path(os.path.realpath(folder))
         with _as_folder_errors(self.folder):
@@ -825,7 +827,8 @@ class DiskStore:
         return freed_bytes(row.root, going) if is_folder else candidate.size_bytes
 
     def record_use(self, artifacts: Collection[ArtifactId]) -> None:
-        """The holds on these artifacts have just ended, so they are deleted after the others."""
+        """Record that the holds on these artifacts have just ended, so that they are deleted after
+        the others."""
         self._catalogue.index.set_held(artifacts)
 
     def own_bytes(self) -> int:

@@ -25,7 +25,8 @@ from strew.store.target import shape
 from strew.store.values import CacheUsage, ProgressCallback
 
 _BUSY_TIMEOUT_S = 5.0
-"""The node writes for milliseconds, and readers do not block it (WAL)."""
+"""How long to wait for a busy database. The node writes for milliseconds, and readers do not block
+it (WAL)."""
 
 _PROGRESS_STEP_BYTES = 8 * 1024 * 1024
 """Interval between progress updates."""
@@ -49,7 +50,8 @@ class StoreInspection:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.rows, self.cached = _read_index(folder)
-        """Cached artifacts are not among the rows, but only counted."""
+        """The rows of the index, and the usage of the cache. Cached artifacts are not among the
+        rows, but only counted."""
 
     @property
     def exists(self) -> bool:

@@ -14,7 +14,7 @@ from strew.store.system.posix import as_disk_errors
 
 CONVERTED_MAX = 4096
 """Provisional artifacts that are remembered after their conversion. Lower: a slow program fails if
-so many others were converted while it read."""
+this many others were converted while it read."""
 
 
 class Ranges:

@@ -11,8 +11,8 @@ from strew.content.digest import ArtifactId
 State = Literal["partial", "complete"]
 
 Kind = Literal["held", "installed", "external"]
-"""Whose a place is: the store's ("held", in its own folder), a target's ("installed", in an output
-folder), or the publisher's ("external"). `gc` and `drop` delete only the store's own files."""
+"""The owner of a place: the store ("held", in its own folder), a target ("installed", in an output
+folder), or the publisher ("external"). `gc` and `drop` delete only the store's own files."""
 
 ProgressCallback = Callable[[int, int], None]
 """Called with (bytes done, total bytes)."""

@@ -28,7 +28,7 @@ from strew.store.target import hidden, shape
 from strew.store.values import CacheEntry, CacheUsage, StoredArtifact
 
 KEYS_AT_ONCE = 2000
-"""Saved in one transaction, for which all other use of the index waits."""
+"""The number of keys saved in one transaction, for which all other use of the index waits."""
 
 
 class Cache:

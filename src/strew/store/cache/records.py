@@ -29,13 +29,15 @@ class _Limits(NamedTuple):
 
 
 ON_DISK = _Limits(16, 64 << 20)
-"""Most records are needed within seconds. Lower: more are made again for machines that are late."""
+"""The limits for files of records on disk. Most records are needed within seconds. Lower: more are
+made again for machines that are late."""
 
 IN_MEMORY = _Limits(2, 8 << 20)
-"""For a disk without room."""
+"""The limits for files of records in memory, which are used if the disk has no room."""
 
 FILE_RECORDS_MAX = 4096
-"""This bounds the memory of the index, because a patch may have only a few bytes."""
+"""The most records in one file. This bounds the memory of the index, because a patch may have only
+a few bytes."""
 
 
 class _File:
@@ -64,7 +66,7 @@ class KeptRecord:
         self.spans = [(file.fd, offset_bytes, length_bytes)]
 
     def close(self) -> None:
-        """There is nothing to give back but the reference."""
+        """Do nothing: the record is released when this object is dropped."""
 
 
 class RecordFiles:
@@ -80,7 +82,7 @@ class RecordFiles:
 
     @property
     def is_empty(self) -> bool:
-        """Whether it takes no space."""
+        """Whether the records take no space."""
         return not self._files
 
     def add(self, key: Hashable, record: bytes | bytearray | memoryview) -> None:
@@ -106,7 +108,7 @@ class RecordFiles:
         return None
 
     def clear(self, older_than_s: float = 0.0) -> None:
-        """Close the files that were not written to for so long."""
+        """Close the files that were not written to for `older_than_s`."""
         before_s = clocks.monotonic_s() - older_than_s
         with self._lock:
             files = self._files  # closed after the lock is released
@@ -128,7 +130,8 @@ class RecordFiles:
         return file
 
     def _has_room(self) -> bool:
-        """Records leave as much of the disk free as the cache does."""
+        """Whether the disk has room for another file. Records leave as much of the disk free as the
+        cache does."""
         need_bytes = 2 * ON_DISK.file_bytes
         kept_bytes = self._room.keep_free_bytes(self._folder, cached=True)
         is_free = free_bytes_at(self._folder) >= need_bytes + kept_bytes

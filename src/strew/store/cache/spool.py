@@ -32,7 +32,8 @@ class Spool:
     def __init__(
         self, catalogue: Catalogue, name: str, mode: int, taken: Path | None = None
     ) -> None:
-        """A file that is `taken` is moved here, and is what was written so far."""
+        """Create the spool's file. A file that is `taken` is moved here instead, and counts as
+        written."""
         self._catalogue = catalogue
         self._name = name
         self._mode = mode
@@ -86,7 +87,8 @@ class Spool:
             os.unlink(self._path)
 
     def _read_manifest(self) -> Manifest:
-        """How content is cut depends on its size, so that is not done while it is written."""
+        """Cut and hash the file. How content is cut depends on its size, so that is not done while
+        it is written."""
         lengths, digests = array("I"), bytearray()
         for _, chunk in cut(self._file, params_for(self.size_bytes)):
             lengths.append(len(chunk))

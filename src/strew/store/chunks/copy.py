@@ -46,7 +46,7 @@ SPANS_MAX = 8
 files, and each span costs a descriptor and a sendfile call."""
 
 _READER_TRIES = 3
-"""A file that goes on changing while its chunk is checked is not worth a fourth look."""
+"""How often a chunk is checked and opened while its file goes on changing."""
 
 
 class OldVersion(NamedTuple):
@@ -94,7 +94,7 @@ class ReadableCopy:
         self._signed_anew: set[int] = set()
         """Entries whose signature is that of a file which changed after the installation."""
         self._sends_files: bool | None = None
-        """Whether sendfile(2) can read from its disk; None if that was not tried."""
+        """Whether sendfile(2) can read from the copy's disk; None if that was not tried."""
         self._load_manifest = load_manifest
         self._on_loss = on_loss
         self._manifest = manifest if self.is_hidden else None
@@ -108,7 +108,7 @@ class ReadableCopy:
 
     @property
     def is_hidden(self) -> bool:
-        """Whether its files are in a `.part`."""
+        """Whether the copy's files are in a `.part`."""
         return STATES[self.state].is_hidden
 
     def reader(self, index: int) -> FileReader:
@@ -243,7 +243,7 @@ class ReadableCopy:
         self._on_loss(self)
 
     def _withdraw(self, index: int) -> None:
-        """A chunk was lost. The caller has the lock."""
+        """Let a subclass react to the loss of a chunk. The caller has the lock."""
 
     def recheck_changed_files(self) -> list[int]:
         """Hash again all chunks of files that no longer look as signed; returns the lost ones."""
@@ -332,7 +332,7 @@ class ReadableCopy:
         self.lose(manifest.chunks_of_file(entry_index))
 
     def close(self) -> None:
-        """Close its files."""
+        """Close the copy's files."""
         self.files.close_files()
 
 
@@ -368,13 +368,13 @@ class LocalCopy(ReadableCopy):
         """The list of chunks of its `.part`."""
         self.part_inode = 0
         self.shares_with: ArtifactId | None = None
-        """The version to whose files its `.part` has links."""
+        """The version to whose files the copy's `.part` has links."""
         self.replaced: OldVersion | None = None
-        """While it is placed: what is deleted once it is recorded."""
+        """While the copy is placed: the old version, which is deleted once the copy is recorded."""
         self.repair_lock = -1
-        """While it is repaired: the descriptor from `repair.lock`."""
+        """While the copy is repaired: the descriptor from `repair.lock`."""
         self.rewritten: set[int] = set()
-        """While it is repaired: entries that were written to, and have kept their times."""
+        """While the copy is repaired: entries that were written to, and have kept their times."""
         self._writers: dict[int, PlaceWriter | None] = {}
         self._is_stopped = False
 
@@ -386,7 +386,8 @@ class LocalCopy(ReadableCopy):
             self._manifest = None if self.state is CopyState.COMPLETE else manifest
 
     def on_error(self, error: OSError) -> None:
-        """A call on its files failed. If one was missing, a download must be opened anew."""
+        """Handle a failed call on the copy's files. If a file was missing, a download must be
+        opened anew."""
         with self.lock:
             if error.errno in GONE:
                 self.state = STATES[self.state].transitions.get(CopyEvent.FILE_MISSED, self.state)
@@ -512,8 +513,8 @@ class LocalCopy(ReadableCopy):
             return verified and self.have.add(index)
 
     def recheck_changed_files(self) -> list[int]:
-        """Also takes back the lost chunks of these files that are right again, as after a repair by
-        another process."""
+        """Hash the chunks of changed files again, and return the lost ones. Also takes back the
+        lost chunks of these files that are right again, as after a repair by another process."""
         before = self.signatures[:] if self.signatures is not None else None
         lost = super().recheck_changed_files()
         after, manifest = self.signatures, self.manifest
@@ -566,7 +567,7 @@ class LocalCopy(ReadableCopy):
         self.rewritten.clear()
 
     def close(self) -> None:
-        """Close its files; a partial one can be resumed."""
+        """Close the copy's files; a partial one can be resumed."""
         self.placement.close_files()
         self.placement.release_space()
         if self.repair_lock >= 0:
@@ -653,7 +654,7 @@ class PlaceWriter:
 
 class SpareWriter:
     """A ChunkWriter for a chunk that cannot stream into its place, because that is taken or the
-    chunk is packed. It collects so many bytes in an anonymous file, and gives them to `put`."""
+    chunk is packed. It collects the bytes in an anonymous file, and gives them to `put`."""
 
     def __init__(
         self,

@@ -11,7 +11,7 @@ Patch = tuple[int, bytes]
 """An offset in a file, and the bytes that belong there."""
 
 FILE_BYTES_MIN: Final = 1 << 20
-"""A smaller file is copied at once."""
+"""The minimum size of a shared file that gets patches. A smaller file is copied at once."""
 
 BYTES_MAX: Final = 64 << 20
 """The memory for the patches of one download. Beyond that, files are copied at once."""

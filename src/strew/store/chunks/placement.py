@@ -309,7 +309,7 @@ class Placement(Files):
         self.awaited: bytearray | None = None
         """1 for each file of a `.part` that is created when its content comes."""
         self.room: Room = UNLIMITED
-        """What admits its writes."""
+        """Admits the writes to these files."""
         self.promise: Promise | None = None
         """The space that its files were admitted with, and have not allocated yet."""
         self._unsharing = threading.RLock()

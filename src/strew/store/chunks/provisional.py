@@ -52,7 +52,8 @@ class ProvisionalCopy(LocalCopy):
         self.journal: Journal | None = None
         self._seals: dict[int, bytes] = {}
         self._putting = threading.Lock()
-        """Two readers may have sealed different data for a chunk, which must not be mixed."""
+        """Locked while a chunk is added. Two readers may have sealed different data for a chunk,
+        which must not be mixed."""
         self._writing = threading.Lock()
         self._is_frozen = False
 
@@ -136,7 +137,7 @@ class ProvisionalCopy(LocalCopy):
         return compare(self.placement, manifest, indexes, self.digests.get)
 
     def close(self) -> None:
-        """Close its files."""
+        """Close the copy's files."""
         super().close()
         if self.journal is not None:
             self.journal.close()

@@ -85,7 +85,8 @@ class UnhashedFile(Source):
     def check(
         self, manifest: Manifest, indexes: Iterable[int]
     ) -> Iterator[tuple[int, bool | None]]:
-        """There is no digest to compare with: the final manifest judges these bytes."""
+        """Report all chunks as intact. There is no digest to compare with: the final manifest
+        judges these bytes."""
         return iter([(index, True) for index in indexes])
 
 

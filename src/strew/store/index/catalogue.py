@@ -56,11 +56,12 @@ OPEN_CACHED_MAX = 1024
 """Cached artifacts that stay open in memory. Others are hashed again when they are read."""
 
 _REUSABLE_CACHED_BYTES_MIN = 64 * 1024
-"""Chunks of smaller cached artifacts are not indexed: thousands of them may be equal."""
+"""The minimum size of a cached artifact whose chunks are indexed. Thousands of smaller ones may be
+equal."""
 
 _SHARED_FOR_S = 5.0
-"""For so long after a swap, the files that a replaced version shares with the next one are deleted
-without a look. Later one of them may have an edit that the next version has not."""
+"""For this long after a swap, the files that a replaced version shares with the next one are
+deleted without a look. Later one of them may have an edit that the next version has not."""
 
 Chunk = TypeVar("Chunk")
 

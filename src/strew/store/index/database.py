@@ -29,7 +29,8 @@ SCHEMA_VERSION = 1
 _APPLICATION_ID = 0x73747265  # "stre": tells our file from any other SQLite file
 
 _BUSY_TIMEOUT_S = 5.0
-"""The folder is locked, so only a manually opened sqlite3 shell could be in the way."""
+"""How long to wait for a busy database. The folder is locked, so only a manually opened sqlite3
+shell could be in the way."""
 
 _CACHE_KIB = 1024
 """Page cache: half of SQLite's default, to save memory."""
@@ -118,7 +119,8 @@ CREATE TRIGGER artifact_deleted AFTER DELETE ON artifacts BEGIN
     {_COUNT.format("-1", "old")} WHERE old.used_unix_s > 0;
 END;
 """
-"""Triggers keep keys and sums right also while a released version uses the file."""
+"""The tables of the cache. Triggers keep keys and sums right also while a released version uses the
+file."""
 
 _NOT_CACHED = "used_unix_s=0"
 _USE_TIME_MIN_S = 1.0
@@ -174,32 +176,33 @@ class IndexRow(msgspec.Struct, frozen=True):
 
     @property
     def is_cached(self) -> bool:
-        """Whether its place is in the cache."""
+        """Whether the artifact's place is in the cache."""
         return self.used_unix_s > 0
 
     @property
     def last_used_unix_s(self) -> float:
-        """When it was added or used last."""
+        """When the artifact was added or used last."""
         return self.used_unix_s or max(self.added_unix_s, self.held_unix_s)
 
     @property
     def stays(self) -> bool:
-        """Whether neither gc nor the next version may delete it."""
+        """Whether neither gc nor the next version may delete the artifact."""
         return self.pinned or self.kept
 
     @property
     def is_installed(self) -> bool:
-        """Whether it is complete in an output folder."""
+        """Whether the artifact is complete in an output folder."""
         return self.state == "complete" and self.kind == "installed"
 
     @property
     def is_beside_target(self) -> bool:
-        """Whether it was replaced, and has a hidden name until it is deleted or in the store."""
+        """Whether the artifact was replaced, and has a hidden name until it is deleted or in the
+        store."""
         return self.is_installed and hidden.is_old(os.path.basename(self.root))
 
     @property
     def is_replaced(self) -> bool:
-        """Whether it lies beside its target only until it is deleted."""
+        """Whether the artifact lies beside its target only until it is deleted."""
         return self.is_beside_target and self.root.endswith(hidden.OLD) and not self.stays
 
     @property
@@ -350,7 +353,7 @@ class Index:
         return CacheEntry(*rows[0]) if rows else None
 
     def keys(self, keys: Sequence[str]) -> list[CacheEntry]:
-        """Those of up to 999 keys that are saved."""
+        """Look up at most 999 keys, and return the entries of those that are saved."""
         query = f"SELECT key, artifact, record FROM keys WHERE key IN ({','.join('?' * len(keys))})"
         return [CacheEntry(*row) for row in self._run(query, keys)]
 

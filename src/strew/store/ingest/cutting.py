@@ -98,7 +98,7 @@ class Cutting:
                     self._stopped = True
 
     def _part_bytes(self, threads: int, size_bytes: int) -> int:
-        """A length that divides so many bytes into about equal parts, whose number is a multiple of
+        """A length that divides `size_bytes` into about equal parts, whose number is a multiple of
         the threads."""
         if threads == 1:
             return size_bytes

@@ -20,10 +20,11 @@ _PROGRESS_STEP_BYTES = 8 * 1024 * 1024
 """Interval between progress updates."""
 
 _WATCHED_BYTES_MIN = 1024 * 1024
-"""Shorter files are compared only once, after all were read."""
+"""The minimum size of a file that is checked for changes while it is read. Shorter files are
+compared only once, after all were read."""
 
 _LOOK_AHEAD_BYTES = 16 * 1024 * 1024
-"""The files of so many bytes of content are looked up at once: some thousand small files."""
+"""The files of this many bytes of content are looked up at once: some thousand small files."""
 
 
 def read_manifest(

@@ -23,11 +23,12 @@ from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
 
 SIZE_BYTES_MIN = 4 << 20
-"""A smaller source is read in milliseconds, and leaves no file."""
+"""The minimum size of a source whose digests are saved. A smaller source is read in milliseconds,
+and leaves no file."""
 
 _TICK_NS, _COARSE_TICK_NS = 20_000_000, 2_000_000_000
-"""A file that is written to twice within this time may keep its times. The second is for disks
-that store only whole seconds."""
+"""The resolution of file times. A file that is written to twice within this time may keep its
+times. The second is for disks that store only whole seconds."""
 
 
 class _Saved(msgspec.Struct, array_like=True):
@@ -46,7 +47,8 @@ class _Run(NamedTuple):
 
 
 class KnownDigests:
-    """The file at `path` has the digests. If it `reads_all`, it only saves them."""
+    """Loads and saves the digests of a source in the file at `path`. With `reads_all`, it only
+    saves them."""
 
     def __init__(self, path: Path, *, reads_all: bool = False) -> None:
         self.path = path

@@ -46,8 +46,8 @@ from strew.store.system.linux import SEEK_DATA, SEEK_HOLE
 from strew.store.system.posix import disk_error
 
 HOLE_BYTES_MIN = 64 * 1024
-"""Shorter holes are sent as zeros, because one more piece of data costs more than the hole
-saves."""
+"""The minimum length of a hole in a manifest. Shorter holes are sent as zeros, because one more
+piece of data costs more than the hole saves."""
 
 LISTED_MAX = 20
 """The most paths that one error names."""
@@ -101,7 +101,7 @@ class ScannedInput:
         kept: KeptAttributes,
         special: int = 0,
     ) -> None:
-        """`special` lists the files with rights that only `KeptAttributes.owners` keeps."""
+        """`special` counts the files with rights that only `KeptAttributes.owners` keeps."""
         self.root = path
         self.entry = root
         self.is_tree = root.kind == "dir"
@@ -437,7 +437,7 @@ def size_of(path: Path, kept: KeptAttributes = PLAIN) -> int | None:
 
 
 def _stored_bytes(status: os.stat_result) -> int:
-    """Without the holes of a sparse file."""
+    """The size of a file without its holes."""
     return min(status.st_size, status.st_blocks * 512)
 
 

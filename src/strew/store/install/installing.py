@@ -26,7 +26,7 @@ from strew.store.target.swap import take_place
 from strew.store.target.user_files import delete_links_in_part
 
 TakePlace = Callable[[LocalCopy, LocalCopy | None, Callable[[str], None] | None], OldVersion | None]
-"""Does what `take_place` does."""
+"""A function that gives a finished download its place, like `take_place`."""
 
 
 def install(
@@ -210,8 +210,9 @@ def _leave_replaced(catalogue: Catalogue, copy: LocalCopy) -> None:
 
 
 def hide(catalogue: Catalogue, row: IndexRow) -> bool:
-    """See `DiskStore.hide`. The caller has locked `Catalogue.placing`. Raises OSError if the files
-    cannot be read or renamed, and DiskError if the index cannot be written."""
+    """Take an installed version from its target; see `DiskStore.hide`. The caller has locked
+    `Catalogue.placing`. Raises OSError if the files cannot be read or renamed, and DiskError if the
+    index cannot be written."""
     copy = catalogue.copy_at(row)
     if copy is None or copy.state is not CopyState.COMPLETE:
         return False

@@ -63,7 +63,7 @@ class Aside:
         self._shelves: list[str] = []
         self.folder = f"{place.aside_parent}/{ASIDE_FOLDER}"
         self.paths: list[str] = []
-        """Those of all that was kept; the target itself has its name."""
+        """The paths of all that was kept. The target itself is listed by its name."""
         self.tally = Tally()
 
     @property
@@ -116,7 +116,8 @@ class Aside:
         return self._folders.open("/".join(steps))
 
     def _open(self) -> int:
-        """Users who share the parent folder get one each. Raises DiskError if none is private."""
+        """Open or create the folder for the files that are kept aside. Users who share the parent
+        folder get one each. Raises DiskError if none is private."""
         if self._fd >= 0:
             return self._fd
         parent = self._place.aside_parent

@@ -37,7 +37,8 @@ from strew.store.target.mark import Mark, Record
 from strew.store.target.user_files import remove_empty
 
 _SPECIAL_BITS = 0o7000
-"""A manifest has none of them, so what is at the target keeps those that it has."""
+"""The set-uid, set-gid and sticky bits. A manifest has none of them, so what is at the target keeps
+those that it has."""
 
 _UNFINISHED = "unfinished"
 """The artifact in the mark of a folder that has files of two versions."""
@@ -160,7 +161,7 @@ class Merging:
             self._survey.placement.close_files()
 
     def _is_in_place(self, index: int, entry: Entry, status: os.stat_result) -> bool:
-        """False if somebody has changed it just now."""
+        """Whether an entry is still at the target; False if somebody has changed it just now."""
         if entry.kind == "link":
             is_link = stat.S_ISLNK(status.st_mode)
             return is_link and self._survey.placement.link_target(entry.path) == entry.target

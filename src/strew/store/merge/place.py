@@ -20,8 +20,8 @@ from strew.store.target.swap import followed
 
 
 class Place(NamedTuple):
-    """A target. `root` is its path without links, and `anchor` is that or `ROOT/.`. Files that are
-    kept aside go into `aside_parent`."""
+    """The paths of a target. `root` is its path without links, and `anchor` is that or `ROOT/.`.
+    Files that are kept aside go into `aside_parent`."""
 
     root: str
     anchor: str
@@ -29,8 +29,8 @@ class Place(NamedTuple):
 
     @classmethod
     def of(cls, target: Path, *, is_tree: bool) -> Self:
-        """Raises UsageError if the target has no name, or is another user's link to a folder.
-        Raises OSError if it cannot be examined."""
+        """Find the place of a target. Raises UsageError if the target has no name, or is another
+        user's link to a folder. Raises OSError if it cannot be examined."""
         if target.name in ("", ".."):
             raise UsageError(f"not a file or folder name: {str(target)!r}", hint="name one")
         root = os.path.join(os.path.realpath(target.parent), target.name)

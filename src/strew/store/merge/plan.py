@@ -78,7 +78,8 @@ class Plan:
         """The folders of the user that get wider permissions."""
         is_users = not mark.has_root() and rules.deletes != "all"
         self.sets_root = not is_users or survey.place.name == manifest.root.path
-        """False for a folder that only gets the files, such as the user's home."""
+        """Whether the target folder itself gets the published permissions and time. False for a
+        folder that only gets the files, such as the user's home."""
         self._judged: set[tuple[int, int, int]] = set()
         self._is_alone = True
         """Whether all at the target is strew's, and either goes or is in the artifact."""
@@ -187,7 +188,7 @@ class Plan:
                 self._require_writable(folder, inside)
 
     def _action_for(self, index: int, entry: Entry, status: os.stat_result | None) -> Action | None:
-        """None if the entry is there as it should be."""
+        """The action that an entry needs; None if it is at the target as it should be."""
         if status is None:
             return "add"
         survey, is_folder = self.survey, stat.S_ISDIR(status.st_mode)
@@ -268,7 +269,8 @@ class Plan:
         return is_emptied
 
     def _folder_goes(self, parent_fd: int, path: str, match: Match, *, is_in_the_way: bool) -> bool:
-        """A folder in which strew has put nothing is not entered without need: it may be huge."""
+        """Decide whether a folder that the artifact lacks leaves the target. A folder in which
+        strew has put nothing is not entered without need: it may be huge."""
         is_own, is_known = self._mark.has_folder(path), self._mark.knows_folder(path)
         takes_all = self._deletes == "all" and match.may_contain
         whole_path = f"{self.survey.place.root}/{path}"

@@ -29,7 +29,7 @@ class MergeRules(msgspec.Struct, frozen=True):
     replaces: bool = False
     """Whether a folder that is in the way of a file is kept aside, instead of being refused."""
     selection: Selection = EVERYTHING
-    """Files at the target that it leaves out stay there."""
+    """The selected paths. Other files at the target stay there."""
     only_over: int | None = None
     """The inode of the target that a repair has checked; 0 if there was none. The repair must not
     undo a version that was installed since."""
@@ -56,5 +56,5 @@ class Merged(msgspec.Struct, frozen=True):
     kept_files: int = 0
     in_one_step: bool = False
     plan: tuple[tuple[Action, str], ...] = ()
-    """Only of a dry run: each action with its path, those that take something away first."""
+    """In a dry run, each action with its path. Actions that take something away come first."""
     unlisted_files: int = 0

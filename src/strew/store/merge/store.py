@@ -143,7 +143,8 @@ class MergingStore(DiskStore):
             raise messages.with_way_on(error, plan) from None
 
     def _plan(self, survey: Survey) -> Plan:
-        """Raises InputChangedError if a repair finds something else at its target."""
+        """Plan the merge. Raises InputChangedError if a repair finds something else at its
+        target."""
         plan, root, checked = Plan(survey, self._rules), self._place.root, self._rules.only_over
         if checked is not None and plan.has_new_entries and inode_at(root) != checked:
             raise InputChangedError(
@@ -200,7 +201,8 @@ class MergingStore(DiskStore):
         return [part for part in found if part != own]
 
     def _remove_other_parts(self, artifact: ArtifactId | None) -> bool:
-        """Returns whether any was deleted. One that a process uses stays."""
+        """Delete the other interrupted downloads to the target, except those that a process uses.
+        Returns whether any was deleted."""
         found = self._other_parts(artifact)
         for part in found:
             with contextlib.suppress(OSError):

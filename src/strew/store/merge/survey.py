@@ -52,7 +52,7 @@ class Survey:
         self.place, self.manifest, self.mark = place, manifest, mark
         self.placement = Placement(pool, place.anchor, manifest.is_tree)
         self.placement_before = Placement(pool, place.anchor, manifest.is_tree)
-        """The same files, by the entries of `former`."""
+        """The files of the target, by the entries of `former`."""
         self._damaged: dict[int, bool] = {}
         """The chunks of `former` that were hashed."""
         self.contents = bytearray(len(manifest.entries))

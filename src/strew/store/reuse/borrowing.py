@@ -25,11 +25,13 @@ from strew.store.system.folders import OWNER_FOLDER, remove
 from strew.store.target import hidden, shape
 
 BORROWED_BYTES_MIN = 256 << 20
-"""Smaller files are copied at once, within a fraction of a second."""
+"""The minimum size of a file that borrows chunks. Smaller files are copied at once, within a
+fraction of a second."""
 
 COPY_AFTER_S = 60.0
-"""Lower: the copy competes for the disk with machines that are fetching the new version; higher:
-the space of an earlier version that was deleted is free later."""
+"""The delay before borrowed chunks are copied. Lower: the copy competes for the disk with machines
+that are fetching the new version; higher: the space of an earlier version that was deleted is free
+later."""
 
 
 def can_borrow(copy: LocalCopy) -> bool:

@@ -137,8 +137,8 @@ class Filling:
         return sources
 
     def _copy_all(self, sources: dict[int, _Source], borrower: Borrower | None) -> None:
-        """In the order of the content, so that disks read ahead and write long pieces while the
-        copying goes on. One thread hashes while another writes."""
+        """Copy chunks in the order of the content, so that disks read ahead and write long pieces
+        while the copying goes on. One thread hashes while another writes."""
         lengths = self._manifest.lengths
         runs = list(runs_of(self._manifest, sorted(sources)))
         longest_bytes = max((lengths[index] for index in sources), default=0)
@@ -227,7 +227,8 @@ class Filling:
             stream.close()
 
     def _is_chunk(self, index: int, digest: bytes, length_bytes: int) -> bool:
-        """A manifest may give a chunk's digest with another length."""
+        """Whether a chunk has this digest and this length. A manifest may give a chunk's digest
+        with another length."""
         manifest = self._manifest
         return manifest.digest(index) == digest and manifest.lengths[index] == length_bytes
 
@@ -262,7 +263,7 @@ class _DigestTable:
         self._indexes = array("I", (index for _, index in pairs))
 
     def different(self) -> "array[int]":
-        """Each prefix once."""
+        """The distinct prefixes."""
         return array("q", (prefix for prefix, _ in groupby(self._prefixes)))
 
     def indexes(self, prefix: int) -> Iterator[int]:

@@ -37,7 +37,8 @@ from strew.store.target import parts
 from strew.store.values import Kind
 
 FREED_BYTES_MIN = 64 * 1024
-"""Shorter gaps between written chunks keep their space, because each costs a system call."""
+"""The minimum length of a gap whose space is freed. Shorter gaps between written chunks keep their
+space, because each costs a system call."""
 
 
 def set_aside(catalogue: Catalogue, row: IndexRow) -> bool:
@@ -97,7 +98,8 @@ class Donors:
                     catalogue.index.add_chunks(manifest)
 
     def open(self, artifact: ArtifactId) -> ReadableCopy:
-        """Raises NotFoundError if the artifact is gone."""
+        """Open an artifact for reading, complete or not. Raises NotFoundError if the artifact is
+        gone."""
         catalogue = self._catalogue
         if (row := catalogue.row(artifact)).state == "complete":
             return catalogue.places(artifact)[0]
@@ -203,8 +205,8 @@ def _kept_chunks(catalogue: Catalogue, row: IndexRow, new: Manifest) -> list[int
 
 
 def _is_plain(manifest: Manifest) -> bool:
-    """Whether its files have nothing that writing all chunks would leave in them: no data in the
-    place of a hole, no owner and no attribute."""
+    """Whether an artifact's files have nothing that writing all chunks would leave in them: no data
+    in the place of a hole, no owner and no attribute."""
     return all(
         entry.extents is None and entry.owner is None and not entry.attributes
         for entry in (manifest.root, *manifest.entries)

@@ -33,7 +33,7 @@ from strew.store.target import parts
 from strew.store.values import CacheEntry, SourceKeys
 
 KEYS_AT_ONCE = 500
-"""Looked up or saved in one step, for which all other use of the index waits."""
+"""The number of keys looked up or saved in one step, for which all other use of the index waits."""
 
 _ADDRESS, _FILE = "read address ", "read file "
 """The beginnings of the keys in the index."""
@@ -103,7 +103,8 @@ class KeptBytes:
         return 0
 
     def peek(self, offset_bytes: int, end_bytes: int) -> bytes:
-        """These bytes as far as they are intact. Unlike those of `read`, they may be replaced."""
+        """Read the kept bytes between two offsets, as far as they are intact. Unlike those of
+        `read`, they may be replaced."""
         taken = b""
         for found in self._ranges.covering(offset_bytes, end_bytes):
             if (data := _verified(self._copy.placement, self._copy.manifest, found)) is None:

@@ -14,10 +14,10 @@ from strew.store.system.linux import copy_file_range
 _BLOCK_BYTES = 1 << 20
 
 _LENGTH_MAX = 1 << 30
-"""Copied by one call of copy_file_range(2)."""
+"""The most bytes copied by one call of copy_file_range(2)."""
 
 _TO_ITS_END = 1 << 62
-"""As the length of a part: all that follows, also what is added meanwhile."""
+"""A length that stands for the rest of a file, including what is added meanwhile."""
 
 _NO_COPY = (errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM)
 """Errors of copy_file_range(2) where the kernel or the file system does not support it."""

@@ -47,7 +47,7 @@ def system_call(name: str, *words: Any) -> int:
 
 
 def memfd_create(name: str) -> int:
-    """An anonymous file in memory; its descriptor."""
+    """Create an anonymous file in memory, and return its descriptor."""
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, _MFD_CLOEXEC)
     return system_call("memfd_create", name.encode(), ctypes.c_uint(_MFD_CLOEXEC))

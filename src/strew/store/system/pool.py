@@ -11,11 +11,11 @@ from itertools import islice
 from strew.store.system.writeback import STEP_BYTES, Writeback
 
 OPEN_FILES_MAX = 64
-"""The files that are kept open beyond their use. This is enough for the files that chunks in flight
-lie in; a larger number would take descriptors from connections (a node allows 512)."""
+"""The most files that are kept open beyond their use. This is enough for the files that chunks in
+flight lie in; a larger number would take descriptors from connections (a node allows 512)."""
 
 _SHARE_OF_LIMIT = 8
-"""At most this part (an eighth) of the process's limit of descriptors, should that be small."""
+"""The pool takes at most an eighth of the process's limit of descriptors, which may be small."""
 
 
 class OpenFile:

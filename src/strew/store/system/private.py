@@ -61,9 +61,9 @@ def keep_private(fd: int, folder: Path) -> None:
 
 
 def keep_database_private(path: Path) -> None:
-    """Must be called before SQLite opens a file, as it would create it with the default umask. The
-    files beside it get the same mode. Raises DiskError if the file cannot be created or made
-    private."""
+    """Create a database file, or make it private. Call this before SQLite opens the file, because
+    SQLite would create it with the default umask. The files beside it get the same mode. Raises
+    DiskError if the file cannot be created or made private."""
     try:
         is_new = not path.exists()
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)

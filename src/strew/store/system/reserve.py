@@ -18,11 +18,12 @@ from strew.store.system.posix import free_bytes_at
 FILE: Final = "reserve"
 
 RESERVE_BYTES: Final = 4 << 20
-"""Databases of 10,000 names and artifacts open with a quarter of it. Lower: a process that is
-restarted several times on a full disk does not start; higher: disk space."""
+"""The size of the reserve file. Databases of 10,000 names and artifacts open with a quarter of it.
+Lower: a process that is restarted several times on a full disk does not start; higher: disk
+space."""
 
 SPARE_RATIO: Final = 8
-"""The file is made only where so many times as much is free."""
+"""The reserve file is made only if this many times its size is free."""
 
 _log = Logger(__name__)
 

@@ -72,12 +72,12 @@ class Room:
         return self._keep_free.bytes_of(disk_bytes)
 
     def has(self, folder: str, size_bytes: int) -> bool:
-        """Whether so many bytes could be written now. This never waits for an admission."""
+        """Whether this many bytes could be written now. This never waits for an admission."""
         return not self.is_limited or size_bytes <= self._usable_bytes(folder)
 
     @contextlib.contextmanager
     def taking(self, folder: str, size_bytes: int) -> Iterator[None]:
-        """Admit so many bytes, which the caller writes inside the context."""
+        """Admit this many bytes, which the caller writes inside the context."""
         if not self.is_limited or not size_bytes:
             yield
             return
@@ -93,8 +93,8 @@ class Room:
     def admitting(
         self, folder: str, size_bytes: int, unallocated_bytes: Callable[[], int]
     ) -> Iterator[Promise]:
-        """Admit files that need so many bytes, which the caller creates inside the context. What is
-        unallocated after that is promised."""
+        """Admit files that need this many bytes, which the caller creates inside the context. What
+        is unallocated after that is promised."""
         with self._admitting:
             promise = self.promise(folder, 0)
             if not size_bytes:
@@ -110,7 +110,7 @@ class Room:
             promise.left_bytes = left_bytes
 
     def promise(self, folder: str, size_bytes: int) -> Promise:
-        """Count so many bytes as taken, without asking whether the disk has them."""
+        """Count this many bytes as taken, without asking whether the disk has them."""
         promise = Promise(os.stat(folder).st_dev, size_bytes)
         with self._lock:
             self._promises.add(promise)

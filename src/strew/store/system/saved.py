@@ -15,7 +15,7 @@ from strew.store.system.private import make_private_folder
 T = TypeVar("T")
 
 FILE_BYTES_MAX = 64 << 20
-"""A longer file counts as damaged."""
+"""The size limit of a saved file. A longer file counts as damaged."""
 
 _log = Logger(__name__)
 

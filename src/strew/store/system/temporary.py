@@ -30,7 +30,7 @@ created it."""
 
 
 UNKNOWN_KEPT_S: Final = 7 * 86400.0
-"""The same for a folder whose lock cannot be tested from this machine."""
+"""Minimum age of a folder before it is deleted, if its lock cannot be tested from this machine."""
 
 
 def lock_folder(folder: Path) -> int:

@@ -28,7 +28,8 @@ def decode_text(raw: bytes) -> str:
 
 
 def _unmarked(raw: bytes) -> str:
-    """Without a byte order mark it is UTF-8, or UTF-16 if every second byte is 0."""
+    """The encoding of a text without a byte order mark: UTF-16 if every second byte is 0, else
+    UTF-8."""
     half = len(raw) // 2
     for first, coding in ((1, "utf-16-le"), (0, "utf-16-be")):
         if half and len(raw) % 2 == 0 and raw[first::2].count(0) == half:

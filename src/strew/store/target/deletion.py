@@ -22,7 +22,8 @@ AT_ONCE_MAX = 256
 Deleting 20,000 files takes seconds, and happens in the background."""
 
 AT_ONCE_BYTES_MAX = 256 << 20
-"""The same for the size of a single file: freeing its blocks and pages takes time, too."""
+"""Like `AT_ONCE_MAX`, for the size of a single file: freeing its blocks and pages takes time,
+too."""
 
 LOOK_FIRST_S, LOOK_AGAIN_S = 1.0, 60.0
 """Intervals for checking whether an old version is still in use: doubled each time."""

@@ -152,7 +152,8 @@ class FileLinker(Linker):
         return chunks_without(self._compared.chunks, self._manifest, self._missing)
 
     def unsure_chunks(self) -> Iterable[int]:
-        """In the store all of them: the old version may have lain there unread for months."""
+        """The shared chunks that must be hashed. In the store all must, because the old version may
+        have lain there unread for months."""
         chunks, of_file = self.chunks(), self._manifest.chunks_of_file
         if self._is_stored:
             return chunks

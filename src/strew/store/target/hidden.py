@@ -27,7 +27,7 @@ MARK = ".mark"
 ASIDE = ".before-strew"
 
 SHORT_BYTES_MAX = 143
-"""Names of this length are possible everywhere: eCryptfs takes no longer ones."""
+"""The longest name that every file system accepts. The limit is that of eCryptfs."""
 
 NAME_BYTES_MAX = 114
 """Length of the target's name in a hidden name; the rest of the 143 bytes is for prefix, inode and
@@ -147,7 +147,7 @@ def stem_of(hidden_name: str) -> str:
 
 
 def cut(name: str, bytes_max: int) -> str:
-    """Shorten a name to so many bytes, without cutting a letter, or its accents from it."""
+    """Shorten a name to this many bytes, without cutting a letter, or its accents from it."""
     if len(os.fsencode(name)) <= bytes_max:
         return name
     end = size_bytes = 0

@@ -28,7 +28,7 @@ from strew.store.target.parts import hide_old
 from strew.store.target.swap import restore_old
 
 PROBES_KEPT_S = 3600.0
-"""A probe of `parts` lives for milliseconds."""
+"""The age at which a leftover probe is deleted. A probe of `parts` lives for milliseconds."""
 
 _LOOKING_MAX = 0.01
 """Part of the time that looking through one folder may take: it may have thousands of files."""
@@ -48,7 +48,7 @@ class Leftovers:
         self._deletion = deletion
         self._lock = threading.Lock()
         self._found: BoundedMap[str, tuple[float, list[str]]] = BoundedMap(_FOLDERS_MAX)
-        """By folder, hidden names, and when to look again."""
+        """The hidden names in each folder, and when to look again."""
 
     def clean(self, root: str, known: Container[str]) -> None:
         """Clean up the folder of a target before something is downloaded there. `known`: names of

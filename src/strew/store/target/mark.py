@@ -44,7 +44,7 @@ ATTRIBUTE = "user.strew"
 _HEADER = b"strew\x01"
 _WORD = (1 << 64) - 1
 _MARK_BYTES_MAX = 32 << 20
-"""Two million entries take 16 MB."""
+"""The size limit of a mark. Two million entries take 16 MB."""
 
 
 _RECORD_END = b"\x00strew\x00r"
@@ -138,13 +138,13 @@ class Mark:
         return self.has_time(path, status.st_size, status)
 
     def has_time(self, path: str, size_bytes: int, status: os.stat_result) -> bool:
-        """Whether a file that had so many bytes was not written to since, whatever its length is
+        """Whether a file that had this many bytes was not written to since, whatever its length is
         now: disks cut files off, and set no time."""
         inode = status.st_ino if self.needs_inodes else 0
         return self._has(_file_stamp(path, size_bytes, status.st_mtime_ns & _WORD, inode))
 
     def has_published_time(self, path: str, size_bytes: int, time_ns: int) -> bool:
-        """Whether it has a file of this length and published time, whatever its inode."""
+        """Whether the mark has a file of this length and published time, whatever its inode."""
         return self._has(_file_stamp(path, size_bytes, time_ns & _WORD))
 
     def has_link(self, path: str, target: str) -> bool:

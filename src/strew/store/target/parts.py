@@ -62,12 +62,12 @@ def part_path(root: str, artifact: ArtifactId) -> str:
 
 
 def claims_path(root: str, artifact: ArtifactId) -> str:
-    """The path of its list of chunks."""
+    """The path of a download's list of chunks."""
     return os.path.join(os.path.dirname(root), claims_name(root, artifact))
 
 
 def journal_path(root: str, artifact: ArtifactId) -> str:
-    """The path of its journal, which only the `.part` of a reading has."""
+    """The path of a download's journal, which only the `.part` of a reading has."""
     name = hidden.of_artifact(os.path.basename(root), artifact, "sums")
     return os.path.join(os.path.dirname(root), name)
 
@@ -302,8 +302,8 @@ def remove_part(root: str, artifact: ArtifactId) -> str:
 
 
 def hide_old(folder_fd: int, target_name: str, name: str, claims: str) -> str:
-    """After an error or a kill during the swap, the old version has the name of the `.part`: give
-    it a hidden one of its own, under which `Deletion` finds it. Returns that."""
+    """Give the old version a hidden name under which `Deletion` finds it, and return that name.
+    After an error or a kill during the swap, the old version has the name of the `.part`."""
     if not kind_in(folder_fd, name):
         return ""
     inode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_ino
@@ -333,7 +333,7 @@ def part_name(root: str, artifact: ArtifactId) -> str:
 
 
 def claims_name(root: str, artifact: ArtifactId) -> str:
-    """The name of its list of chunks."""
+    """The name of a download's list of chunks."""
     return hidden.of_artifact(os.path.basename(root), artifact, "have")
 
 

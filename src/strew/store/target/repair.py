@@ -30,7 +30,7 @@ WAIT_S = 30.0
 _POLL_S = 0.05
 
 _TIME_NS_MAX = (1 << 63) - 1
-"""In a signature, times before 1970 are larger."""
+"""The largest positive time in a signature. Larger values are times before 1970."""
 
 
 def begin(copy: LocalCopy) -> None:

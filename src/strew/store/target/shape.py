@@ -47,12 +47,12 @@ from strew.store.system.posix import (
 from strew.store.target import hidden
 
 _PREALLOCATE_BYTES_MIN = 1024 * 1024
-"""Smaller files are not preallocated: for ten thousand files, that costs more than the early
-detection of a full disk saves."""
+"""The minimum size of a file that is preallocated. For ten thousand small files, preallocation
+costs more than the early detection of a full disk saves."""
 
 _FSYNC_FILES_MAX = 32
-"""Trees with more files are flushed with a single syncfs(2), if that reports errors; each fsync
-takes milliseconds."""
+"""The most files that are flushed one by one. Trees with more files are flushed with a single
+syncfs(2), if that reports errors; each fsync takes milliseconds."""
 
 _ENTRIES_LOOKED_AT = 4096
 """Entries that are counted to see whether there are that many files."""
@@ -181,7 +181,7 @@ def _has_metadata_when_written(entry: Entry) -> bool:
 
 
 def _apply_metadata(folder_fd: int, name: str, entry: Entry, keeps_owners: bool) -> set[str]:
-    """Returns what the file system does not keep."""
+    """Set the owner, mode and time of an entry. Returns what the file system does not keep."""
     not_kept = set()
     mode = entry.mode & MODE_MASK
     if keeps_owners:

@@ -224,8 +224,8 @@ def _set_aside(folder_fd: int, name: str, part_name: str) -> str:
 
 
 def _swap_in_steps(folder_fd: int, part_name: str, name: str, away: str) -> None:
-    """For file systems that cannot exchange names: `name` is missing for a moment, but never
-    incomplete. See also `restore_old`."""
+    """Swap with two renames, on file systems that cannot exchange names. `name` is missing for a
+    moment, but never incomplete. See also `restore_old`."""
     move(folder_fd, name, away)
     try:
         move(folder_fd, part_name, name)

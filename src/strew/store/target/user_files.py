@@ -57,8 +57,8 @@ class UserFiles:
         self._transfer_all(changes, has_shared=has_shared)
 
     def move(self, changes: Changes) -> None:
-        """A pass after the swap, for what came meanwhile or cannot be linked. It ends with
-        `unlink_transferred`. Raises OSError if the old folder cannot be changed."""
+        """After the swap, move the user's files that came meanwhile or cannot be linked. It ends
+        with `unlink_transferred`. Raises OSError if the old folder cannot be changed."""
         self._is_moving = True
         for _ in range(2):  # a disk may answer at the second try
             try:
