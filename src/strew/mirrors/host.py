@@ -105,7 +105,8 @@ class Download(Hold):
 
     @property
     def waits_since_s(self) -> float | None:
-        """Since when it has waited for the next chunk; None if it does not wait for chunks."""
+        """Since when the download has waited for the next chunk; None if it does not wait for
+        chunks."""
         transfer = self._wish.transfer
         is_waiting = transfer.state is LifeState.FILLING and transfer.is_running
         return transfer.progress_s if is_waiting else None
@@ -157,8 +158,8 @@ class Download(Hold):
         return download
 
     async def record(self, keys: SourceKeys) -> None:
-        """Record what it gets from peers, so that this node could go on reading it later. Raises
-        the error of the download, NotFoundError if it has ended, or DiskError."""
+        """Record what the download gets from peers, so that this node could go on reading it later.
+        Raises the error of the download, NotFoundError if it has ended, or DiskError."""
         await self.joined()
         await in_thread(self._process.store.remnants.record, self.artifact, keys)
 
@@ -281,7 +282,8 @@ class Host:
             yield Feeding(feed, Download(process, feed.wish))
 
     async def admit(self, size_bytes: int) -> None:
-        """Make room in the cache for so many bytes. Raises NoRoomError if the disk is too full."""
+        """Make room in the cache for this many bytes. Raises NoRoomError if the disk is too
+        full."""
         await self._process.space.admit_cached(size_bytes)
 
     async def keep_cache_limit(self) -> None:

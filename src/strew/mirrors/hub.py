@@ -46,7 +46,7 @@ from strew.mirrors.sources.web import ERROR_CODE, ERROR_MESSAGE, REPO_COMMIT, Lo
 PATHS_BYTES_MAX = 1 << 20
 
 PLAIN_BYTES_MAX = 50_000_000_000
-"""Clients refuse to download larger files by HTTP."""
+"""The largest file that clients download by HTTP; they refuse larger ones."""
 
 JOINED_PAGES_MAX = 100
 JOINED_WITHIN_S = 4.0
@@ -199,7 +199,7 @@ async def _paths_in(request: web.Request) -> list[str]:
 
 
 def _without_xet(value: Any) -> Any:
-    """Without what makes clients download from elsewhere."""
+    """A JSON value without the fields of Xet, which make clients download from elsewhere."""
     if isinstance(value, dict):
         return {
             name: _without_xet(inner)

@@ -75,7 +75,7 @@ class Mirrors:
         return self._running is None or self._running.host.is_strict()
 
     def handlers(self) -> dict[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {
             **ImportHandlers(lambda: self._required().imports).handlers(),
             "reading": partial(answer_node, self._leases, self._member),
@@ -123,7 +123,7 @@ class Mirrors:
         return await self._admit(request, "oci").registry.answer(request)
 
     async def _transfers(self, _request: web.Request) -> web.Response:
-        """What comes from outside stands among the other transfers."""
+        """List all transfers, including the downloads from outside."""
         others = await self._required().host.transfers()
         found = [*self._leases.downloads.summaries(), *others]
         return json_response(sorted(found, key=lambda summary: -summary.published_unix_s))

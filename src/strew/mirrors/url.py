@@ -68,7 +68,7 @@ REMEMBERED_MAX = 4000
 """URLs of which this node remembers how their source has answered."""
 
 SELECTIONS_MAX = 4
-"""So often a request begins anew, as the source names further headers in Vary."""
+"""How often a request may begin anew because the source names further headers in Vary."""
 
 _URL = re.compile(r"(https?)(?::|%3A)/+([^/?]*)(.*)", re.IGNORECASE | re.DOTALL)
 _ALL_QUOTED = re.compile(r"https?(?::|%3A)%2F", re.IGNORECASE)
@@ -273,7 +273,8 @@ class _Exchange:
     async def _from_fleet(
         self, fresh_s: float, announced: SourceRecord | None = None
     ) -> web.StreamResponse:
-        """A copy is stale if a HEAD has `announced` another version (RFC 9111, section 4.3.5)."""
+        """Answer with the fleet's copy. A copy is stale if a HEAD has `announced` another version
+        (RFC 9111, section 4.3.5)."""
         async with AtUrl(self._location, fresh_s) as original:
             with self._contents.open(original) as content:
                 is_late = content.is_hashed  # it is only being stored: there is nothing to join

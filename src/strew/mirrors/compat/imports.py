@@ -19,7 +19,7 @@ from strew.store.disk import DiskStore
 from strew.store.values import CacheEntry, StoredArtifact
 
 _JOB_FOLDERS = "[0-9a-f]" * 16 + "/"
-"""Other names may be a user's."""
+"""Matches the folders of import jobs. Other names may be a user's."""
 
 _PREFIX = "released import "
 

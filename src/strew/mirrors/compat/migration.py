@@ -46,7 +46,7 @@ class Migration:
         self._waiting: dict[str, SourceRecord] = {}
         self._moving: dict[str, asyncio.Task[None]] = {}
         self._is_postponed = False
-        """The list cannot be read now, so the folder stays for the next start."""
+        """True if the list cannot be read now, so that the folder stays for the next start."""
 
     def load(self) -> None:
         """Read the list. Contents without a valid one are of no use. This blocks."""

@@ -41,7 +41,7 @@ from strew.mirrors.serving.sending import cut
 from strew.mirrors.sources.prefetch import Pieces
 
 LEASE_S = 15.0
-"""These nodes report every 5 s."""
+"""The length of a lease. The released nodes report every 5 s."""
 
 CONTENTS_MAX, NODES_MAX = 2000, 100
 """Contents remembered, and the nodes that asked last for each."""
@@ -61,7 +61,7 @@ class _Node:
 
 @dataclass(slots=True, eq=False)
 class _Entry:
-    """`nodes` are a chain: each copies from the one before it."""
+    """The state of one content. Its `nodes` are a chain: each copies from the one before it."""
 
     record: SourceRecord | None = None
     checked_s: float = -math.inf
@@ -71,7 +71,7 @@ class _Entry:
 
 
 class ReleasedLeases:
-    """The table for these nodes. `leases` is that of the newer ones."""
+    """The table of leases for nodes of release 49a1eb0. `leases` is the table for newer nodes."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class ReleasedLeases:
         self._name = secrets.token_hex(8)
 
     async def answer(self, request: web.Request) -> web.Response:
-        """The route of the table."""
+        """Answer a node's HTTP request for a lease."""
         question = decoded(await body_of(request, CONTROL_BODY_BYTES_MAX), _lease_decoder, "lease")
         host, reached = caller_of(request, question.node, question.host)
         asker = source_of(request)
@@ -187,7 +187,8 @@ class ReleasedLeases:
 def _send_to(
     sources: list[Source], record: SourceRecord, request: LeaseRequest
 ) -> LeaseReport | None:
-    """None if the node has all bytes and waits for their digest, or if nobody can send them."""
+    """The answer that sends a node to one of `sources`. None if the node has all bytes and waits
+    for their digest, or if nobody can send them."""
     if request.is_whole and request.record is not None and request.record.version == record.version:
         return LeaseReport(record=record) if record.complete else None
     return LeaseReport(record=record, source=random.choice(sources)) if sources else None

@@ -44,21 +44,23 @@ MEMBERS_ASKED_MAX = 4
 """Members that may fail one after the other before this process decides for itself."""
 
 UNABLE_S = 60.0
-"""For so long a process is not asked that is no tracker, or of an earlier release."""
+"""A process that is no tracker, or runs an earlier release, is not asked again for this long."""
 
 SILENT_S = 20.0
-"""The same for one that has not answered in time. Nor is it asked for contents."""
+"""A process that has not answered in time is not asked again for this long. Nor is it asked for
+contents."""
 
 BACK_WITHIN_S = 1.0
-"""After that it has this time to show that it answers again, before a request waits there."""
+"""After `SILENT_S` a process has this time to show that it answers again, before a request waits
+there."""
 
 ANSWER_WITHIN_S = 3.0
-"""Besides the time that a request may wait for news."""
+"""The timeout of a request, on top of the time that it may wait for news."""
 
 UNABLE_MAX = 20_000
 
 SORTED_S = 1.0
-"""For so long the order of the members is used again."""
+"""How long the order of the members is cached."""
 
 KNOWN_WITHIN_S = 5.0
 """Gossip knows a node that has just joined within this time."""
@@ -76,7 +78,7 @@ class CoordinatorAnswer(NamedTuple):
 
 
 class Coordinator:
-    """The way from one node to the coordinator. `leases` is this process's own table; `on_table` is
+    """A node's client of the coordinator. `leases` is this process's own table; `on_table` is
     called when another table answers than before."""
 
     def __init__(self, host: Host, leases: Leases, on_table: Callable[[], None]) -> None:
@@ -93,11 +95,12 @@ class Coordinator:
 
     @property
     def me(self) -> Peer:
-        """This node in requests."""
+        """This node, as its requests name it."""
         return self._host.me
 
     def mark(self) -> object:
-        """Changes when a tracker is back or, without trackers, another member is the oldest."""
+        """A value that changes when a tracker is back or, without trackers, another member is the
+        oldest."""
         if self._host.trackers() or not self._host.settings.mirror:
             return self._host.tracker_connections
         return list(map(age_of, self._older_members()[:1]))
@@ -112,7 +115,8 @@ class Coordinator:
         return [seed for seed, until_s in self._silent_seeds.items() if until_s > now]
 
     async def ask(self, request: ReadingRequest) -> CoordinatorAnswer:
-        """The answer of the first that gives one; this process itself does."""
+        """Ask the possible coordinators, and return the first answer. If no other process answers,
+        this one does."""
         answer = await self._first(request)
         if answer.report.table != self._table:
             self._table = answer.report.table
@@ -217,7 +221,7 @@ class Coordinator:
 async def answer_node(
     leases: Leases, member: Callable[[PeerId], Member | None], request: web.Request
 ) -> web.Response:
-    """The route of the table. `member` looks a node up in gossip."""
+    """Answer a node's HTTP request to the table of leases. `member` looks a node up in gossip."""
     question = decoded(await body_of(request, CONTROL_BODY_BYTES_MAX), _decoder, "reading")
     host, reached = caller_of(request, question.node.id, question.node.host)
     node = structs.replace(question.node, host=host)

@@ -26,7 +26,7 @@ RECENT_S = 60.0
 
 @dataclass(slots=True)
 class _Node:
-    """How many of the contents it wants, and has."""
+    """How many contents of a download one node wants, and how many it has."""
 
     wants: int = 0
     has: int = 0
@@ -62,7 +62,7 @@ class Downloads:
         return found
 
     def wanted(self, key: str, record: SourceRecord | None, node: str) -> bool:
-        """A node wants a content, or has it. False if that cannot be counted yet."""
+        """Count that a node wants a content, or has it. False if that cannot be counted yet."""
         found = self._find(record)
         if found is None or record is None:
             return False
@@ -71,13 +71,14 @@ class Downloads:
         return True
 
     def left(self, record: SourceRecord | None, node: str) -> None:
-        """A node is forgotten that wanted a content; it is counted again if it still does."""
+        """Stop counting that a forgotten node wants a content. It is counted again if it still
+        does."""
         found = self._downloads.get(record.part_of) if record is not None else None
         if found is not None and node in found.nodes:
             found.nodes[node].wants -= 1
 
     def has(self, record: SourceRecord | None, node: str) -> None:
-        """A node has one of those that it wanted."""
+        """Count that a node has a content that it wanted."""
         found = self._find(record)
         if found is not None and record is not None:
             found.nodes.setdefault(node, _Node()).has += 1
@@ -85,14 +86,14 @@ class Downloads:
             found.changed_s = clocks.unix_s()
 
     def read(self, record: SourceRecord | None, count: int) -> None:
-        """So much came from the source."""
+        """Count bytes that came from the source."""
         found = self._find(record) if count else None
         if found is not None:
             found.read_bytes += count
             found.changed_s = clocks.unix_s()
 
     def summaries(self) -> list[TransferSummary]:
-        """All of them, newest first."""
+        """The summaries of all downloads, newest first."""
         return [_summary(*item) for item in reversed(self._downloads.items())]
 
 

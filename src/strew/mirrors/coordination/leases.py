@@ -50,7 +50,7 @@ LEASE_S = 8.0
 fleet waits longer when one hangs."""
 
 SUSPECT_S = 2.5
-"""The same, if the asker has seen the reader leave. A new table waits this long for the
+"""Replaces `LEASE_S` if the asker has seen the reader leave. A new table waits this long for the
 reader of a content that is under way."""
 
 POLL_S = 5.0
@@ -58,21 +58,21 @@ POLL_S = 5.0
 strew.api.client.connection.ANSWER_WITHIN_S."""
 
 REFUSED_S = 5.0
-"""For so long the source's refusal is the answer to all nodes."""
+"""For this long the source's refusal is the answer to all nodes."""
 
 REPLIES_MAX = 256
 """The latest refusals, which keep the source's own answer: up to 20 MB."""
 
 UNANSWERED_MAX = 2
-"""After so many readers in a row have got no answer, the source counts as away for all nodes.
+"""After this many readers in a row have got no answer, the source counts as away for all nodes.
 Lower: one node without a way to the source stops the others; higher: refusals take longer."""
 
 REPORT_S = 20.0
 """How often, on average, a node that has contents reports to the coordinator."""
 
 ABSENT_S, DEAD_S = 4 * REPORT_S, 2 * REPORT_S
-"""A seed that has not reported for so long is not named; the second if gossip takes it for dead.
-Gossip alone does not decide that, as blocked UDP makes a node seem dead."""
+"""A seed is not named if it has not reported for `ABSENT_S`, or for `DEAD_S` if gossip takes it for
+dead. Gossip alone does not decide that, as blocked UDP makes a node seem dead."""
 
 SEEDS_MAX, SEEDS_NAMED = 32, 8
 """Nodes with all of a content that are remembered, and that are named in one answer."""
@@ -87,7 +87,7 @@ NODES_MAX = 200_000
 """Participants and seeds remembered, over all contents: 50 MB. Contents are forgotten for it."""
 
 FASTER = 2.0
-"""A node takes the lease if it reads so many times as fast. Lower: equal sites take turns."""
+"""A node takes the lease if it reads this many times as fast. Lower: equal sites take turns."""
 
 TRIALS_MAX = 3
 """Zones that may try the source against one reader, besides the tracker's site."""
@@ -111,7 +111,7 @@ class _Entry:
     revision: int
     state: ContentState | None = None
     is_from_reader: bool = False
-    """The state comes from a node that had the lease."""
+    """Whether the state comes from a node that had the lease."""
     checked_s: float = -math.inf
     """When the source last said that this is its content."""
     fresh_s: float = FRESH_S
@@ -121,7 +121,8 @@ class _Entry:
     refusal: SourceRecord | None = None
     refused_s: float = -math.inf
     is_gone: bool = False
-    """The source has deleted it, so the copies that nodes report do not count."""
+    """Whether the source has deleted the content. The copies that nodes report do not count
+    then."""
     unshared_s: float = -math.inf
     """When a reader has last found that the source forbids sharing the content."""
     unanswered: dict[str, float] = field(default_factory=dict)
@@ -129,13 +130,13 @@ class _Entry:
     failed: ArtifactId | None = None
     """The provisional artifact that was given up with the refusal."""
     is_wrong: bool = False
-    """Its bytes were wrong, or the source changed."""
+    """Whether the refusal came because the bytes were wrong, or the source changed."""
     participants: dict[str, Peer] = field(default_factory=dict)
-    """The nodes that are getting it."""
+    """The nodes that are getting the content."""
     unplanned: dict[str, None] = field(default_factory=dict)
-    """Those of them that the reader was not told of."""
+    """The participants that the reader was not told of."""
     seeds: dict[str, Peer] = field(default_factory=dict)
-    """The nodes that have all of it."""
+    """The nodes that have the whole content."""
     counted: dict[str, bool] = field(default_factory=dict)
     """Participants and seeds that are counted in the list of downloads; True if as done."""
     changed: asyncio.Event | None = None
@@ -374,7 +375,7 @@ class Leases:
     # --- reports ---------------------------------------------------------------------------------
 
     def _on_report(self, entry: _Entry, request: ReadingRequest) -> ReadingReport:
-        """Only the node that has the lease changes anything."""
+        """Apply a reader's report. Only the node that has the lease changes anything."""
         now, node, state = self._now(), request.node, request.state
         if entry.reader is None or entry.reader.id != node.id:
             return ReadingReport()
@@ -411,7 +412,8 @@ class Leases:
         return ReadingReport(reads=True, peers=tuple(peers))
 
     def _refuse(self, entry: _Entry, request: ReadingRequest, now: float) -> None:
-        """The source does not give the content. After wrong bytes the next node tries at once."""
+        """Record that the source does not give the content. After wrong bytes the next node tries
+        at once."""
         entry.refusal, entry.is_wrong = request.refusal, request.is_wrong
         self._replying.pop(entry, None)
         self._replying[entry] = None

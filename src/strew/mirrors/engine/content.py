@@ -40,7 +40,7 @@ class ContentStage(enum.Enum):
     """How far a content is."""
 
     ARRIVING = enum.auto()
-    """It is being looked for, downloaded or hashed, or its digest is not known yet."""
+    """The content is being looked for, downloaded or hashed, or its digest is not known yet."""
     VERIFIED = enum.auto()
     """All bytes that programs can read are right."""
     UNCONFIRMED = enum.auto()
@@ -49,9 +49,9 @@ class ContentStage(enum.Enum):
     STORED = enum.auto()
     """The final artifact is complete, and its key is saved."""
     FOUND = enum.auto()
-    """The store had it. It is hashed unless this node has verified it before."""
+    """The store had the content. It is hashed unless this node has verified it before."""
     REUSED = enum.auto()
-    """The store had it, and it is right."""
+    """The store had the content, and it is right."""
 
 
 _NEXT: Final[dict[ContentStage, set[ContentStage]]] = {
@@ -122,7 +122,8 @@ class Content:
         self.original = original
         self.stage = ContentStage.ARRIVING
         self.record: SourceRecord | None = None
-        """Set when there is room for it. Its version never changes once bytes can be read."""
+        """What the source says of the content; set when there is room for the content. Its version
+        never changes once bytes can be read."""
         self.copy: Copy | None = None
         self.provisional: Download | None = None
         """The provisional artifact in which it spreads or has spread, if there is one."""
@@ -136,9 +137,10 @@ class Content:
         self.left_s = asyncio.get_running_loop().time()
         """When the last user left."""
         self.is_awaited = True
-        """False if its last user has turned to another content, and so will not resume this one."""
+        """False if the content's last user has turned to another content, and so will not resume
+        this one."""
         self._check: Check | None = None
-        """Set when it has seen all bytes."""
+        """The check of the content, once it has seen all bytes."""
         self._changed = asyncio.Event()
 
     @property
@@ -148,7 +150,7 @@ class Content:
 
     @property
     def is_stored(self) -> bool:
-        """Whether it is right, and the store has all of it under its key."""
+        """Whether the content is right, and the store has all of it under its key."""
         return self.stage in (ContentStage.STORED, ContentStage.REUSED)
 
     @property
@@ -165,7 +167,8 @@ class Content:
 
     @contextmanager
     def used(self) -> Iterator[None]:
-        """Count as a user. The content and its holds last until the last user has left."""
+        """Count the caller as a user of the content. The content and its holds last until the last
+        user has left."""
         self.users += 1
         self.is_awaited = True
         try:
@@ -176,7 +179,7 @@ class Content:
             self.wake()
 
     def raise_if_failed(self) -> None:
-        """Raise its failure, if it has one."""
+        """Raise the content's failure, if it has one."""
         if self.failure is not None:
             raise self.failure
 

@@ -34,14 +34,14 @@ from strew.mirrors.sources.retries import GONE, SourceRefused
 from strew.tasks import Tasks
 
 RUNNING_MAX = 1024
-"""Contents that are in use at the same time."""
+"""The most contents that are in use at the same time."""
 
 IDLE_S = 30.0
 """An unfinished content that nobody has waited for during this time is no longer read. Lower: a
 client that resumes waits while the beginning is hashed again; higher: more is read in vain."""
 
 STOP_WITHIN_S = 3.0
-"""For so long a node that stops waits until verified contents are stored."""
+"""How long a node that stops waits until verified contents are stored."""
 
 STAGGER_S = 0.3
 """A node that is getting a large content waits up to this time before it asks for another one, so
@@ -70,7 +70,7 @@ class Contents:
         self._tasks = Tasks()
         self._running: dict[Content, asyncio.Task[None]] = {}
         self._latest: dict[tuple[str, bool], Content] = {}
-        """By key, and whether it is to be published."""
+        """The latest content, by its key and by whether it is to be published."""
         self._failed_keys: BoundedMap[str, None] = BoundedMap(FAILED_KEYS_MAX)
         """Keys whose download from other nodes has failed: the next one is read from the source."""
         self._unanswered_s: BoundedMap[str, float] = BoundedMap(FAILED_KEYS_MAX)
@@ -203,8 +203,9 @@ class Contents:
             self._reports.add(CompleteContent(original.key, record, final))
 
     async def _through_fleet(self, intake: Intake) -> None:
-        """After wrong bytes from other nodes this one reads the source itself; in profile strict
-        after any failure that it has not seen at the source."""
+        """Get a content through the fleet. After wrong bytes from other nodes, this node reads the
+        source itself. In profile strict it does so after any failure that it has not seen at the
+        source."""
         fetch, content = Fetch(intake, self.coordinator), intake.content
         if _is_large(content) and any(map(_is_large, self._running.keys() - {content})):
             await asyncio.sleep(random.uniform(0.0, STAGGER_S))

@@ -49,16 +49,16 @@ from strew.protocol.messages import PeerId
 from strew.tasks import Tasks, in_thread
 
 STALL_S, LEFT_S = 1.0, 0.15
-"""After so long without a chunk of a provisional artifact the coordinator is asked for news: while
-the reader is in the swarm, and when it has left. Nodes that are behind ask later, so one that has
-all chunks gets the lease."""
+"""The time without a chunk of a provisional artifact after which the coordinator is asked for news:
+`STALL_S` while the reader is in the swarm, and `LEFT_S` when it has left. Nodes that are behind ask
+later, so one that has all chunks gets the lease."""
 
 UNLINKED_S, UNSENT_S = 4.0, 20.0
-"""After so long without a chunk of a final artifact its seeds count as lost: if none of them is
-connected, and even if one is."""
+"""The time without a chunk of a final artifact after which its seeds count as lost: `UNLINKED_S` if
+none of them is connected, else `UNSENT_S`."""
 
 MANIFEST_SILENCE_S = 3.0
-"""A peer that is silent for so long when it is asked for a manifest counts as lost."""
+"""A peer that is silent for this long when it is asked for a manifest counts as lost."""
 
 NEXT_PEER_S = 0.3
 """After this time the next peer is asked for the manifest as well."""
@@ -69,7 +69,7 @@ DESCRIBED_BY_FLEET_S = DESCRIBED_WITHIN_S + 5.0
 """A node that has not even got headers by then stops waiting for the reader."""
 
 CHECK_MIN_S = 2.0
-"""A node that checks a content after a reader's failure waits at least so long for the source."""
+"""A node that checks a content after a reader's failure waits at least this long for the source."""
 
 _log = Logger(__name__)
 
@@ -92,9 +92,10 @@ class Fetch:
         self._left: PeerId | None = None
         """The reader, if it has left the swarm."""
         self._trials: dict[PeerId, Trial] = {}
-        """By the readers in other sites."""
+        """The trial against each reader in another site."""
         self._is_contradicted = False
-        """The source has another version than the coordinator names, so the lease is wanted."""
+        """True if the source has another version than the coordinator names, so the lease is
+        wanted."""
         self.is_reading = False
         """Whether this node reads the source."""
         self.is_unanswered = False
@@ -216,8 +217,8 @@ class Fetch:
             await original.aclose()
 
     async def _read(self, answer: CoordinatorAnswer) -> None:
-        """This node has the lease. It goes on with the artifact of the reader before, if that is
-        here or at a peer, unless it has a remnant of its own."""
+        """Read the source, now that this node has the lease. It goes on with the artifact of the
+        reader before, if that is here or at a peer, unless it has a remnant of its own."""
         intake, state = self._intake, answer.report.state
 
         async def resume() -> bool:

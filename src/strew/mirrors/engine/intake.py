@@ -40,12 +40,12 @@ LINGER_CHECK_S = 0.5
 """A provisional swarm is left when no neighbour has lacked anything for this time."""
 
 LINGER_MAX_S = 30.0
-"""Or after this time. Lower: slow nodes convert while their programs wait; higher: the content does
-not survive a restart for longer."""
+"""The longest time that a node lingers in a provisional swarm. Lower: slow nodes convert while
+their programs wait; higher: the content does not survive a restart for longer."""
 
 SPOOLED_BYTES_MAX = 1 << 20
-"""Larger files spread while they are read, and can be resumed. Lower: more files cost two swarms;
-higher: other nodes wait longer for their first byte."""
+"""The largest file that is spooled. Larger files spread while they are read, and can be resumed.
+Lower: more files cost two swarms; higher: other nodes wait longer for their first byte."""
 
 _log = Logger(__name__)
 
@@ -155,7 +155,7 @@ class Intake:
             found.hold.release()
 
     def require_kept(self, size_bytes: int) -> None:
-        """Raise TooLargeError if the cache may not have so much."""
+        """Raise TooLargeError if the cache may not have this many bytes."""
         keep_bytes = self.host.settings.mirror_keep_bytes
         if not self.publishes and keep_bytes is not None and size_bytes > keep_bytes:
             raise TooLargeError(

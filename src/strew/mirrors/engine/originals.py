@@ -37,7 +37,7 @@ class Original(Protocol):
 
     @property
     def key(self) -> str:
-        """The name of its content in the fleet and in the store."""
+        """The name of the original's content in the fleet and in the store."""
 
     @property
     def is_fixed(self) -> bool:
@@ -45,7 +45,7 @@ class Original(Protocol):
 
     @property
     def fresh_s(self) -> float:
-        """For so long the fleet does not ask the source whether it has changed."""
+        """How long the fleet uses the content without asking the source whether it has changed."""
 
     @property
     def digest(self) -> str:
@@ -53,21 +53,22 @@ class Original(Protocol):
 
     @property
     def size_bytes(self) -> int | None:
-        """Its size, if this node knows that without asking another one."""
+        """The content's size, if this node knows that without asking another one."""
 
     @property
     def is_folder(self) -> bool: ...
 
     @property
     def is_streamed(self) -> bool:
-        """Whether its users read bytes as they arrive. Else they wait for the final artifact."""
+        """Whether the content's users read bytes as they arrive. Else they wait for the final
+        artifact."""
 
     @property
     def is_in_record(self) -> bool:
         """Whether `read` takes the bytes from the record, so that no node has to send them."""
 
     def layout(self, size_bytes: int) -> tuple[Entry, list[Entry]]:
-        """The root and the entries of its manifest."""
+        """The root and the entries of the content's manifest."""
 
     def verifier(self) -> Verifier: ...
 

@@ -54,22 +54,24 @@ ADMITTED_BYTES_MAX = 4 << 20
 """For a file of unknown size, room is made in steps that double up to this size."""
 
 DESCRIBED_WITHIN_S = 45.0
-"""For the first answer of a source, with all retries. Programs get no byte meanwhile."""
+"""The timeout for the first answer of a source, with all retries. Programs get no byte
+meanwhile."""
 
 LEAVE_WITHIN_S = 3.0
 
 CHECKED_WITHIN_S = 7.0
-"""For the question whether a content has changed: clients give up after 10 s."""
+"""The timeout for the question whether a content has changed: clients give up after 10 s."""
 
 SILENT_WITHIN_S = 0.5
-"""The same at a host that has just been silent. Lower: a far host is not heard when it is back;
-higher: a program that needs many cached files waits longer."""
+"""The timeout at a host that has just been silent, if a copy may be used instead. Lower: a far host
+is not heard when it is back; higher: a program that needs many cached files waits longer."""
 
 Ask = Callable[..., Awaitable[CoordinatorAnswer]]
 """Sends a request with this act and these fields to the coordinator."""
 
 _LOCAL_ERRORS = (OperatorError, TooLargeError, NotFoundError, UnsharedError)
-"""After these another node goes on. NotFoundError: the download was stopped here."""
+"""Errors of this node, after which another node goes on reading. NotFoundError: the download was
+stopped here."""
 
 _log = Logger(__name__)
 
@@ -295,8 +297,9 @@ class Reading:
                 self._intake.download.name_peers(answer.peers)
 
     def _on_replaced(self, state: ContentState | None) -> None:
-        """Another node has the lease. This one stops only if that one brings the same artifact:
-        else programs here, and on nodes that follow this one, would have to wait for its end."""
+        """Handle the loss of the lease to another node. This node stops only if the other brings
+        the same artifact: else programs here, and on nodes that follow this one, would have to wait
+        for its end."""
         self._ask, provisional = None, self._content.provisional
         if state is None or provisional is None or self._content.is_hashed:
             return

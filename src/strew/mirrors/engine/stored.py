@@ -101,7 +101,8 @@ class StoredContents:
 
 
 def _saved_in(entry: CacheEntry) -> _Saved | None:
-    """None for the key of a file, and for a record that this version cannot read."""
+    """Decode the record of a cache entry. None for the key of a file, and for a record that this
+    version cannot read."""
     try:
         return _decoder.decode(entry.record)
     except msgspec.DecodeError:

@@ -9,10 +9,11 @@ from strew.errors import StrewError
 from strew.mirrors.engine.content import Content
 
 TRIAL_S = 2.0
-"""For so long a rate is watched. Lower: TCP's start decides; higher: a slow reader stays longer."""
+"""How long a rate is measured. Lower: TCP's start decides; higher: a slow reader stays longer."""
 
 WORTH_S = 3 * TRIAL_S
-"""A download that will end sooner keeps its reader."""
+"""The remaining time from which a download is worth a trial. A download that will end sooner keeps
+its reader."""
 
 
 class Trial:

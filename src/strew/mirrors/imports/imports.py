@@ -55,10 +55,10 @@ from strew.protocol.prefetches import is_image_address
 from strew.tasks import Tasks, in_thread
 
 WAIT_S, PUBLISHER_WAIT_S = 1.0, 0.25
-"""A request waits so long for news. Thousands of machines may ask for a model; one publishes."""
+"""A request waits this long for news. Thousands of machines may ask for a model; one publishes."""
 
 UNWANTED_S = 45.0
-"""A job ends when nobody has asked for it for so long. Lower: a command that is started again
+"""A job ends when nobody has asked for it for this long. Lower: a command that is started again
 waits while all that was read is hashed again; higher: a source is read for nobody."""
 
 JOBS_MAX = 256
@@ -82,7 +82,8 @@ class _What(NamedTuple):
     file_name: str
     selection: Selection
     reference: str
-    """The name that it is to get. Only with one are the credentials of this machine used."""
+    """The name that the artifact is to get. Only with one are the credentials of this machine
+    used."""
     is_direct: bool
     """See strew.api.formats.values.DIRECT."""
     only_for: str
@@ -93,12 +94,12 @@ class _What(NamedTuple):
 class _Job:
     what: _What
     wanted_s: float
-    """When it was last asked for."""
+    """When the job was last asked for."""
     report: ImportReport = field(default_factory=ImportReport)
     content: Content | None = None
-    """While it is being read."""
+    """The content, while it is being read."""
     outages: Outages = field(default_factory=lambda: Outages(0.0))
-    """Those of the search for the files, and then those of the content."""
+    """The outages of the search for the files, and then those of the content."""
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
@@ -333,13 +334,13 @@ class Imports:
 
 
 class ImportHandlers:
-    """The routes. `imports` gives those of the running process."""
+    """The routes for imports. `imports` returns the `Imports` of the running process."""
 
     def __init__(self, imports: Callable[[], Imports]) -> None:
         self._imports = imports
 
     def handlers(self) -> dict[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {"import": self._import, "import-model": self._import_model}
 
     async def _import(self, request: web.Request) -> web.Response:
@@ -353,7 +354,8 @@ class ImportHandlers:
         )
 
     async def _import_model(self, request: web.Request) -> web.Response:
-        """For a caller that may not publish: what a hub gives to everybody."""
+        """Import a model for a caller that may not publish, and so gets only what a hub gives to
+        everybody."""
         wanted = await _request_in(request)
         if not wanted.address.startswith("hf://"):
             raise DeniedError("only models of the hub can be read without the right to publish")
@@ -364,8 +366,8 @@ class ImportHandlers:
 
 
 def _address_key(what: _What) -> str:
-    """The same for all versions of what a job reads. Each reading replaces the remnant of the last
-    one with this key."""
+    """A key that is the same for all versions of what a job reads. Each reading replaces the
+    remnant of the last one with this key."""
     selection = what.selection
     facts = lasting_part(what.address), selection.include, selection.exclude, bool(what.reference)
     return hashlib.sha256(ascii(facts).encode()).hexdigest()

@@ -16,7 +16,7 @@ from strew.store.disk import DiskStore
 from strew.store.values import CacheEntry, StoredArtifact
 
 _OFFSET_BYTES = 8
-"""The record of a file's key is its offset in the artifact."""
+"""The length of the record of a file's key, which is the file's offset in the artifact."""
 
 
 async def find_file(host: Host, keys: Sequence[str], size_bytes: int) -> StoredFile | None:

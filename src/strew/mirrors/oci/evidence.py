@@ -37,7 +37,7 @@ class Evidence:
         self._pulls = pulls
         self._asks_login = asks_login
         self._counts: BoundedMap[tuple[str, bool], int] = BoundedMap(COUNTED_MAX)
-        """By repository, and whether they were served."""
+        """The number of requests, by repository and by whether they were served."""
         self._parts: dict[str, tuple[str, bytes]] = {}
         """Media type and bytes by digest."""
         archive = tarfile.TarInfo("strew-doctor").tobuf() + bytes(2 * tarfile.BLOCKSIZE)
@@ -58,7 +58,8 @@ class Evidence:
         ]
 
     def report(self, repository: str) -> ImageMirror:
-        """Only a caller that names a repository learns that it was pulled."""
+        """The state of the mirror, with the counts of one repository. Only a caller that names a
+        repository learns that it was pulled."""
         served, refused = (self._counts.get((repository, kind), 0) for kind in (True, False))
         urls, sources = self._registries.urls, self._registries.sources
         return ImageMirror(urls, self._digest, served, refused, sources, self._pulls.state())

@@ -64,10 +64,11 @@ ADMITTED_MAX = 50_000
 """Manifests and blobs for which that is remembered: 25 MB."""
 
 LOGIN_S = 60.0
-"""For so long the logins of this machine are not read again, unless a registry refuses a pull."""
+"""For this long the logins of this machine are not read again, unless a registry refuses a pull."""
 
 DIGEST_WITHIN_S = CHECKED_WITHIN_S + 1.0
-"""For the permission to read a digest. After that the fleet's public contents are looked at."""
+"""The timeout for the permission to read a digest. After that the fleet's public contents are
+looked at."""
 
 REPOSITORIES_MAX = 10_000
 
@@ -79,8 +80,8 @@ _log = Logger(__name__)
 
 
 class Rights(NamedTuple):
-    """With what a caller reads. Contents are shared among the same `group`; so are the registry's
-    answers, unless the rights are `personal`."""
+    """The rights with which a caller reads. Contents are shared among the same `group`; so are the
+    registry's answers, unless the rights are `personal`."""
 
     group: str
     login: Login | None = None
@@ -88,14 +89,16 @@ class Rights(NamedTuple):
 
     @classmethod
     def of_node(cls, repository: Repository, login: Login) -> Rights:
-        """Nodes that log in as the same user are one group. An identity token names no user, and
-        some registries save the same name beside all of them: there the token is the group."""
+        """The rights of a node's own login. Nodes that log in as the same user are one group. An
+        identity token names no user, and some registries save the same name beside all of them:
+        there the token is the group."""
         user = login.digest.hex() if login.user == REFRESH_USER else login.user
         return cls(f"node {repository.registry} {user}", login)
 
     @classmethod
     def of_program(cls, repository: Repository, login: Login) -> Rights:
-        """Only the registry that has given a content decides who else gets it."""
+        """The rights of a login that a program has shown. Only the registry that has given a
+        content decides who else gets it."""
         return cls(f"program {repository.registry}", login, is_personal=True)
 
 
@@ -116,11 +119,12 @@ class ImagePart:
     until_s: float = 0.0
 
     def child(self, kind: Kind, descriptor: Descriptor) -> ImagePart:
-        """What this manifest names. It proves no right of a program with a login of its own."""
+        """A part that this manifest names. It proves no right of a program with a login of its
+        own."""
         return replace(self, kind=kind, descriptor=descriptor)
 
     def location(self) -> Location:
-        """Where its content is."""
+        """The location of the part's content."""
         digest = self.descriptor.digest
         algorithm, _, value = digest.partition(":")
         size_bytes = self.descriptor.size
@@ -180,11 +184,11 @@ class Images:
         self._logins: Recent[Login | str] = Recent(REPOSITORIES_MAX)
         """A login, or the reason why there is none."""
         self._answers: Recent[Descriptor] = Recent(ADMITTED_MAX)
-        """Those that this node has asked for alone."""
+        """The answers that this node has asked for alone."""
         self._admitted: BoundedMap[tuple[str, Repository, Kind, str], _Admission] = BoundedMap(
             ADMITTED_MAX
         )
-        """By group and digest."""
+        """The parts that may be read, by group, repository, kind and digest."""
         self._private: BoundedMap[Repository, float] = BoundedMap(REPOSITORIES_MAX)
         """Until when a program's login is tried first."""
         self._lookups = Lookups(contents)
@@ -208,7 +212,7 @@ class Images:
     # --- rights ----------------------------------------------------------------------------------
 
     async def rights_of_program(self, repository: Repository, shown: Login | None) -> list[Rights]:
-        """Those to try, in their order, for a program that has `shown` this login."""
+        """The rights to try, in their order, for a program that has `shown` this login."""
         self.registries.url_of(repository.registry)
         if str(repository) in self._settings.oci_skip:
             raise DeniedError(
@@ -224,7 +228,7 @@ class Images:
         return [personal, ANONYMOUS] if is_private else [ANONYMOUS, personal]
 
     async def rights_of_node(self, repository: Repository) -> list[Rights]:
-        """Those with which this node fetches ahead what its programs will find."""
+        """The rights with which this node fetches ahead what its programs will find."""
         self._logins.expire(repository)
         asks_programs = self._settings.oci_private == "challenge"
         login = await self._login(repository) if asks_programs else None

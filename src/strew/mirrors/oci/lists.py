@@ -19,7 +19,7 @@ from strew.mirrors.sources.web import headers_in, pieces_of, refusal_in
 LIST_BYTES_MAX = 16 << 20
 
 KEPT_BYTES_MAX = 32 << 20
-"""For all lists together. Each counts with ENTRY_BYTES besides its body."""
+"""The memory for all kept lists together. Each counts with ENTRY_BYTES besides its body."""
 
 ENTRY_BYTES = 4096
 
@@ -57,7 +57,8 @@ class Lists:
         return found
 
     async def _request(self, session: Session, url: URL) -> Listing | None:
-        """None for 404, which is kept too: after it clients look for referrers under a tag."""
+        """Request one page of a list. None for 404, which is kept too: after it clients look for
+        referrers under a tag."""
         registry = session.repository.registry
         try:
             async with session.open(url, {}) as answer:

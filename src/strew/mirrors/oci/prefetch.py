@@ -49,7 +49,7 @@ PARTS_AT_ONCE = 6
 """Layers of one image that a node fetches at the same time."""
 
 MANIFESTS_MAX = 64
-"""Of one image: an index of artifacts may name many, and other indexes."""
+"""The most manifests of one image: an index of artifacts may name many, and other indexes."""
 
 _CONFIGURATIONS = (
     "application/vnd.oci.image.config.v1+json",
@@ -129,7 +129,8 @@ class Prefetcher:
         return [*manifests, *blobs.values()]
 
     async def _require_platform(self, configuration: ImagePart) -> None:
-        """An image that no index describes has its platform in its configuration."""
+        """Refuse an image for another platform. An image that no index describes has its platform
+        in its configuration."""
         if configuration.descriptor.media_type not in _CONFIGURATIONS:
             return
         try:
@@ -142,7 +143,8 @@ class Prefetcher:
             raise no_platform(self._platforms, [named])
 
     def _require_room(self, size_bytes: int) -> None:
-        """The cache would take an image above its limit, and delete it at once."""
+        """Raise DiskError if an image exceeds a limit of the cache, which would take the image and
+        delete it at once."""
         limits = {
             "--mirror-keep": self._settings.mirror_keep_bytes,
             "--store-limit": self._settings.store_limit_bytes,

@@ -49,8 +49,9 @@ class Presence:
     async def describe(
         self, session: Session, kind: Kind, reference: str, accept: str
     ) -> Descriptor:
-        """As `Session.describe`. Raises SourceRefused only with a refusal of the registry itself or
-        with a status that means an outage, and UnavailableError if no registry answers."""
+        """Find what a tag or a digest stands for, like `Session.describe`. Raises SourceRefused
+        only with a refusal of the registry itself or with a status that means an outage, and
+        UnavailableError if no registry answers."""
         async with Tasks() as tasks:
             asking = tasks.submit(session.describe(kind, reference, accept))
             await asyncio.wait([asking], timeout=SLOW_S)

@@ -53,14 +53,15 @@ from strew.mirrors.sources.retries import HIDDEN, ONCE, Patience, SourceRefused,
 from strew.mirrors.sources.web import headers_in, next_query_in, pieces_of, redirect_in, refusal_in
 
 MANIFEST_WITHIN_S, BLOB_WITHIN_S = 10.0, 20.0
-"""Until the headers of an answer. Lower: a busy fleet sends runtimes to the registry; higher: they
-wait longer for one that does not work."""
+"""The timeouts until the headers of an answer. Lower: a busy fleet sends runtimes to the registry;
+higher: they wait longer for one that does not work."""
 
 ENTRY_WITHIN_S = 8.0
-"""For the look at a manifest that an index names, with the wait for a rate limit."""
+"""The timeout for reading a manifest that an index names, including the wait for a rate limit."""
 
 _DURING_PULL = Patience(2, 60.0)
-"""For a part that is passed through: podman itself would wait so long for a rate limit."""
+"""The retries for a part that is passed through: podman itself would wait this long for a rate
+limit."""
 
 _ROUTE = re.compile(r"(?P<name>.+)/(?P<kind>manifests|blobs|tags|referrers)/(?P<reference>[^/]+)")
 _MEDIA_TYPE = re.compile(r"[ -~]{1,255}")
@@ -120,7 +121,7 @@ class RegistryHandlers:
         self._evidence = evidence
 
     async def answer(self, request: web.Request) -> web.StreamResponse:
-        """Any request that a client makes. Errors have the form of the specification."""
+        """Answer any request of a client. Errors have the form of the specification."""
         headers = {"Docker-Distribution-API-Version": "registry/2.0"}
         path = request.match_info["path"].strip("/")
         route = _ROUTE.fullmatch(path)
@@ -206,8 +207,9 @@ class RegistryHandlers:
         return HttpRefusal(307, "UNAVAILABLE", error.message, "", {str(hdrs.LOCATION): str(url)})
 
     def _image(self, namespace: str | None, name: str, kind: str, reference: str) -> Image:
-        """The registry is `ns` (containerd), or the first part of the name (podman), or Docker Hub
-        (docker). Raises UsageError for an invalid name, and HttpRefusal for a tag or digest."""
+        """The image that a request names. The registry is `ns` (containerd), or the first part of
+        the name (podman), or Docker Hub (docker). Raises UsageError for an invalid name, and
+        HttpRefusal for a tag or digest."""
         registry = parse_registry(namespace) if namespace else None
         first, slash, rest = name.partition("/")
         if registry is None and slash and (registry := self._images.registries.registry_in(first)):
@@ -236,7 +238,8 @@ class RegistryHandlers:
     # --- through the fleet -----------------------------------------------------------------------
 
     async def _manifest(self, pull: _Pull) -> web.StreamResponse:
-        """Also for HEAD the manifest must be here: a runtime is not told a digest in vain."""
+        """Answer a request for a manifest. Even for HEAD the manifest must be here, so that a
+        runtime is not told a digest in vain."""
         request, found = pull.request, None
         try:
             with self._evidence.through_fleet(pull.image, can_fall_back=pull.can_fall_back):
@@ -355,7 +358,7 @@ class RegistryHandlers:
 
 
 async def _pass_through(pull: _Pull, kind: str, session: Session) -> web.StreamResponse:
-    """The client follows redirects to other hosts itself."""
+    """Pass on the registry's own answer. The client follows redirects to other hosts itself."""
     request, response = pull.request, web.StreamResponse(headers=pull.headers)
     url = session.url(f"{kind}/{pull.image.reference}")
     sent = headers_in(request.headers, (hdrs.RANGE,))
@@ -385,8 +388,8 @@ def _copy_head(answer: aiohttp.ClientResponse, response: web.StreamResponse) -> 
 
 
 def _page_of_tags(pull: _Pull, body: bytes) -> web.Response:
-    """Some registries send all tags, whichever page was requested. Raises ProtocolError if the
-    body is not a list of tags."""
+    """Answer with the requested page of a list of tags. Some registries send all tags, whichever
+    page was requested. Raises ProtocolError if the body is not a list of tags."""
     request, headers = pull.request, dict(pull.headers)
     try:
         tags = msgspec.json.decode(body or b"{}", type=_Tags).tags or []

@@ -20,7 +20,7 @@ from strew.mirrors.runtimes.docker import Docker
 from strew.mirrors.runtimes.runtime import Mirror, Runtime
 
 COMMAND_WITHIN_S = 20.0
-"""For all but the pull itself."""
+"""The timeout of all commands but the pull itself."""
 
 REASON_CHARS_MAX = 300
 
@@ -28,16 +28,17 @@ _CRIO_SOCKET = Path("/run/crio/crio.sock")
 
 
 class Client(NamedTuple):
-    """`pull` takes the name of an image and a time limit. It raises UnavailableError, or UsageError
-    for an image that cannot show anything."""
+    """A program that pulls images. `pull` takes the name of an image and a time limit. It raises
+    UnavailableError, or UsageError for an image that cannot show anything."""
 
     name: str
     pull: Callable[[str, float], None]
 
 
 def client_of(runtime: Runtime, mirror: Mirror) -> Client | None:
-    """None if the runtime has no program here, or its daemon cannot be asked. Where the runtime
-    serves Kubernetes, the client is its CRI: ctr and skopeo do not read all the same settings."""
+    """The client that pulls for a runtime. None if the runtime has no program here, or its daemon
+    cannot be asked. Where the runtime serves Kubernetes, the client is its CRI: ctr and skopeo do
+    not read all the same settings."""
     if not isinstance(runtime, Docker):
         path = runtime.installation.socket if isinstance(runtime, Containerd) else _CRIO_SOCKET
         service = ImageService(path)
@@ -61,8 +62,8 @@ def client_of(runtime: Runtime, mirror: Mirror) -> Client | None:
 
 
 def _by_cri(service: ImageService, image: str, within_s: float) -> None:
-    """The pull goes into the kubelet's own store. So it moves no tag, and an image that was there
-    before stays."""
+    """Pull an image through the CRI, into the kubelet's own store. The pull must move no tag there,
+    and an image that was there before stays."""
     if "@" not in image:
         raise UsageError("a pull by tag would move that tag for Kubernetes", hint="name a digest")
     known = service.image_ids(COMMAND_WITHIN_S)
@@ -72,7 +73,8 @@ def _by_cri(service: ImageService, image: str, within_s: float) -> None:
 
 
 def _by_ctr(ctr: tuple[str, ...], runtime: Containerd, image: str, within_s: float) -> None:
-    """The namespace is one of its own; nothing is unpacked. ctr takes only one folder of hosts."""
+    """Pull an image with ctr into a separate namespace, without unpacking it. ctr takes only one
+    folder of hosts."""
     hosts_dir = runtime.folder_of(image.partition("/")[0]).parent
     try:
         _run(*ctr, "content", "fetch", "--hosts-dir", str(hosts_dir), image, within_s=within_s)
@@ -101,8 +103,8 @@ def _by_docker(url: str, image: str, within_s: float) -> None:
 
 
 def _docker_has(image: str) -> bool:
-    """Raises UnavailableError unless docker says yes or no: the check deletes what it did not
-    have."""
+    """Whether docker has an image. Raises UnavailableError unless docker says yes or no: the check
+    deletes what docker did not have."""
     try:
         _run("docker", "image", "inspect", image)
     except UnavailableError as error:
@@ -113,14 +115,16 @@ def _docker_has(image: str) -> bool:
 
 
 def _by_skopeo(image: str, within_s: float) -> None:
-    """Signatures do not matter, as nothing is run."""
+    """Pull an image with skopeo into a temporary folder. Signatures do not matter, as nothing is
+    run."""
     with tempfile.TemporaryDirectory(prefix="strew-") as folder:
         words = ("--insecure-policy", "copy", "--quiet", f"docker://{image}", f"dir:{folder}")
         _run("skopeo", *words, within_s=within_s)
 
 
 def _by_podman(image: str, within_s: float) -> None:
-    """The storage is one of its own, where a user's files may have other owners."""
+    """Pull an image with podman into a separate storage, where a user's files may have other
+    owners."""
     with tempfile.TemporaryDirectory(prefix="strew-", ignore_cleanup_errors=True) as folder:
         policy = Path(folder, "policy.json")
         policy.write_text('{"default": [{"type": "insecureAcceptAnything"}]}')

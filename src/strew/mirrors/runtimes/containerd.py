@@ -16,8 +16,9 @@ from strew.mirrors.runtimes.marked import Table, table_at
 from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime, left_out
 
 DIAL_TIMEOUT = "200ms"
-"""A node that takes no connection delays each request by this, not by 30 s. containerd before 2.1
-ignores it; a stopped node refuses at once in any case."""
+"""containerd's timeout for connecting to the mirror. A node that takes no connection delays each
+request by this, not by 30 s. containerd before 2.1 ignores it; a stopped node refuses at once in
+any case."""
 
 IMPORTS_MAX = 256
 
@@ -36,7 +37,8 @@ _WITHOUT_TRANSFER = {
 
 
 class Installation(NamedTuple):
-    """k3s and RKE2 bring a containerd of their own, and write its configuration at each start."""
+    """An installation of containerd. k3s and RKE2 bring a containerd of their own, and write its
+    configuration at each start."""
 
     name: str
     config: Path
@@ -48,7 +50,7 @@ class Installation(NamedTuple):
 
     @property
     def hosts_dir(self) -> Path:
-        """The usual one."""
+        """The usual folder of the `hosts.toml` files."""
         return self.config.with_name("certs.d")
 
 
@@ -68,7 +70,7 @@ _INSTALLATIONS = (
 
 
 class Containerd(Runtime):
-    """With `hosts_dir`, only files in that folder are changed."""
+    """Edits the files of containerd. With `hosts_dir`, only files in that folder are changed."""
 
     name = "containerd"
 
@@ -80,7 +82,7 @@ class Containerd(Runtime):
         if hosts_dir and files.matching(beside := hosts_dir.with_name("config.toml")):
             self.installation = self.installation._replace(config=beside)
         self.hosts_dirs = [hosts_dir or self.installation.hosts_dir]
-        """Those that containerd reads, after `add`."""
+        """The folders of hosts that containerd reads, after `add`."""
         self._edited: list[Path] = []
         """Configuration files that have or had a line of strew."""
         self._with_listed_certificates: list[Path] = []
@@ -192,8 +194,8 @@ class Containerd(Runtime):
         return ""
 
     def folder_of(self, registry: str) -> Path:
-        """containerd takes the first of these folders that exists, and ignores the others. So a new
-        one is made only if there is none."""
+        """The folder with a registry's `hosts.toml`. containerd takes the first possible folder
+        that exists, and ignores the others. So a new one is made only if there is none."""
         host, colon, port = registry.rpartition(":")
         names = (f"{host}_{port}_", registry, "_default") if colon else (registry, "_default")
         folders = (above / name for above in self.hosts_dirs for name in names)
@@ -286,12 +288,13 @@ class _Config:
 
     @property
     def is_without_cri(self) -> bool:
-        """As in the package of Docker."""
+        """Whether the CRI plugin is disabled, as in the package of Docker."""
         return bool({_CRI[1], _CRI[2]} & set(_texts(self._main.get("disabled_plugins"))))
 
     @property
     def lacks_version(self) -> bool:
-        """Whether it has the names of a later version, which only some releases read then."""
+        """Whether a configuration of version 1 has the plugin names of a later version, which only
+        some releases read then."""
         return self.version == 1 and any("." in name for name in table_at(self._main, "plugins"))
 
     @property
@@ -330,7 +333,7 @@ class _Config:
         return name in table_at(self.parts[path], "plugins")
 
     def _registry_tables(self) -> list[tuple[Path, dict[str, Any]]]:
-        """An imported file may have another version."""
+        """The `registry` table of each file. An imported file may have another version."""
         found = []
         for path, values in self.parts.items():
             version = values.get("version")

@@ -14,14 +14,15 @@ from strew import clocks
 from strew.errors import UnavailableError
 
 ANSWER_BYTES_MAX = 16 << 20
-"""As in the kubelet."""
+"""The size limit of an answer, as in the kubelet."""
 
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _DATA, _HEADERS, _RESET, _SETTINGS, _PING, _GO_AWAY, _WINDOW, _CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
 _END_STREAM = _ACK = 1
 _END_HEADERS = 4
 _OUR_SETTINGS = b"\0\1" + bytes(4) + b"\0\4" + ANSWER_BYTES_MAX.to_bytes(4)
-"""No table of earlier headers, and a window that holds the whole answer."""
+"""This client's HTTP/2 settings: no table of earlier headers, and a window that holds the whole
+answer."""
 
 _HUFFMAN_SYMBOLS = {
     5: "012aceiost",

@@ -19,7 +19,8 @@ from strew.mirrors.runtimes.files import Files
 from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime, left_out
 
 EDITS_MAX = 8
-"""Earlier edits stay in the record, as the process can be killed before it has undone them."""
+"""The most edits in the record. Earlier edits stay in the record, as the process can be killed
+before it has undone them."""
 
 _KEY = "registry-mirrors"
 _CONFIG = Path("/etc/docker/daemon.json")
@@ -37,7 +38,8 @@ _BETWEEN = re.compile(r"[\s,:]*")
 
 
 class _Edit(msgspec.Struct, frozen=True):
-    """`new` has replaced `old`, to add `url`. `folders` were created, with the file."""
+    """An edit of daemon.json: `new` has replaced `old`, to add `url`. `folders` were created, with
+    the file."""
 
     url: str
     old: str
@@ -167,7 +169,7 @@ class Docker(Runtime):
 
 
 def _flags_of_dockerd(files: Files) -> dict[str, str]:
-    """Texts that have its command line, by where they are from."""
+    """Texts that have the command line of dockerd, by where they are from."""
     found: dict[str, str] = {}
     for path in (path for pattern in _STARTERS for path in files.matching(Path(pattern))):
         with contextlib.suppress(OSError):
@@ -209,7 +211,7 @@ def _addition(text: str, url: str) -> tuple[int, int, str]:
 
 
 def _first_in(text: str, opening: int, items: list[_Item], new: str) -> tuple[int, int, str]:
-    """It is indented like the one that was first."""
+    """The edit that inserts a new first item, indented like the item that was first."""
     at = items[0].start if items else opening + 1
     return at, at, f"{new},{text[opening + 1 : at] or ' '}" if items else new
 
@@ -228,12 +230,13 @@ def _items(text: str, opening: int) -> list[_Item]:
 
 
 def _position_of_value(members: list[_Item]) -> int:
-    """Of a key that is there twice, the last value counts."""
+    """The position of the value of `registry-mirrors`. If the key is there twice, the last value
+    counts."""
     return max(at + 1 for at in range(0, len(members), 2) if members[at].value == _KEY)
 
 
 def _cut(text: str, items: list[_Item], first: int, last: int) -> str:
-    """Without these items, and without one comma."""
+    """The text without the items from `first` to `last`, and without one comma."""
     if last + 1 < len(items):
         return text[: items[first].start] + text[items[last + 1].start :]
     return text[: items[first - 1].end if first else items[first].start] + text[items[last].end :]

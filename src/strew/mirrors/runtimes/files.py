@@ -23,18 +23,19 @@ from strew.errors import ConfigurationError, DiskError, InputChangedError, InUse
 from strew.store.system.posix import disk_error, sync_folder
 
 FILE_BYTES_MAX = 1 << 20
-"""Such a file has a few kilobytes."""
+"""The size limit of a configuration file, which usually has a few kilobytes."""
 
 LINKS_MAX = 40
-"""As in Linux: more links in one path are a loop."""
+"""The most links in one path. As in Linux, more count as a loop."""
 
 LOCK_WITHIN_S = 10.0
 
 FILE_MODE, FOLDER_MODE = 0o644, 0o755
-"""Whatever the umask: podman fails for a user who cannot read one of its files."""
+"""The modes of new files and folders, whatever the umask: podman fails for a user who cannot read
+one of its files."""
 
 _TEMPORARY = ".strew-new"
-"""No runtime reads a file or folder of this name."""
+"""The name of a file or folder while it is written. No runtime reads this name."""
 
 _TOP = Path("/")
 
@@ -143,7 +144,7 @@ class Files:
             ) from None
 
     def delete(self, path: Path, folders: int = 0) -> None:
-        """Delete a file, and so many folders above it if they are empty then."""
+        """Delete a file, and this many folders above it if they are empty then."""
         real = self.real(path)
         self._on_disk(real)
         self._created[real] = folders
@@ -231,7 +232,8 @@ def _try_lock(fd: int) -> bool:
 
 @contextlib.contextmanager
 def _errors(doing: str, real: Path, changed: int = 0) -> Iterator[None]:
-    """`changed` counts the files that were written or deleted before this one."""
+    """Convert OSErrors to DiskErrors. `changed` counts the files that were written or deleted
+    before this one."""
     try:
         yield
     except OSError as error:
@@ -264,8 +266,8 @@ def _names_in(real: Path) -> list[str]:
 
 
 def _replace(real: Path, content: bytes | Path) -> None:
-    """New folders appear together with their file: for containerd, even an empty folder of a
-    registry hides the settings in `_default`."""
+    """Replace a file or a link atomically. New folders appear together with their file: for
+    containerd, even an empty folder of a registry hides the settings in `_default`."""
     top = next(path for path in (real, *real.parents) if path.parent.exists())
     temporary = top.with_name(_TEMPORARY)
     _discard(temporary)  # of a process that was killed

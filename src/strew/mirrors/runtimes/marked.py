@@ -21,7 +21,8 @@ MARK = "by strew mirror install"
 _MIRROR = f"  # mirror, added {MARK}"
 """Ends the lines of the table that names the mirror."""
 _ADDED = re.compile(rf"(?P<code>.*?)  # added {MARK} \((?P<sum>[0-9a-f]{{4}})\)(?P<end>\s*)")
-"""Any other line. Its checksum shows whether somebody has edited it."""
+"""Matches a line that strew has added outside the mirror's table. Its checksum shows whether
+somebody has edited it."""
 _REPLACED = f"# replaced {MARK}: "
 _CREATED = re.compile(rf"# created {MARK} \(new folders: (?P<folders>[0-9]{{1,2}})\)\s*")
 
@@ -156,8 +157,9 @@ def take_out(files: Files, path: Path) -> set[str]:
 
 
 def _without_mirrors(statements: list[Statement]) -> tuple[list[Statement], set[str]]:
-    """What others have added to a mirror's table becomes a comment: else a key such as
-    `skip_verify` would apply to the table before it."""
+    """The statements without the tables of strew's mirrors, and the addresses of these mirrors.
+    What others have added to a mirror's table becomes a comment: else a key such as `skip_verify`
+    would apply to the table before it."""
     rest: list[Statement] = []
     addresses: set[str] = set()
     mirror: Table | None = None
@@ -176,8 +178,8 @@ def _without_mirrors(statements: list[Statement]) -> tuple[list[Statement], set[
 
 
 def _without_added(statements: list[Statement], *, keeps_top: bool) -> Iterator[str]:
-    """A table of strew in which others have written becomes theirs. So do the keys at the top of a
-    file of strew, such as its version."""
+    """The lines of a file without those that strew has added. A table of strew in which others have
+    written becomes theirs. So do the keys at the top of a file of strew, such as its version."""
     tables: list[list[Statement]] = [[]]
     for statement in statements:
         first = tables[-1][0] if tables[-1] else statement
@@ -195,7 +197,7 @@ def _without_added(statements: list[Statement], *, keeps_top: bool) -> Iterator[
 
 
 def _restored(text: str) -> str:
-    """With the value that `assign` has replaced, unless somebody has set another."""
+    """The text with the value that `assign` has replaced, unless somebody has set another."""
     restored = text.replace(_REPLACED, "")
     try:
         tomllib.loads(restored)
@@ -205,7 +207,8 @@ def _restored(text: str) -> str:
 
 
 def _statements(files: Files, path: Path) -> list[Statement]:
-    """A statement ends at the first line end up to which it is valid TOML."""
+    """Split a file into statements. A statement ends at the first line end up to which it is valid
+    TOML."""
     parsed(files, path)
     found: list[Statement] = []
     table: Table = ()

@@ -19,13 +19,15 @@ from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime, left_out
 
 _SYSTEM = Path("/etc/containers")
 _VENDOR = Path("/usr/share/containers")
-"""Read since podman 6, like the drop-ins for some users."""
+"""The folder of the vendor's settings. It is read since podman 6, like the drop-ins for some
+users."""
 _CRIO = Path("/etc/crio")
 _MAIN = "registries.conf"
 _DROP_INS = "registries.conf.d"
 _FOR_SOME_USERS = ("registries.root*.conf.d/*.conf", "registries.rootless.conf.d/*/*.conf")
 _LINKS = ("strew-ca.crt", "strew-client.cert", "strew-client.key")
-"""To the `Certificates`, which the node renews. The endings are those of containers-certs.d(5)."""
+"""The names of the links to the `Certificates`, which the node renews. The endings are those of
+containers-certs.d(5)."""
 
 _NO_NAME = "podman has no name for it at a mirror"
 _NO_SIGNATURES = "requires signatures, which podman does not find for images of a mirror"
@@ -36,7 +38,7 @@ Entry = dict[str, Any]
 
 
 class Podman(Runtime):
-    """With `home`, only for the user of that folder."""
+    """Edits the files of podman; with `home`, only those of the user of that folder."""
 
     name = "podman"
 
@@ -192,7 +194,7 @@ class Podman(Runtime):
 
 
 def _complete(entry: Entry) -> Entry:
-    """With the keys that may be left out."""
+    """A table with its optional keys filled in."""
     entry = marked.folded(entry)
     location = entry.get("location", "").rstrip("/")
     prefix = entry.get("prefix", "").rstrip("/") or location
@@ -253,7 +255,7 @@ def _entry_for(registry: str, url: str, entries: dict[str, Entry]) -> Entry:
 
 
 def _requirements(policy: Any, registry: str) -> list[Any]:
-    """Those of a policy for a registry as a whole, and for its parts."""
+    """The requirements of a policy for a registry as a whole, and for its parts."""
     scopes = marked.table_at(policy, "transports", "docker")
     labels = registry.partition(":")[0].split(".")
     wider = (registry, *(".".join(("*", *labels[at:])) for at in range(1, len(labels))), "")
@@ -285,8 +287,9 @@ def _host_of(mirror: Mirror) -> str:
 
 
 def _lines_for_port_443(prefix: str, given: dict[str, Entry]) -> list[str]:
-    """A prefix HOST also matches HOST:PORT, whose name at the mirror is invalid then, and the pull
-    fails. A table of its own prevents that for the one port that is known."""
+    """The lines of a table for HOST:443, if one is needed. A prefix HOST also matches HOST:PORT,
+    whose name at the mirror is invalid then, and the pull fails. A table of its own prevents that
+    for the one port that is known."""
     if ":" in prefix or "/" in prefix or f"{prefix}:443" in given:
         return []
     return _lines(_entry_for(f"{prefix}:443", f"https://{prefix}", given))
@@ -300,5 +303,5 @@ def _lines(entry: Entry, ours: Entry | None = None) -> list[str]:
 
 
 def _plain(table: Entry) -> Entry:
-    """The format has only texts and truth values besides the mirrors."""
+    """The texts and booleans of a table. Besides the mirrors, the format has no other values."""
     return {key: value for key, value in table.items() if isinstance(value, str | bool)}

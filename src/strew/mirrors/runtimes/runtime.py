@@ -120,7 +120,7 @@ class Runtime(ABC):
         return ""
 
     def names(self, address: Address) -> bool:
-        """Whether one of these has the address, other than in a comment."""
+        """Whether one of the files in `paths` has the address, other than in a comment."""
         pattern = re.compile(rf"(?m)^[^#\n]*[\"'/]{re.escape(str(address))}[\"'/]")
         with suppress(StrewError):
             return any(pattern.search(self.files.text(path) or "") for path in self.paths())

@@ -32,14 +32,15 @@ from strew.mirrors.sources.web import Location
 from strew.tasks import Tasks
 
 WITHHELD_BYTES = 64 << 10
-"""Lower: shorter pauses of the source are bridged; higher: small clients wait longer for it."""
+"""The bytes that a response holds back. Lower: shorter pauses of the source are bridged; higher:
+small clients wait longer for them."""
 
 KEEP_ALIVE_S, KEEP_ALIVE_PARTS = 1.0, 1024
-"""After each such time without data, one of so many parts of what is withheld is sent, at least a
+"""After each such time without data, one of this many parts of what is withheld is sent, at least a
 byte: that lasts for about an hour. huggingface_hub gives up after 10 s."""
 
 FIRST_BYTES = 8 << 10
-"""Relayed for a response that has nothing to send yet."""
+"""The bytes that are relayed for a response that has nothing to send yet."""
 
 RANGE_AFTER_S, FIRST_AFTER_S = 0.3, 5.0
 """How long the fleet has before anything is relayed: for a range, and for the start of a file.
@@ -50,10 +51,11 @@ SMALL_RANGE_BYTES_MAX = 256 << 10
 which would have the source send a file twice."""
 
 RELAYED_BYTES_MAX = 4 << 20
-"""In small ranges of one content. Later ones wait for the fleet."""
+"""The most bytes that are relayed in small ranges of one content. Later ranges wait for the
+fleet."""
 
 RELAYED_WITHIN_S = 6.0
-"""What the source has not sent by then comes from the fleet."""
+"""The timeout for relaying. What the source has not sent by then comes from the fleet."""
 
 
 class Body:
@@ -76,7 +78,7 @@ class Body:
         self._has_digest = bool(location.expected.digest or description_of(record).sha256)
         self._first, self._end = part.first, None if part.end < 0 else part.end
         self._offset = part.first
-        """Of the first byte that is withheld."""
+        """The offset of the first byte that is withheld."""
         self._withheld = b""
         self._relayed = b""
         """What came from the source, and was not compared with the content yet."""

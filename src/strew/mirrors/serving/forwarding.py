@@ -29,7 +29,8 @@ _OF_ANSWERS = (
     *(*DESCRIBING, *REFUSING, hdrs.LOCATION, hdrs.WWW_AUTHENTICATE, hdrs.ALLOW),
     *(hdrs.CONTENT_LENGTH, hdrs.CONTENT_RANGE, hdrs.ACCEPT_RANGES),
 )
-"""No cookies pass, nor rules for browsers: the dashboard has the same address."""
+"""The headers of an answer that are passed on. No cookies pass, nor rules for browsers: the
+dashboard has the same address."""
 
 _OWN = re.compile(r"x-(?!forwarded-|real-ip|content-type-options)[\w-]+", re.ASCII | re.IGNORECASE)
 """The headers that a service has defined for itself and its clients."""

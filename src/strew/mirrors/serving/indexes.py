@@ -18,7 +18,7 @@ from aiohttp import hdrs
 from strew.errors import ProtocolError
 
 INDEX_BYTES_MAX = 64 << 20
-"""Of one page, and of its rewritten links."""
+"""The size limit of one page, and of its rewritten links."""
 
 _SIMPLE = "application/vnd.pypi.simple."
 
@@ -70,7 +70,8 @@ class _Links:
         self._left_chars = INDEX_BYTES_MAX
 
     def in_json(self, page: bytes) -> bytes:
-        """Each file is decoded by itself, as the decoder keeps other threads waiting."""
+        """Rewrite the links of a page in JSON. Each file is decoded by itself, as the decoder keeps
+        other threads waiting."""
         fields = msgspec.json.decode(page, type=dict[str, msgspec.Raw])
         if "files" not in fields:
             return page

@@ -39,12 +39,12 @@ FILES_MAX = 50_000
 """Pairs of client and file that are remembered: 25 MB."""
 
 SENT_MAX = 8
-"""Versions remembered for each."""
+"""The most versions remembered for each pair of client and file."""
 
 REMEMBERED_S = 86_400.0
 
 BETWEEN_RANGES_S = 600.0
-"""For so long a range counts as belonging to earlier ones that ended well. Higher: programs that
+"""For this long a range counts as belonging to earlier ones that ended well. Higher: programs that
 read at random, such as readers of Parquet, are refused for longer after a change."""
 
 
@@ -120,7 +120,8 @@ class Resumes:
         return None
 
     def begin(self, name: str, version: str, verdict: Verdict, part: ByteRange) -> Sent:
-        """A response begins. The caller keeps `end_bytes` up to date, and calls `end`."""
+        """Record that a response begins. The caller keeps `end_bytes` up to date, and calls
+        `end`."""
         known = [  # what it had got in full is replaced by a download from the first byte
             sent
             for sent in self._sent.get(_digest(name), ())
@@ -141,8 +142,8 @@ class Resumes:
         return sent
 
     def end(self, sent: Sent, *, is_complete: bool, is_range: bool) -> None:
-        """A response was sent in full, or cut. `is_range` says that it had only a part of the
-        file."""
+        """Record that a response was sent in full, or cut. `is_range` says that it had only a part
+        of the file."""
         sent.unfinished -= is_complete
         sent.running -= 1
         if not sent.running:
@@ -153,7 +154,7 @@ class Resumes:
         self._changed.set()
 
     def left_unread(self, sent: Sent) -> None:
-        """A response that was sent in full counts as cut after all, because the client has not read
+        """Count a response that was sent in full as cut after all, because the client has not read
         its end. Some megabytes fit into the buffers of a connection."""
         sent.unfinished += 1
         self._changed.set()

@@ -46,11 +46,12 @@ from strew.mirrors.sources.upstream import status_of
 from strew.mirrors.sources.web import DESCRIBING, REFUSING, Location, headers_in, passed_in
 
 DESCRIBED_WITHIN_S = 4.0
-"""Headers that are known already wait so long for the source: if it refuses, the client can still
+"""Headers that are known already wait this long for the source: if it refuses, the client can still
 be told why. A range of a content without a length waits as long for its size."""
 
 INERT = {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"}
-"""A page from outside must not act in the name of the dashboard, which has the same address."""
+"""The headers that make a page harmless in a browser. A page from outside must not act in the name
+of the dashboard, which has the same address."""
 
 _log = Logger(__name__)
 
@@ -153,9 +154,9 @@ class Sender:
         return response
 
     def _may_resume(self, request: web.Request, name: str, version: str | None) -> bool:
-        """False if the client is to get the whole file instead, as it has allowed by If-Range.
-        Raises HttpRefusal if it has not allowed that. The request decides, not the status: clients
-        also resume after 200 and 416."""
+        """Whether a client may get the range that it requests. False if the client is to get the
+        whole file instead, as it has allowed by If-Range. Raises HttpRefusal if it has not allowed
+        that. The request decides, not the status: clients also resume after 200 and 416."""
         header = request.headers.get(hdrs.RANGE, "")
         wanted = part_asked_for(header, POSITION_MAX)
         if wanted is None or header.partition("=")[2].strip().startswith("-"):
@@ -175,7 +176,7 @@ class Sender:
 
 
 def _name_of(request: web.Request, location: Location) -> str:
-    """Stands for the client and the file, whatever its version."""
+    """A key for the client and the file, whatever its version."""
     file = request.path if location.expected.digest else without_signature(location.url)
     return f"{source_of(request)} {file}{location.variant}"
 

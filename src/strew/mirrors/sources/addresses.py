@@ -23,7 +23,8 @@ from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
 _RATE_LIMITS_ONLY = Patience(1, LONG.limited_s)
-"""Each request to a hub is retried already, but only as long as its clients would wait."""
+"""Retries only after rate limits. Each request to a hub is retried already, but only as long as its
+clients would wait."""
 
 
 def lasting_part(address: str) -> str:
@@ -38,9 +39,10 @@ def lasting_part(address: str) -> str:
 
 
 class Sources:
-    """To be created inside the event loop, and closed. `on_bytes` is told what sources send;
-    `read_page` reads the public answers of the hub's API, if this node is not to do that itself.
-    Files of hubs and buckets that `find_stored` finds are not read from there."""
+    """All kinds of sources of one process. It must be created inside the event loop, and closed.
+    `on_bytes` is told what sources send; `read_page` reads the public answers of the hub's API, if
+    this node is not to do that itself. Files of hubs and buckets that `find_stored` finds are not
+    read from there."""
 
     def __init__(
         self,
@@ -59,7 +61,8 @@ class Sources:
         self._published = Repositories(
             settings.hf_upstream, hosts, on_bytes, None, find_stored, always_asks=True
         )
-        """For what is to be published: only the hub has a say in its commit and digests."""
+        """The repositories for what is to be published: only the hub has a say in its commit and
+        digests."""
 
     async def close(self) -> None:
         """End all requests."""

@@ -14,7 +14,8 @@ from strew.logs import Logger
 RUNTIME_FOLDERS = tuple(
     Path("/etc", runtime, "certs.d") for runtime in ("containerd", "docker", "containers")
 )
-"""Each has a folder for each registry, in which the files *.crt are authorities."""
+"""The certificate folders of container runtimes. Each has a folder for each registry, in which the
+files *.crt are authorities."""
 
 _log = Logger(__name__)
 
@@ -44,7 +45,8 @@ def context_with(*authorities: str) -> ssl.SSLContext:
 
 @lru_cache(maxsize=64)
 def _context(authorities: tuple[str, ...], _system: object) -> ssl.SSLContext:
-    """Connections are reused only within one context, so the same authorities get the same one."""
+    """The TLS context that also trusts these authorities. Connections are reused only within one
+    context, so the same authorities get the same one."""
     context = ssl.create_default_context()
     # Runtimes accept an authority without keyUsage, which Python refuses from 3.13 on, and an
     # intermediate one without its root.

@@ -45,7 +45,8 @@ class _Planned(Exception):
 
 
 def access_to(bucket: str, region: str = "") -> Access:
-    """To be called in a thread. Raises ConfigurationError if the settings cannot be used."""
+    """Read this machine's settings for an S3 bucket. Call it in a thread. Raises ConfigurationError
+    if the settings cannot be used."""
     session = Session()
     with _explaining():
         # The command `aws` and the other SDKs read AWS_REGION, which botocore may not.
@@ -120,7 +121,8 @@ def _planned_request(client: Any, bucket: str) -> tuple[str, str, str]:
 
 
 def _relocated(session: Session, bucket: str, tried: str) -> Access | None:
-    """S3 names the region of a bucket to everybody, even as it refuses the request."""
+    """The settings for a bucket's region, if S3 names another than the one `tried`. S3 names the
+    region of a bucket to everybody, even as it refuses the request."""
     once = {"total_max_attempts": 1}
     config = Config(signature_version=UNSIGNED, retries=once, connect_timeout=5, read_timeout=5)
     with closing(_client(session, config)) as client:
@@ -146,7 +148,8 @@ def _authorities(session: Session) -> str:
 
 
 def _leave_logins_to_the_command(session: Session) -> None:
-    """botocore would ask for a code on the terminal, which a service does not have."""
+    """Let the command `aws` supply the credentials of a profile for which a person logs in.
+    botocore would ask for a code on the terminal, which a service does not have."""
     profiles = dict(session.full_config["profiles"])
     name = source = session.profile or "default"
     keys: set[str] = set()
@@ -167,7 +170,8 @@ def _leave_logins_to_the_command(session: Session) -> None:
 
 
 async def _log_in(session: Session, region: str, directory: str, _http: StoreClient) -> Signer:
-    """`directory` names the bucket if it is one of S3 Express, which wants a session."""
+    """Get the credentials that sign requests to S3. `directory` names the bucket if it is one of S3
+    Express, which wants a session."""
     credentials = await in_detached_thread(_credentials, session)
     service, added = "s3", {}
     if directory:

@@ -44,7 +44,7 @@ API_VERSION = "2023-11-03"
 COMMAND_WITHIN_S = 50.0
 
 COMMAND_TOKEN_S = 240.0
-"""The command `az` gives a token that is valid for at least 5 minutes."""
+"""How long a token from the command `az` is used. It is valid for at least 5 minutes."""
 
 _RESOURCE = "https://storage.azure.com"
 _SCOPE = f"{_RESOURCE}/.default"
@@ -52,7 +52,8 @@ _LEFT_OUT = ("AZURE_CLIENT_CERTIFICATE_PATH", "AZURE_USERNAME")
 
 
 class _Account(NamedTuple):
-    """`log_in` counts if there is neither a key nor a shared access signature."""
+    """A storage account and its credentials. `log_in` counts if there is neither a key nor a shared
+    access signature."""
 
     name: str
     endpoint: str
@@ -66,7 +67,8 @@ class _Printed(msgspec.Struct, rename="camel"):
 
 
 def access_to(container: str) -> Access:
-    """To be called in a thread. Raises ConfigurationError if the settings cannot be used."""
+    """Read this machine's settings for an Azure container. Call it in a thread. Raises
+    ConfigurationError if the settings cannot be used."""
     text = os.environ.get(CONNECTION_STRING)
     account = _from_connection_string(text) if text else _from_variables()
     endpoint = endpoint_from(account.endpoint, "Azure Blob Storage")
@@ -101,7 +103,8 @@ def _value(*names: str) -> str:
 
 
 def _from_connection_string(text: str) -> _Account:
-    """It stands alone: credentials in other variables may be those of another account."""
+    """The account in a connection string. Nothing else is read, because credentials in other
+    variables may be those of another account."""
     pairs = (part.partition("=") for part in text.strip("\"' \n").split(";"))
     fields = {key.strip().lower(): value.strip() for key, _, value in pairs}
     if is_on(fields.get("usedevelopmentstorage")):
@@ -168,7 +171,8 @@ def _with_key(account: str, key: str) -> Signer:
 
 
 def _with_signature(signature: str) -> Signer:
-    """Tools print a shared access signature with or without a question mark and quoting."""
+    """A signer that adds a shared access signature to URLs. Tools print one with or without a
+    question mark and quoting."""
     pairs = (part.partition("=") for part in signature.strip().lstrip("?").split("&") if part)
     query = "&".join(f"{quote(name)}={quote(unquote(text), safe='')}" for name, _, text in pairs)
 
@@ -256,8 +260,9 @@ def _endpoint_of(account: str, scheme: str = "https", suffix: str = AZURE_SUFFIX
 
 
 def _is_logged_in() -> bool:
-    """`az logout` leaves the file, without a user. If this process cannot read the file, neither
-    can the command that it would run."""
+    """Whether the command `az` is installed, and its profile file has a user: `az logout` leaves
+    the file without one. If this process cannot read the file, neither can the command that it
+    would run."""
     folder = os.environ.get("AZURE_CONFIG_DIR") or os.path.expanduser("~/.azure")
     try:
         has_user = b'"user"' in Path(folder, "azureProfile.json").read_bytes()

@@ -34,12 +34,14 @@ from strew.mirrors.sources.upstream import Allowed
 from strew.tasks import in_thread
 
 BUCKET = re.compile(r"[\w$][\w.-]{0,254}", re.ASCII)
-"""Wide enough for every store: each has rules of its own. Azure has containers such as $web."""
+"""Matches a bucket's name. It is wide enough for every store: each has rules of its own. Azure has
+containers such as $web."""
 
 _HADOOP_FOLDER = "_$folder$"
 
 _DOTS = re.compile(r"(?:^|/)\.\.?(?:/|$)")
-"""A server could resolve these parts, and answer for a bucket that is not allowed."""
+"""Matches `.` and `..` as parts of a key. A server could resolve these parts, and answer for a
+bucket that is not allowed."""
 
 
 def split(address: str) -> tuple[str, str, str]:
@@ -85,7 +87,8 @@ class Buckets:
         self._on_bytes = on_bytes
         self._find_stored = find_stored
         self._clients: dict[str, StoreClient] = {}
-        """By the authorities that they trust, which only the settings of this machine name."""
+        """The HTTP clients, by the authorities that they trust, which only the settings of this
+        machine name."""
 
     async def aclose(self) -> None:
         """Close all connections."""
@@ -111,8 +114,9 @@ class _Bucket(msgspec.Struct, frozen=True):
     find_stored: FindStored | None
 
     async def remote(self, key: str, selection: Selection) -> Remote:
-        """An empty object with others below it stands for their folder. So it is a file only if
-        the store has answered that there are none."""
+        """The object with a key, or the selected objects below it as a folder. An empty object with
+        others below it stands for their folder. So it is a file only if the store has answered that
+        there are none."""
         prefix = key.rstrip("/")
         try:
             single = await self.store.head(key) if prefix and key == prefix else None
@@ -174,7 +178,8 @@ class _Bucket(msgspec.Struct, frozen=True):
         return objects
 
     def _folder(self, prefix: str, objects: Mapping[str, Listed], selection: Selection) -> Remote:
-        """Only the selected keys must be valid paths."""
+        """Make a folder of the selected objects below a prefix. Only the selected keys must be
+        valid paths."""
         name = prefix.rpartition("/")[2] or self.store.access.bucket
         markers = _markers_in(objects)
         files = objects.keys() - markers
@@ -215,7 +220,8 @@ class _Bucket(msgspec.Struct, frozen=True):
         return RemoteFile(path, Expected(found.size_bytes), source, key)
 
     def _mark(self, objects: Iterable[Listed]) -> str:
-        """Data folders keep these marks, so their form must not change."""
+        """The mark that identifies this version of the objects. Data folders keep these marks, so
+        their form must not change."""
         digest = hashlib.sha256()
         for found in objects:
             marks = (found.key, found.size_bytes, found.etag, str(found.modified))
@@ -249,7 +255,7 @@ def _version(found: Listed) -> str:
 
 
 class _Object(msgspec.Struct, frozen=True):
-    """See source.Endpoint."""
+    """One object of a bucket, as a source.Endpoint."""
 
     store: ObjectStore
     key: str

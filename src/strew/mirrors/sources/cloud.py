@@ -48,13 +48,13 @@ class Access:
     bucket: str
     endpoint: URL
     url: str
-    """That of the bucket. The URL of an object is this, a slash and its key."""
+    """The URL of the bucket. The URL of an object is this, a slash and its key."""
     service: str
     """Tells this bucket from others of the same name."""
     upstreams: tuple[str, ...]
     """The names of which --mirror-upstream must allow one. A refusal recommends the last."""
     headers: Mapping[str, str] = field(default_factory=dict)
-    """They are sent with each request."""
+    """Headers that are sent with each request."""
     authorities: str = field(default="", repr=False)
     """Certificates that are trusted besides those of the system."""
     log_in: LogIn = field(repr=False)
@@ -62,7 +62,7 @@ class Access:
     relocated: Callable[[], Access | None] = lambda: None
     """Gives the settings for the bucket's region, if the store names another."""
     warnings: tuple[str, ...] = ()
-    """They name the settings that are left out."""
+    """Warnings that name the settings that are left out."""
 
     def check(self, allowed: Allowed) -> None:
         """Raise DeniedError unless the bucket is allowed. Whoever started this process said where
@@ -76,7 +76,7 @@ class Access:
 
 
 def fixed(signer: Signer) -> LogIn:
-    """For credentials that are known already."""
+    """A `LogIn` for credentials that are known already."""
 
     async def log_in(_http: StoreClient) -> Signer:
         return signer
@@ -95,7 +95,8 @@ def with_token(token: str, lasts_s: float = FOREVER_S) -> Signer:
 
 
 class _Grant(msgspec.Struct):
-    """RFC 6749, sections 5.1 and 5.2. Azure's App Service gives only `expires_on`."""
+    """A token server's answer (RFC 6749, sections 5.1 and 5.2). Azure's App Service gives only
+    `expires_on`."""
 
     access_token: str = ""
     expires_in: float | None = None
@@ -146,7 +147,8 @@ def first_of(environ: Mapping[str, str], *names: str) -> str:
 
 
 def endpoint_from(text: str, service: str) -> URL:
-    """Raises ConfigurationError, which does not quote the text, as that may have a secret."""
+    """Parse the URL of an endpoint. Raises ConfigurationError, which does not quote the text, as
+    that may have a secret."""
     try:
         url = URL(text.rstrip("/"))
     except ValueError:

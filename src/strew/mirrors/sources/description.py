@@ -20,11 +20,12 @@ file could have been written again within the same second (RFC 9110, section 8.8
 VERSION_CHARS = 32
 
 RESOURCE = "Strew-Resource"
-"""Among the headers of a Description that redirects have led to: see signed_urls.resource_at. As a
+"""The header of a Description that says where redirects have led; see signed_urls.resource_at. As a
 header it passes through released nodes unchanged. No program gets it."""
 
 JOINED_CHARS_MAX = 8000
-"""Clients refuse a header of more than 8 KiB."""
+"""The length limit of a header whose lines are joined. Clients refuse a header of more than 8
+KiB."""
 
 _LISTS = frozenset(
     (

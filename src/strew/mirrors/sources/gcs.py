@@ -53,7 +53,8 @@ class _Credentials(msgspec.Struct):
 
 
 def access_to(bucket: str) -> Access:
-    """To be called in a thread. Raises ConfigurationError if the settings cannot be used."""
+    """Read this machine's settings for a bucket at Google. Call it in a thread. Raises
+    ConfigurationError if the settings cannot be used."""
     log_in, credentials = fixed(ANONYMOUS), _Credentials()
     if url := os.environ.get("STORAGE_EMULATOR_HOST", ""):  # the credentials are for Google
         url = url if "://" in url else f"http://{url}"

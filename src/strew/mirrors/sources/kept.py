@@ -16,7 +16,8 @@ from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.turns import SHORT_BYTES
 
 SAMPLES_MAX, SAMPLE_BYTES_MAX = 8, 4 << 10
-"""For one file. Lower: more changes are missed; higher: more requests, and more is read twice."""
+"""The most samples of one file, and the size limit of each. Lower: more changes are missed; higher:
+more requests, and more is read twice."""
 
 SAMPLED_ONE_IN = 64
 """The samples of a small file have one of this many bytes."""

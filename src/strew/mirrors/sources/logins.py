@@ -25,17 +25,19 @@ from strew.store.system.textfile import decode_text
 _log = Logger(__name__)
 
 HELPER_WITHIN_S = 30.0
-"""A helper may have to renew a token. Docker sets no limit, but a pull waits for this."""
+"""The timeout of a credential helper, which may have to renew a token. Docker sets no limit, but a
+pull waits for this."""
 
 REFRESH_USER = "<token>"
 """The user of a login whose secret is an OAuth refresh token, as credential helpers name it."""
 
 UNIT_LOGINS = Path("/etc/strew/registries.json")
-"""The systemd units also get a copy of it as a credential, which is made at their start."""
+"""The file with the logins of strew's services. The systemd units also get a copy of it as a
+credential, which is made at their start."""
 
 _DOCKER_HUB_KEY = "https://index.docker.io/v1/"
 _OAUTH_KEYS = (f"{_DOCKER_HUB_KEY}access-token", f"{_DOCKER_HUB_KEY}refresh-token")
-"""`docker login` in a browser saves these beside the login. No registry accepts them."""
+"""The keys that `docker login` in a browser saves beside the login. No registry accepts them."""
 _HELPER = re.compile(r"\w[\w.-]*", re.ASCII)
 
 
@@ -63,7 +65,7 @@ class Login:
 
     @property
     def digest(self) -> bytes:
-        """Stands for it in what is remembered."""
+        """A digest that stands for the login in what is remembered."""
         return hashlib.sha256(self.header.encode()).digest()
 
 
@@ -112,7 +114,8 @@ def login_of_machine(
 def _login_in(
     file: _AuthFile, logins: Mapping[str, Login | None], repository: Repository
 ) -> Login | None:
-    """As in docker, a credential helper comes before the logins in the file itself."""
+    """The login that a file gives for a repository. As in docker, a credential helper comes before
+    the logins in the file itself."""
     registry, scope = repository.registry, str(repository)
     helpers = {_scope(key): name for key, name in file.credhelpers.items()}
     if helper := helpers.get(registry):
@@ -132,7 +135,7 @@ def _login_in(
 
 
 def _paths(environ: Mapping[str, str]) -> Iterator[Path]:
-    """A variable that is set names the only place."""
+    """The files that may have logins, in order. A variable that is set names the only place."""
     home = Path(environ.get("HOME") or os.path.expanduser("~"))
     file, folder = environ.get("REGISTRY_AUTH_FILE"), environ.get("DOCKER_CONFIG")
     if file:

@@ -164,8 +164,9 @@ async def _listed(snapshot: CommitView, folder: str) -> AsyncGenerator[list[Tree
 
 
 async def _explain_hidden_digests(snapshot: CommitView, entries: list[TreeEntry]) -> None:
-    """The hub hides the digests of a gated repository from a caller that may not read it. Asking
-    for such a file raises the refusal that says so."""
+    """Raise the hub's refusal if a list has hidden digests. The hub hides the digests of a gated
+    repository from a caller that may not read it. Asking for such a file raises the refusal that
+    says so."""
     for entry in entries:
         if entry.lfs is not None and not COMMIT.fullmatch(entry.lfs.oid):
             await snapshot.file(entry.path)

@@ -34,7 +34,7 @@ class Login(NamedTuple):
 
 @dataclass(slots=True)
 class _Entry:
-    """`machine` is None for the entry `default`."""
+    """An entry of a netrc file. `machine` is None for the entry `default`."""
 
     machine: bytes | None
     values: dict[bytes, bytes] = field(default_factory=dict, repr=False)

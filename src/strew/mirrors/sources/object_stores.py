@@ -44,12 +44,13 @@ CREDENTIALS_WITHIN_S = 60.0
 PAGE_KEYS = 1000
 PAGE_BYTES_MAX = 32 << 20
 PAGES_MAX = 100_000
-"""A store may send pages with few keys, or with none."""
+"""The most pages of one list. A store may send pages with few keys, or with none."""
 
 ERROR_BYTES_MAX = 64 << 10
 
 _FIRST_LOGIN = Patience(2, 0.0)
-"""A machine outside the cloud should soon say that it has no credentials."""
+"""The retries of the first login. A machine outside the cloud should soon say that it has no
+credentials."""
 
 _MAY_BE_ELSEWHERE = (301, 307, 400)
 """What S3 answers in the wrong region."""
@@ -96,7 +97,7 @@ class ObjectStore:
         await retried(self._current_signer, _FIRST_LOGIN)
 
     def address_of(self, key: str) -> str:
-        """For messages."""
+        """The address of an object, for messages."""
         return ascii(f"{self.access.scheme}://{self.access.bucket}/{key}"[:300])
 
     async def head(self, key: str) -> Listed | None:
@@ -117,7 +118,7 @@ class ObjectStore:
         raise ProtocolError(f"the list of {self.address_of(prefix)} does not end")
 
     async def get(self, key: str, first: int, end: int | None) -> SourceAnswer:
-        """See source.Endpoint."""
+        """Request a range of an object; see source.Endpoint."""
         headers: dict[str, str] = {}
         if first or end is not None:
             headers[hdrs.RANGE] = f"bytes={first}-{'' if end is None else end - 1}"
@@ -323,7 +324,8 @@ def _etag_in(response: aiohttp.ClientResponse) -> str | None:
 
 
 def _described(size_bytes: int | None, etag: str | None) -> Description:
-    """Without the time, which lists and objects give with different precision."""
+    """Describe an object by its size and ETag, without the time, which lists and objects give with
+    different precision."""
     bare = (etag or "").strip('"')
     return Description.from_answer(size_bytes, {hdrs.ETAG: f'"{bare}"'} if bare else {})
 

@@ -8,17 +8,19 @@ from collections.abc import Mapping
 import msgspec
 
 PASSED = "Strew-Passed"
-"""Among the headers of a record: all of those, as JSON. Released nodes refuse a record with more
-than 16 headers, and their coordinators drop fields that they do not know."""
+"""The header of a record that holds all passed headers, as JSON. Released nodes refuse a record
+with more than 16 headers, and their coordinators drop fields that they do not know."""
 
 STATUS = ":status"
-"""Among those, unless it is 200."""
+"""The name of the status among the passed headers. It is left out for 200."""
 
 PASSED_CHARS_MAX = 4000
-"""The coordinator keeps them for each content. Beyond this the longest are left out."""
+"""The total length of the passed headers. The coordinator keeps them for each content. Beyond this
+the longest are left out."""
 
 OF_ONE_BODY = re.compile("content-(md5|digest)", re.IGNORECASE)
-"""Those of a range are not those of the whole file."""
+"""Matches the headers with a digest of the body, which differs between a range and the whole
+file."""
 
 _NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 _WITHHELD = re.compile(

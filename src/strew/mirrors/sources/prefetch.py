@@ -13,7 +13,7 @@ Pieces = AsyncGenerator[bytes, None]
 
 
 class Segment(NamedTuple):
-    """So many bytes, which `read` gives."""
+    """A part of `size_bytes`, whose bytes `read` gives."""
 
     size_bytes: int
     read: Callable[[], Pieces]

@@ -53,26 +53,28 @@ ANY_MANIFEST = ", ".join((*MANIFEST_TYPES, "*/*"))
 TOKEN_BYTES_MAX = 1 << 20
 
 TOKEN_LIFE_S = 60.0
-"""Unless the registry says another time."""
+"""The lifetime of a token, unless the registry names another."""
 
 TOKEN_SHARED, TOKEN_KEPT = 0.75, 0.15
-"""Parts of its life for which other nodes get an anonymous token, and for which each keeps it then.
-A token that is not shared is kept for both."""
+"""The shares of an anonymous token's lifetime for which other nodes get it, and for which each then
+keeps it. A token that is not shared is kept for both."""
 
 REMEMBERED_MAX = 10_000
 
 SERVERS_MAX = 3
-"""Servers whose challenges one request meets: the registry, and those to which it redirects."""
+"""The most servers whose challenges one request meets: the registry, and those to which it
+redirects."""
 
 Once = Callable[[str, Callable[[], Awaitable[tuple[str, float]]]], Awaitable[str]]
-"""See strew.mirrors.coordination.coordinator.Coordinator.once."""
+"""Lets one node request a short answer for all. See
+strew.mirrors.coordination.coordinator.Coordinator.once."""
 
 _PARAMETER = re.compile(r'([\w-]+)\s*=\s*(?:"([^"]*)"|([^\s,]*))', re.ASCII)
 _BEARER = re.compile(r"(?:^|,)\s*bearer\s", re.IGNORECASE)
 _NAME_IN_PATH = re.compile(r"/v2/(.+)/(?:manifests|blobs|tags|referrers)/[^/]+")
 _TOKEN = re.compile(r"[!-~]+")
 _BLOB_STARTS, _START_BYTES = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"{"), 4
-"""Of gzip, zstd and JSON."""
+"""The first bytes of gzip, zstd and JSON, and how many are read to recognise them."""
 
 
 class _Challenge(NamedTuple):
@@ -121,7 +123,7 @@ class Registries:
         self.upstream = Upstream(allowed, on_bytes)
         self._once = once
         self._challenges: BoundedMap[tuple[object, ...], _Challenge] = BoundedMap(REMEMBERED_MAX)
-        """By `Session.key`."""
+        """The last challenge of each repository, by `Session.key`."""
         self._tokens: Recent[tuple[str, float]] = Recent(REMEMBERED_MAX)
 
     async def close(self) -> None:
@@ -280,7 +282,8 @@ class Session:
 
     @property
     def via(self) -> tuple[URL, ...]:
-        """See upstream.Upstream.open."""
+        """The servers that a request has come through, this one last; see
+        upstream.Upstream.open."""
         return *self.redirected_by, self.base
 
     @property
@@ -292,7 +295,7 @@ class Session:
         return self.registries.upstream.windows
 
     def url(self, below: str) -> URL:
-        """Of /v2/NAME/BELOW, whose parts were checked. A mirror or cache may serve several
+        """The URL of /v2/NAME/BELOW, whose parts were checked. A mirror or cache may serve several
         registries, and is told which one is meant, as by containerd."""
         registry, name = self.repository
         if registry not in self.registries.sources:
@@ -379,7 +382,7 @@ class Session:
         return _described(digest, len(body), response.headers, name)
 
     async def _describe_blob(self, url: URL, digest: str) -> Descriptor:
-        """By its first bytes: some storage calls layers text/html."""
+        """Describe a blob by its first bytes: some storage calls layers text/html."""
         async with aclosing(Location(self, url).source()) as source:
             found = await source.describe(first_bytes=_START_BYTES, patience=ONCE)
             start = await read_body(source.read_range(0, _START_BYTES, ONCE), _START_BYTES)
@@ -427,7 +430,8 @@ def _described(
 
 
 def _token_in(body: bytes) -> _Token:
-    """Raises UnavailableError if the body has no token: a maintenance page is no refusal."""
+    """Parse a token server's answer. Raises UnavailableError if the body has no token: a
+    maintenance page is no refusal."""
     try:
         token = msgspec.json.decode(body, type=_Token, strict=False)
     except (msgspec.DecodeError, UnicodeDecodeError):

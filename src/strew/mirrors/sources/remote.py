@@ -22,7 +22,7 @@ from strew.mirrors.sources.turns import Turns
 from strew.mirrors.sources.verifier import Verifier
 
 FILES_MAX = 500_000
-"""Each takes about 1 kB of memory until all are read."""
+"""The most files in a folder. Each takes about 1 kB of memory until all are read."""
 
 FILE_MODE, FOLDER_MODE = 0o644, 0o755
 
@@ -180,7 +180,7 @@ class Remote:
 
     @property
     def _one_request(self) -> OneRequest:
-        """Only a single file has one."""
+        """The `OneRequest` of a single file. A folder has none, and gets a new one."""
         return (self.files[0].one_request if self.root.kind == "file" else None) or OneRequest()
 
     def named(self, name: str) -> Remote:
@@ -281,7 +281,7 @@ def folders_above(paths: Iterable[str]) -> set[str]:
 
 
 def check_count(count: int) -> None:
-    """Raise UsageError if a folder cannot have so many files."""
+    """Raise UsageError if a folder cannot have this many files."""
     if count > FILES_MAX:
         raise UsageError(f"it has more than {FILES_MAX} files", hint="publish parts of it")
 

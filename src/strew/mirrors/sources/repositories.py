@@ -53,7 +53,7 @@ PAGE_BYTES_MAX = 32 << 20
 PAGES_KEPT_BYTES_MAX = 64 << 20
 
 PAGES_MAX = 2000
-"""Of one list; the hub has 1000 entries on each."""
+"""The most pages of one list; the hub has 1000 entries on each."""
 
 TREES_MAX = 32
 TREE_ENTRIES_MAX = 20_000
@@ -62,13 +62,13 @@ TREE_ENTRIES_MAX = 20_000
 REMEMBERED_MAX = 10_000
 
 FRESH_S = 60.0
-"""For so long it is believed what a branch stands for, and whether a repository is gated."""
+"""How long the commit of a branch is cached, and whether a repository is gated."""
 
 PARSED_S = 2.0
-"""For so long an answer of the injected function is not requested and parsed again."""
+"""For this long an answer of the injected function is not requested and parsed again."""
 
 ADMITTED_S = 300.0
-"""For so long a token counts as good for a file or a list."""
+"""For this long a token counts as good for a file or a list."""
 
 COMMIT = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 """Ids of git: SHA-1, or SHA-256 in newer repositories."""
@@ -108,7 +108,8 @@ or another StrewError if it cannot be read."""
 
 @dataclass(frozen=True, slots=True)
 class HubRepository:
-    """`kind` is one of KINDS. Raises UsageError for an id that the hub would not have."""
+    """A repository at a hub. `kind` is one of KINDS. Raises UsageError for an id that the hub would
+    not have."""
 
     kind: str
     id: str
@@ -119,7 +120,7 @@ class HubRepository:
 
     @property
     def name(self) -> str:
-        """As in the URLs of its files."""
+        """The repository's name, as in the URLs of its files."""
         return self.id if self.kind == "models" else f"{self.kind}/{self.id}"
 
 
@@ -404,8 +405,8 @@ class CommitView:
         )
 
     def _file_keys(self, file: HubFile) -> tuple[str, ...]:
-        """Under which this caller may find a file of any commit; the first is for what it reads. A
-        gated repository shows the digests of small files to everybody."""
+        """The keys under which this caller may find a file of any commit; the first is for what it
+        reads. A gated repository shows the digests of small files to everybody."""
         public = f"file {self.repository.name} {file.expected.digest}"
         if self._token:
             return f"private {public}", public
@@ -492,11 +493,12 @@ class CommitView:
         return file
 
     async def _expected_by_head(self, path: str) -> Expected | None:
-        """None if the headers do not say it."""
+        """A file's size and digest, from a HEAD request; None if the headers lack them."""
         url = self._url(path)
 
         def follows(response: aiohttp.ClientResponse, target: URL) -> bool:
-            """A repository that was renamed redirects before it looks at the token."""
+            """Whether to follow a redirect. A repository that was renamed redirects before it looks
+            at the token."""
             return "X-Linked-Size" not in response.headers and target.origin() == url.origin()
 
         opening = self._hub.upstream.open(url, bearer(self._token), method="HEAD", follows=follows)

@@ -91,10 +91,10 @@ class Patience(NamedTuple):
 ONCE = Patience(1, 0.0)
 
 BRIEF = Patience(5, 8.0)
-"""While a program waits for headers: huggingface_hub gives up after 10 s."""
+"""The retries while a program waits for headers: huggingface_hub gives up after 10 s."""
 
 LONG = Patience(6, 900.0)
-"""Hubs count requests for 5 minutes."""
+"""The retries that outlast a rate limit: hubs count requests for 5 minutes."""
 
 
 class CertificateRefused(UnavailableError):
@@ -159,7 +159,8 @@ def is_objection(error: BaseException) -> bool:
 
 
 def _after_s(status: int, headers: Mapping[str, str]) -> float | None:
-    """By Retry-After (RFC 9110, section 10.2.3), or by RateLimit, which the hub sends instead."""
+    """The wait that a source asks for by Retry-After (RFC 9110, section 10.2.3), or by RateLimit,
+    which the hub sends instead."""
     if status not in BUSY:
         return None
     after = headers.get(hdrs.RETRY_AFTER, "").strip()
@@ -180,7 +181,7 @@ class Retries:
         self._limited_s = 0.0
 
     def reset(self) -> None:
-        """The source has sent something new."""
+        """Forget the failures, because the source has sent something new."""
         if self._failures and self._patience.outages is not None:
             self._patience.outages.on_progress(self)
         self._failures, self._limited_s = 0, 0.0

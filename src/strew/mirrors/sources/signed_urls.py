@@ -25,7 +25,7 @@ _PROVING = "sig|signature|hmac|expires|expiry|__token__|hdnts|auth_key"
 """The usual names in links that servers sign in their own ways."""
 
 _PROVING_BESIDE = "token|jwt|md5|nonce"
-"""These may select a content, unless one of the former shows that the link is signed."""
+"""Parameters that may select a content, unless one in `_PROVING` shows that the link is signed."""
 
 
 def without_signature(url: URL) -> URL:

@@ -28,5 +28,5 @@ class SilentHosts:
         self._until_s[url.origin()] = clocks.monotonic_s() + AWAY_S
 
     def discard(self, url: URL) -> None:
-        """Note that it has answered."""
+        """Note that the host of a URL has answered."""
         self._until_s.pop(url.origin(), None)

@@ -49,17 +49,19 @@ FIRST_RANGE_BYTES = 64 << 10
 """The range that shows whether a source has ranges. Smaller files need no second request."""
 
 RANGE_BYTES_MAX = 4 << 20
-"""Lower: more requests; higher: a reading with 64 requests needs more memory."""
+"""The longest range in which a content is read. Lower: more requests; higher: a reading with 64
+requests needs more memory."""
 
 RANGES_PER_CONTENT = 512
-"""Ranges that are read at once end at about the same time, and only then can all of them spread.
-Lower: that takes a larger share of the time; higher: more requests."""
+"""The number of ranges to aim for in one content. Ranges that are read at once end at about the
+same time, and only then can all of them spread. Lower: that takes a larger share of the time;
+higher: more requests."""
 
 _log = Logger(__name__)
 
 
 def range_bytes_for(size_bytes: int) -> int:
-    """The length of the ranges in which so much is best read."""
+    """The length of the ranges in which this many bytes are best read."""
     return max(SHORT_BYTES, min(RANGE_BYTES_MAX, size_bytes // RANGES_PER_CONTENT))
 
 
@@ -96,7 +98,7 @@ class Endpoint(Protocol):
     async def get_if_changed(
         self, earlier: Description, end: int | None
     ) -> SourceAnswer | Unchanged:
-        """The same from the first byte, unless the source says that `earlier` is current."""
+        """Like `get` from the first byte, unless the source says that `earlier` is current."""
 
 
 class NoRanges(SourceRefused):
@@ -111,7 +113,8 @@ class NoRanges(SourceRefused):
 
 
 def _is_forbidden(error: UnavailableError) -> bool:
-    """Some servers answer 403 to a connection too many, after they have sent the first bytes."""
+    """Whether an error is a refusal with status 403. Some servers answer 403 to a connection too
+    many, after they have sent the first bytes."""
     return isinstance(error, SourceRefused) and error.status == 403
 
 
@@ -150,17 +153,17 @@ class _Given:
         return not self.start or self._before is not None
 
     def repeat(self) -> None:
-        """Another answer begins at the first byte."""
+        """Begin to compare another answer, from the first byte."""
         self._repeated = (blake3(), blake3())
 
     def add_repeated(self, offset: int, piece: bytes) -> None:
-        """Its next bytes."""
+        """Hash the next bytes of the repeated answer."""
         cut = max(0, self.start - offset)
         self._repeated[0].update(piece[:cut])
         self._repeated[1].update(piece[cut:])
 
     async def was_repeated(self) -> bool:
-        """Whether these were all the bytes given before."""
+        """Whether the repeated answer had exactly the bytes given before."""
         before = blake3()
         if self.start and self._before is not None:
             async with aclosing(self._before()) as pieces:
@@ -190,7 +193,8 @@ class Source:
     ) -> None:
         self._one_request = one_request
         self._ignores_validators = False
-        """They have contradicted each other, so only a comparison of the bytes decides."""
+        """True if the validators have contradicted each other, so only a comparison of the bytes
+        decides."""
         self._bytes_max = bytes_max
         self._endpoint = endpoint
         self._on_bytes = on_bytes
@@ -203,11 +207,11 @@ class Source:
         self._unread: SourceAnswer | None = None
         """The answer that described the content; `read` goes on with it."""
         self._must_compare = False
-        """An answer did not say which version it has."""
+        """True if an answer did not say which version it has."""
         self._refuses_ranges = False
         self._rank = 0
         self._has_other_time = False
-        """An answer had another Last-Modified than the description."""
+        """True if an answer had another Last-Modified than the description."""
         self._samples: list[tuple[int, bytes]] = []
         """Bytes that were passed on, with their offsets, to be compared after an outage."""
 
@@ -546,7 +550,8 @@ class Source:
             raise UnavailableError(f"{self._endpoint.name} broke off")
 
     async def _learn_size(self, answer: SourceAnswer, offset: int) -> None:
-        """An answer without a length has ended. If a cut looks the same, a range tells more."""
+        """Set the size after an answer without a length has ended. If a cut connection would look
+        the same, request a range to learn the size."""
         if not answer.has_framing and self._can_resume and offset:
             try:
                 probe = await retried(partial(self._endpoint.get, 0, 1), ONCE)

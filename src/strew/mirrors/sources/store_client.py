@@ -30,7 +30,8 @@ from strew.mirrors.sources.web import redirect_in
 from strew.tasks import in_thread
 
 HEADERS_MAX, HEADER_BYTES_MAX = 1024, 32 << 10
-"""An object may have 8 KiB of metadata, in one header or in many."""
+"""The most headers of an answer, and the size limit of each. An object may have 8 KiB of metadata,
+in one header or in many."""
 
 _DEFAULTS: Mapping[str, str] = {
     hdrs.ACCEPT_ENCODING: "identity",
@@ -39,8 +40,8 @@ _DEFAULTS: Mapping[str, str] = {
 
 
 class StoreClient:
-    """Trusts `authorities` besides those of the system. To be created inside the event loop, and
-    closed."""
+    """An HTTP client that trusts `authorities` besides those of the system. It must be created
+    inside the event loop, and closed."""
 
     def __init__(self, authorities: str = "") -> None:
         self._authorities = authorities
@@ -111,7 +112,8 @@ class StoreClient:
 
 
 def _proxy_for(url: URL) -> Proxy | None:
-    """HTTP_PROXY counts for an endpoint without TLS, by the rules of HTTPS_PROXY."""
+    """The proxy for a URL, if any. HTTP_PROXY counts for an endpoint without TLS, by the rules of
+    HTTPS_PROXY."""
     if url.scheme == "https":
         return proxy_for(url, os.environ)
     plain = os.environ.get("HTTP_PROXY") or os.environ.get("http_proxy", "")

@@ -20,18 +20,18 @@ from strew import clocks
 
 STEPS = (1, 2, 3, 8, 24, 64)
 FEW = 3
-"""A reading begins with so many requests, and has fewer only if the source objects."""
+"""A reading begins with this many requests, and has fewer only if the source objects."""
 
 GAIN_EXPONENT = 0.4
 """A step to N times the requests is kept if it gains this power of N: half as much again from 3 to
 8. Lower: chance leads to steps that fill queues; higher: more of a link stays unused."""
 
 REST_PARTS = 256
-"""Each search delays the fleet a little, so the next one waits at least for so many parts."""
+"""Each search delays the fleet a little, so the next one waits at least for this many parts."""
 
 REST_ROUNDS_MIN, REST_ROUNDS_MAX = 16, 128
-"""Between two searches for the best step; the time doubles after each. Lower: more time is spent on
-wrong steps; higher: a change of the source or the link is noticed later."""
+"""The rounds between two searches for the best step; the time doubles after each. Lower: more time
+is spent on wrong steps; higher: a change of the source or the link is noticed later."""
 
 SPARE_PARTS = 16
 """Parts in memory besides those that are read. Lower: one slow request stops the others sooner."""
@@ -44,8 +44,8 @@ _PLACE_BITS = 40
 
 
 class _Rates(NamedTuple):
-    """Of one round. Parts are used in bursts, so that rate can exceed the link's. The rate of
-    arrival can exceed this machine's while the window fills."""
+    """The rates of one round. Parts are used in bursts, so that rate can exceed the link's. The
+    rate of arrival can exceed this machine's while the window fills."""
 
     arrived: float
     used: float
@@ -94,11 +94,11 @@ class Turns:
                 self._give()
 
     def on_arrived(self, size_bytes: int) -> None:
-        """The source has sent a piece."""
+        """Count bytes that the source has sent."""
         self._arrived_bytes += size_bytes
 
     def on_used(self, size_bytes: int) -> None:
-        """All bytes of a part were passed on."""
+        """Count a part whose bytes were all passed on."""
         self._parts += 1
         self._used_bytes += max(size_bytes, SHORT_BYTES)
         self._arrived_bytes += max(0, SHORT_BYTES - size_bytes)
@@ -114,8 +114,8 @@ class Turns:
                 given.set_result(None)
 
     def _fall(self, falls: int) -> bool:
-        """A request was refused that began after so many `falls`. All that run at one time cost
-        only one step."""
+        """Lower the number of requests after one was refused that began after this many `falls`.
+        All requests that run at one time cost only one step."""
         if self._falls == falls and self.at_once > 1:
             self._falls += 1
             self.at_once = _below(self.at_once)

@@ -46,13 +46,14 @@ SILENCE_S = 60.0
 """A source that sends nothing for this time is asked again, from where it ended."""
 
 READ_BYTES = 1 << 20
-"""Taken from a connection at once. Lower: more work for each byte."""
+"""The bytes taken from a connection at once. Lower: more work for each byte."""
 
 RESOLVE_WITHIN_S = 2.0
-"""Behind a proxy, the name server may never answer for names on the internet."""
+"""The timeout for resolving a name. Behind a proxy, the name server may never answer for names on
+the internet."""
 
 KNOWN_S = 60.0
-"""For so long the place of a host and the authorities of a registry are not looked up again."""
+"""For this long the place of a host and the authorities of a registry are not looked up again."""
 
 KNOWN_MAX = 1000
 
@@ -229,9 +230,10 @@ class Upstream:
         self.on_bytes = on_bytes
         self.windows = SourceWindows(clocks.monotonic_s)
         self._direct = {reach: _session(_CheckedResolver(allowed, reach)) for reach in Place}
-        """By reach: a connection that one request may open must not be reused by all others."""
+        """The sessions without a proxy, by reach: a connection that one request may open must not
+        be reused by all others."""
         self._proxied = _session(aiohttp.ThreadedResolver())
-        """It connects only to the proxy, which may be at any address."""
+        """The session that connects only to the proxy, which may be at any address."""
         self._addresses: Recent[list[str]] = Recent(KNOWN_MAX)
         self._contexts: Recent[ssl.SSLContext] = Recent(KNOWN_MAX)
 

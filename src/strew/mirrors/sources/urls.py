@@ -34,12 +34,12 @@ from strew.mirrors.sources.web import Location
 from strew.tasks import in_thread
 
 CHECKED_S = 60.0
-"""For so long a signed URL is not checked again. It works this much longer than it is valid."""
+"""For this long a signed URL is not checked again. It works this much longer than it is valid."""
 
 REMEMBERED_MAX = 1000
 
 LAST_RANGE_S = 300.0
-"""So long before a link expires, the rest of its file is requested at once. The ranges that have
+"""This long before a link expires, the rest of its file is requested at once. The ranges that have
 begun must end within this time, less the difference between the clocks."""
 
 

@@ -28,7 +28,7 @@ class Verifier:
         self._begin_next()
 
     def update(self, data: bytes | memoryview) -> None:
-        """The next bytes. Each file is compared as soon as it is complete."""
+        """Hash the next bytes. Each file is compared as soon as it is complete."""
         rest = memoryview(data)
         while True:
             if self._file is None:
@@ -47,7 +47,7 @@ class Verifier:
             self._compare()
 
     def finish(self) -> None:
-        """All bytes were given."""
+        """Check that all files are complete, after the last byte."""
         self.update(b"")
         if self._file is not None and self._left_bytes is None:
             self._compare()

@@ -55,7 +55,8 @@ DESCRIBING = (
 _DESCRIBING = frozenset(name.lower() for name in DESCRIBING)
 
 CONTENT_BASE = "Content-Base"
-"""Added to them for a page of links: the URL to which redirects have led, without its query."""
+"""A header that a Description gets for a page of links: the URL to which redirects have led,
+without its query."""
 
 ERROR_CODE, ERROR_MESSAGE, REPO_COMMIT = "X-Error-Code", "X-Error-Message", "X-Repo-Commit"
 
@@ -68,10 +69,11 @@ REFUSING = (
 REASON_CHARS_MAX = 200
 
 REPLY_WITHIN_S = 1.0
-"""For the body of an error. A program waits meanwhile, perhaps for several tries."""
+"""The timeout for the body of an error. A program waits meanwhile, perhaps for several tries."""
 
 SECRET_CHARS_MIN = 8
-"""A shorter text, such as v=1, is no secret, and may be in any header by chance."""
+"""The minimum length of a secret. A shorter text, such as v=1, is no secret, and may be in any
+header by chance."""
 
 _WHOLE = (200, 203)
 _PARTIAL = (206, 304)
@@ -174,7 +176,7 @@ class Location:
 
 
 class _Web:
-    """See source.Endpoint."""
+    """A content at a URL, as a source.Endpoint."""
 
     def __init__(self, location: Location) -> None:
         self._upstream = location.upstream
@@ -185,7 +187,8 @@ class _Web:
         self._selecting = location.headers
         self._is_mirrored = location.is_mirrored
         self._keeps_replies = location.is_mirrored and location.known is None
-        """Programs with different signatures share the reading of a known version."""
+        """Whether refusals keep the source's own answer. Programs with different signatures share
+        the reading of a known version."""
         self._target: URL | None = None
         """Where the last redirect led. Later ranges go there: hubs count every redirect as a
         request, and an address such as /latest may move."""
