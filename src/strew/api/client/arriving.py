@@ -25,31 +25,33 @@ class Arriving:
     def __init__(self, base: Manifest | None = None) -> None:
         self.base = base
         self.size_bytes = 0
-        """0 until its first bytes are here."""
+        """The size of the manifest; 0 until its first bytes are here."""
         self._pieces: list[bytes] = []
         self._left_bytes = 0
         self._is_verified = False
         self._changed = asyncio.Event()
 
     def begin(self, size_bytes: int) -> None:
-        """Another machine answers the request. Readers of an earlier answer fail."""
+        """Start over, because another machine answers the request. Readers of an earlier answer
+        fail."""
         self.size_bytes, self._left_bytes = size_bytes, size_bytes
         self._pieces = []
         self._tell()
 
     def add(self, piece: bytes) -> None:
-        """Bytes have arrived."""
+        """Add bytes that have arrived."""
         self._pieces.append(piece)
         self._left_bytes -= len(piece)
         self._tell()
 
     def verified(self) -> None:
-        """The digest is right."""
+        """Tell the readers that the digest is right."""
         self._is_verified = True
         self._tell()
 
     async def head(self, within_s: float) -> bytes:
-        """Its first bytes, which tell whether it is packed; none unless they come in this time."""
+        """The manifest's first bytes, which tell whether it is packed; none unless they come in
+        this time."""
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
                 while not (self.size_bytes and self._pieces):

@@ -150,8 +150,8 @@ MANIFEST_WITHIN_S = 60.0
 """Time for a manifest: 16 MiB over 3 Mbit/s."""
 
 MANIFEST_SILENCE_S = 5.0
-"""So long without a byte of it ends the wait: a machine that stands still accepts connections, too,
-and others have the manifest."""
+"""The longest wait for the next byte of a manifest. A frozen machine still accepts connections, and
+others have the manifest."""
 
 CHUNK_WITHIN_S, CHUNK_SILENCE_S = 300.0, 15.0
 """Time for a chunk over HTTP, and without a byte of it: more than
@@ -304,8 +304,8 @@ class NodeClient(Connection):
         return (await self._get_json(path, HistoryReport)).changes
 
     async def save_history(self, name: str, request: HistoryRequest) -> Publication:
-        """Raises UnavailableError if the history or, for a record that was signed here, any name
-        has changed since it was read; DeniedError as `hand_in`."""
+        """Save the history of a NAME. Raises UnavailableError if the history or, for a record that
+        was signed here, any name has changed since it was read; DeniedError as `hand_in`."""
         path, data = f"/api/v1/histories/{name}", msgspec.json.encode(request)
         body = await self._exchange("PUT", path, self._publisher, data=data)
         return self._decode(body, Publication)
@@ -351,7 +351,7 @@ class NodeClient(Connection):
         return await self._get_json(f"/api/v1/swarms/{artifact}/report", Report)
 
     async def recording(self, artifact: ArtifactId) -> Recording:
-        """What that report is made of. Raises NotFoundError."""
+        """The recording from which `report` is calculated. Raises NotFoundError."""
         from strew.telemetry.recording import decode_recording
 
         path = f"/api/v1/swarms/{artifact}/report?{RECORDING}=1"
@@ -487,7 +487,7 @@ class NodeClient(Connection):
         }
 
     async def span(self, manifest: Manifest, span: Span, read_token: str) -> bytes:
-        """The same for a piece of one file."""
+        """A piece of one file, not verified."""
         path = _file_path(manifest.id, manifest.entries[span.entry_index].path, read_token)
         last = span.offset_bytes + span.length_bytes - 1
         headers = {str(hdrs.RANGE): f"bytes={span.offset_bytes}-{last}"}
@@ -786,15 +786,16 @@ class NodeClient(Connection):
         return self._decode(body, ChallengeAnswer).challenge
 
     async def enrol(self, request: EnrolRequest) -> EnrolAnswer:
-        """See strew.api.client.enrolling."""
+        """Request a machine's first certificate; see strew.api.client.enrolling."""
         return self._decode(await self._post_json("/api/v1/enrolments", request), EnrolAnswer)
 
     async def renew(self, request: RenewRequest) -> RenewAnswer:
-        """See strew.api.client.enrolling."""
+        """Request a machine's next certificate; see strew.api.client.enrolling."""
         return self._decode(await self._post_json("/api/v1/renewals", request), RenewAnswer)
 
     async def tracker_secrets(self, request: FellowRequest) -> FellowAnswer:
-        """See strew.api.client.enrolling."""
+        """Request a tracker's authority, tokens and enrolled machines; see
+        strew.api.client.enrolling."""
         body = await self._exchange(
             "POST",
             "/api/v1/fellows",
@@ -862,7 +863,7 @@ class Clients:
         self.session: aiohttp.ClientSession | None = None
 
     def open(self, *, connections_max: int = 100) -> None:
-        """To be called inside the event loop. 0 is no limit."""
+        """Create the session, inside the event loop. A `connections_max` of 0 means no limit."""
         connector = aiohttp.TCPConnector(socket_factory=small_socket, limit=connections_max)
         self.session = aiohttp.ClientSession(connector=connector)
 

@@ -148,8 +148,8 @@ class Connection:
         return self._address
 
     async def greet(self) -> None:
-        """Raises NoAnswerError unless the other end answers; another UnavailableError if it says
-        that another process should be asked."""
+        """Check that the other end is ready. Raises NoAnswerError unless the other end answers;
+        another UnavailableError if it says that another process should be asked."""
         await self._read_ready("/readyz")
 
     async def has_database(self) -> bool:

@@ -19,10 +19,12 @@ from strew.fleet_key import FleetKey
 from strew.tasks import Tasks
 
 NEXT_AFTER_S = 1.0
-"""Lower: a tracker far away is passed over; higher: commands wait longer for a dead one."""
+"""How long a tracker has to answer before the next one is asked too. Lower: a tracker far away is
+passed over; higher: commands wait longer for a dead one."""
 
 SILENT_S = 2.0
-"""After so long without an answer the client checks whether the tracker still answers anything."""
+"""After this long without an answer the client checks whether the tracker still answers
+anything."""
 
 _T = TypeVar("_T")
 
@@ -43,13 +45,14 @@ class TrackerChoice:
         self.present = clients[0]
 
     async def choose(self) -> None:
-        """Ask the first that answers from now on; the present one has a start. Raises
+        """Switch to the first tracker that answers; the present one has a head start. Raises
         UnavailableError if none does."""
         others = [client for client in self._clients if client is not self.present]
         self.present = await _first_to_answer([self.present, *others])
 
     async def leave(self, silent: NodeClient) -> bool:
-        """Choose again, as this one gave no answer. Whether another one is asked now."""
+        """Choose a tracker again, because `silent` gave no answer. Returns whether another one is
+        asked now."""
         async with self._choosing:
             if self.present is silent:
                 with suppress(StrewError):
@@ -96,7 +99,8 @@ class FailoverClient(NodeClient):
                     raise
 
     async def _while_answering(self, tracker: NodeClient, exchange: Coroutine[Any, Any, _T]) -> _T:
-        """The answer; NoAnswerError if only another tracker answers meanwhile."""
+        """Wait for a tracker's answer. Raises NoAnswerError if only another tracker answers
+        meanwhile."""
         async with Tasks() as tasks:
             request = tasks.submit(exchange)
             while not (await asyncio.wait({request}, timeout=SILENT_S))[0]:
@@ -112,15 +116,16 @@ class FailoverClient(NodeClient):
 
 
 def bound(client: NodeClient) -> NodeClient:
-    """For work that has to begin again if its tracker dies: see MovedError."""
+    """A client that stays with the present tracker, for work that has to begin again if its tracker
+    dies: see MovedError."""
     if isinstance(client, FailoverClient):
         return FailoverClient(client.trackers, client.trackers.present)
     return client
 
 
 async def _first_to_answer(clients: Sequence[NodeClient]) -> NodeClient:
-    """See the module; one that says that others should be asked, if none of these answers.
-    UnavailableError, or what else the first one that is wrong causes."""
+    """The client of the first tracker that is ready, or else of one that says that others should be
+    asked. If there is none, raises the first error that is no outage, or else NoAnswerError."""
     waiting, greetings = list(clients), dict[asyncio.Task[None], NodeClient]()
     errors: list[BaseException] = []
     unready: NodeClient | None = None

@@ -61,7 +61,8 @@ class Negotiator:
         self._pinned = pinned if keyring.pins_authority else ()
         self._knows_state = False
         self.lacks_certificate = False
-        """Whether it has met a lock and got no certificate, so that only its token counts."""
+        """Whether this process has met a lock and got no certificate, so that only its token
+        counts."""
         self._plain_until_s: BoundedMap[Address, float] = BoundedMap(SERVERS_MAX)
 
     @property
@@ -102,7 +103,7 @@ class Negotiator:
         self._knows_state = True
 
     def forget(self, address: Address) -> None:
-        """The process at an address has ended, or is new: try TLS again."""
+        """Try TLS again at an address, because the process there has ended or is new."""
         self._plain_until_s.pop(address, None)
 
     async def _meet_lock(self, session: aiohttp.ClientSession, address: Address) -> None:
@@ -131,8 +132,9 @@ class Negotiator:
         return True
 
     async def _vouch(self, session: aiohttp.ClientSession, node: Address) -> bool:
-        """A node that has not enrolled shows the derived certificate. Trust that too if a verified
-        tracker names it, which it does until the fleet is locked. False if no tracker answers."""
+        """Also trust the derived certificate, which a node shows until it has enrolled, if a
+        verified tracker names it. Trackers do so until the fleet is locked. False if no tracker
+        answers."""
         for tracker in self._trackers if node not in self._trackers else ():
             with suppress(aiohttp.ClientError, OSError, UnavailableError):
                 if not self.keyring.vouched and await self._pin(session, tracker):
@@ -143,8 +145,8 @@ class Negotiator:
     async def adapt(
         self, session: aiohttp.ClientSession, address: Address, error: aiohttp.ClientConnectorError
     ) -> None:
-        """A TLS handshake has failed. Returns if another channel is worth a try. Raises StrewError
-        with the cause, or else `error`."""
+        """Handle a failed TLS handshake. Returns if another channel is worth a try. Raises
+        StrewError with the cause, or else `error`."""
         keyring = self.keyring
         if is_of_unknown_authority(error):
             if keyring.files is None and not keyring.authority:
@@ -215,7 +217,8 @@ def is_cut_off(error: aiohttp.ClientConnectionError) -> bool:
 
 
 def is_of_handshake(error: aiohttp.ClientConnectorError) -> bool:
-    """Whether TCP had connected. No byte of the request was sent either way."""
+    """Whether an error came in the TLS handshake, after TCP had connected. No byte of the request
+    was sent either way."""
     return isinstance(error, aiohttp.ClientSSLError) or isinstance(
         error.os_error, ConnectionResetError | BrokenPipeError
     )

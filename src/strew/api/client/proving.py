@@ -43,7 +43,7 @@ from strew.security.access.signing import (
 from strew.security.access.tokens import is_token, pin_of
 
 OLDER_S = 600.0
-"""So long a process is taken for one of release 0.1.0 after it proved to be. One that is updated
+"""How long a process is taken for one of release 0.1.0 after it proved to be. One that is updated
 tells so in its next answer. Lower: more handshakes; higher: nothing gained."""
 
 SERVERS_MAX = 10_000
@@ -53,7 +53,7 @@ memory."""
 PROBLEM_BYTES_MAX = 4096
 
 OLDER: Final = ""
-"""In place of the nonce of a process that takes no signatures."""
+"""Stands for the nonce of a process that takes no signatures."""
 
 
 class Servers:
@@ -178,8 +178,8 @@ class Prover:
         return nonce
 
     async def _require_older(self) -> None:
-        """An error, unless the other end is of a release that takes no signatures, as far as this
-        client can check that."""
+        """Raise an error unless the other end is of a release that takes no signatures, as far as
+        this client can check that."""
         whence = f"tracker {self._address}"
         if self._signed_only:
             raise DeniedError(

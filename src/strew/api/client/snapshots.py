@@ -24,7 +24,7 @@ AT_ONCE: Final = 32
 """Nodes asked at the same time."""
 
 WITHIN_S: Final = 2.0
-"""A node that takes longer is reported without its own facts."""
+"""The timeout for one node. A node that takes longer is reported without its own facts."""
 
 SILENT_FOR_S: Final = ANSWER_WITHIN_S / 2
 """After this time, each node that does not answer lowers the number that are asked at once by one.
@@ -32,7 +32,7 @@ Otherwise a few hundred nodes behind a firewall would outlast the command that w
 
 
 async def snapshot_of(address: Address, clients: Clients) -> NodeSnapshot | None:
-    """None if the node does not answer in time."""
+    """Request a node's snapshot; None if the node does not answer in time."""
     try:
         async with asyncio.timeout(WITHIN_S):
             return await clients.at(address).node()

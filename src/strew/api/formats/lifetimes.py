@@ -11,8 +11,8 @@ import msgspec
 DAY_S: Final = 86_400.0
 
 SHORT_S: Final = 7 * DAY_S + 3600.0
-"""What was made for no more than a week cannot be announced a week before its end. The hour is for
-certificates, which are dated back."""
+"""The longest lifetime that counts as short. What was made for no more than a week cannot be
+announced a week before its end. The hour is for certificates, which are dated back."""
 
 SHOWN_S: Final = 30 * DAY_S
 """`strew status` shows what ends within this time."""

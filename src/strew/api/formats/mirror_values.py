@@ -63,7 +63,8 @@ REPORTED_MAX = 256
 ANSWER_CHARS_MAX = 16_384
 
 FRESH_S = 60.0
-"""For so long the fleet does not ask the source whether a content has changed, by default."""
+"""How long, by default, the fleet uses a content without asking the source whether it has
+changed."""
 
 _ReaderKey = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 
@@ -81,7 +82,7 @@ class ContentState(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_read(self) -> bool:
-        """Whether its reader has finished."""
+        """Whether the content's reader has finished."""
         return self.final is not None or bool(self.answer)
 
 

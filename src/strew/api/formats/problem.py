@@ -87,7 +87,7 @@ _decoder = msgspec.json.Decoder(Problem)
 
 
 class HttpRefusal(Exception):
-    """Ends a handler with this answer; never leaves this room."""
+    """Ends a handler with this HTTP answer. The server catches it."""
 
     def __init__(
         self,
@@ -126,7 +126,7 @@ def refusal_of_decision(refused: Refused) -> HttpRefusal:
 
 
 def untrusted_record(reference: str) -> DeniedError:
-    """For a record without a signature by a trusted key."""
+    """The error for a record without a signature by a trusted key."""
     return DeniedError(
         f"the record of {reference} has no signature by a key that is trusted here for it",
         hint="'strew key trust KEY --data DIR' on that machine trusts a publisher's key",

@@ -84,7 +84,7 @@ class ReleaseReport(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_activated(self) -> bool:
-        """False for a NAME that was only pushed."""
+        """Whether a version of the NAME was activated, and not only pushed."""
         return any(map(is_active_name, self.references))
 
 
@@ -150,7 +150,7 @@ def waves_of(records: NameRecords, groups: Iterable[AlikeRows]) -> tuple[Release
 
 
 def is_stopped(records: NameRecords, groups: Sequence[AlikeRows]) -> bool:
-    """As in ReleaseReport."""
+    """Whether the rollout of a NAME has stopped; see ReleaseReport."""
     if any(row.state == "failed" for row, _ in groups):
         return True
     current = next((r for r in records.pointers if r.reference.endswith(f":{CURRENT}")), None)
@@ -203,7 +203,7 @@ def wave_called(reference: str) -> str:
 
 
 def _rank(reference: str) -> tuple[str, int, str]:
-    """Labels first, then shares as they grow, and all machines last."""
+    """Sort key of waves: labels first, then shares as they grow, and all machines last."""
     label = reference.rpartition(":")[2].removeprefix(CURRENT).removeprefix(".")
     return (
         name_of(reference),

@@ -142,7 +142,8 @@ class NameRecords:
         self._of_file = of_file
         own = (r for r in records if name_of(r.reference) == name and not is_withdrawn(r))
         self.records = sorted((r for r in own if r.name), key=rank, reverse=True)
-        """The newest first. Container images have no file name, and are not installed."""
+        """The records of this NAME, the newest first. Container images have no file name, and are
+        not installed."""
         self.pointers = [r for r in self.records if is_active_name(r.reference)]
         self._tags = {r.artifact: _tag_of(r) for r in self.records if not is_pointer(r.reference)}
         self._flat: dict[tuple[str, ...], Publication | None] = {}
@@ -177,7 +178,8 @@ class NameRecords:
         return None
 
     def _newest_followed(self, patterns: tuple[str, ...]) -> Publication | None:
-        """With the layout `flat`, the last published name counts, whichever wave it is for."""
+        """The record that a machine with these patterns installs. With the layout `flat`, the last
+        published name counts, whichever wave it is for."""
         record = _last_followed(self.records, patterns)
         if record is None:
             return None
@@ -185,7 +187,8 @@ class NameRecords:
         return record if rival.artifact == record.artifact else None
 
     def _followed_pointers(self, patterns: tuple[str, ...]) -> list[Publication]:
-        """A machine that follows NAME:current takes part in the waves of versions that it gets."""
+        """The pointers that count for a machine with these patterns. A machine that follows
+        NAME:current takes part in the waves of versions that it gets."""
         found = [record for record in self.pointers if follows(patterns, record.reference)]
         if len(found) == len(self.pointers) or not follows(patterns, f"{self.name}:{CURRENT}"):
             return found
@@ -229,7 +232,8 @@ class NameRecords:
         )
 
     def _active_tag(self, release: Release | None, wanted: Publication, wanted_tag: str) -> str:
-        """Equal contents under two tags are one version, so they have one tag in a row."""
+        """The tag that a row shows for the active version. Equal contents under two tags are one
+        version, so they have one tag in a row."""
         if release is None:
             return ""
         if release.artifact == wanted.artifact and wanted_tag:
@@ -253,7 +257,8 @@ class _Machine:
         self._by_artifact = {release.artifact: release for release in deployment.releases}
         is_full = len(deployment.releases) >= RELEASES_MAX
         self.reports_from = median_low(r.version for r in deployment.releases) if is_full else 0
-        """A node with more NAMEs than it can report leaves out none that is newer than this."""
+        """The record version from which on the node's report is complete. A node with more NAMEs
+        than it can report leaves out none that is newer than this."""
 
     def release_for(self, name: str, wanted: Publication) -> Release | None:
         """What the machine reports as active. With the layout `flat`, it has a version for each
@@ -377,13 +382,14 @@ class _FollowedNames:
         ordered = sorted((records for records in names if records.records), key=_newest)
         self._by_name = {records.name: records for records in reversed(ordered)}
         self._matching: dict[str, list[NameRecords]] = {}
-        """By the NAME of a wild pattern, the newest first."""
+        """The records of the NAMEs that match each wildcard pattern, the newest first."""
         groups = (r.reference.rpartition(".")[2] for known in ordered for r in known.pointers)
         self._shares = sorted({int(group) for group in groups if group.isdecimal()})
         """The highest machine number of each wave that is a share."""
 
     def likeness(self, node: NodeReport) -> Hashable:
-        """Equal for machines with equal rows. What a hook printed counts only if it failed."""
+        """A key that is equal for machines with equal rows. What a hook printed counts only if it
+        failed."""
         deployment = node.deployment or _UNKNOWN
         releases = [
             r if r.state == "failed" else (r.name, r.tag, r.artifact, r.version, r.state)

@@ -177,7 +177,7 @@ class ArtifactReport(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_gone(self) -> bool:
-        """Whether it has no name, and no machine has it."""
+        """Whether the artifact has no name, and no machine has it."""
         return not (self.held or self.references)
 
 
@@ -309,16 +309,18 @@ class CheckReport(msgspec.Struct, frozen=True, kw_only=True):
     """The answer if the push would be accepted."""
 
     free_bytes: int
-    """On the disk where it will be kept, including what may be deleted for it."""
+    """The free space on the disk where the artifact will be kept, including what may be deleted for
+    it."""
     manifest_format: int = 1
     """The newest format of manifests that all nodes read which follow the name."""
     may_activate: bool = True
     """Whether some of these nodes may keep versions side by side, so that one must be activated.
     Saves asking for the list of all nodes."""
     distrusting: int = 0
-    """How many of these nodes are known to trust none of the keys that will sign it."""
+    """How many nodes that follow the name are known to trust none of the keys that will sign it."""
     namesake: str = ""
-    """Once it is published: the latest version of another name that has the same file name."""
+    """Once the artifact is published: the latest version of another name that has the same file
+    name."""
     replacing: int = 0
     """How many of these nodes follow such a version too, and have one place for both."""
     is_new: bool = False
@@ -356,22 +358,24 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     heard_s: float
     lease_s: float
     manifest_format: int = 1
-    """The newest format of manifests that it reads, as far as is known."""
+    """The newest format of manifests that the node reads, as far as is known."""
     deployment: Deployment | None = None
-    """What it installs how, as far as is known. Of a machine that is away, its last report."""
+    """What the node installs and how, as far as is known. Of a machine that is away, its last
+    report."""
     machine: MachineFacts | None = None
     trouble: str = ""
     """Why a download there has failed or is paused."""
     troubles: dict[str, str] = {}
-    """The same for each such artifact. Released versions do not report it."""
+    """The reason for each artifact whose download has failed or is paused. Released versions do not
+    report it."""
     away_s: float = 0.0
-    """For how long it has been away; 0 for a living node."""
+    """For how long the node has been away; 0 for a living node."""
     site: str = ""
     """The name of its site; empty if that is unknown, or the fleet is one site."""
     round_trips_s: dict[str, float] = {}
-    """From it to some of the other sites."""
+    """The round trips from the node to some of the other sites."""
     site_rate_bytes_per_s: float = 0.0
-    """Its own setting `site-rate`, if its `site` is known; 0 without."""
+    """The node's own setting `site-rate`, if its `site` is known; 0 without."""
 
 
 class SwarmNode(Traffic, frozen=True, kw_only=True):
@@ -394,15 +398,15 @@ class SwarmNode(Traffic, frozen=True, kw_only=True):
     cause: Cause = ""
     why: str = ""
     remedy: str = ""
-    """Why it is slow or has stopped, and what to do about it."""
+    """Why the node is slow or has stopped, and what to do about it."""
     name: str = ""
     """The host name, as far as is known."""
     have: bytes | None = None
     """Which chunks, a Bitfield in its wire form (base64 in JSON); None if unknown."""
     site: str = ""
-    """As in NodeReport."""
+    """The name of the node's site, as in NodeReport."""
     ephemeral: bool = False
-    """Whether it is an instance of an image, which is not expected back once it has gone."""
+    """Whether the node is an instance of an image, which is not expected back once it has gone."""
 
 
 class SwarmSummary(msgspec.Struct, frozen=True, kw_only=True):
@@ -425,7 +429,7 @@ class SwarmSummary(msgspec.Struct, frozen=True, kw_only=True):
     following_done: int
     following_failed: int
     have_chunks: int
-    """Over all counted nodes: `total * chunk_count` when all are done."""
+    """The chunks that all counted nodes have together: `total * chunk_count` when all are done."""
     received_bytes: int
     duplicate_bytes: int
     origin_sent_bytes: int
@@ -578,8 +582,8 @@ class TransferReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 PADDING_CHARS_MAX: Final = 16 << 10
-"""Enough for ten full packets each way: finds paths that silently drop large packets (RFC 2923,
-section 2.1)."""
+"""The longest padding of a probe. Ten full packets each way find paths that silently drop large
+packets (RFC 2923, section 2.1)."""
 
 
 class ProbeRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -651,13 +655,13 @@ class TokenReport(msgspec.Struct, frozen=True, kw_only=True):
     joined: int = 0
     """How many of its `uses` a join token has had."""
     tracker: bool = False
-    """Whether it lets in trackers."""
+    """Whether the token lets in trackers."""
     ephemeral: bool = False
     """Whether the machines that join with it are not expected back once they have gone."""
     maker: str = ""
     """What people call the token in `made_by`: its name, `admin.token`, or else its id."""
     owner: str = ""
-    """The id of the process that has it in `admin.token`."""
+    """The id of the process that has the token in `admin.token`."""
     token: str = ""
     sealed: bytes = b""
     also: tuple[str, ...] = ()

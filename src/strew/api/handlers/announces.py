@@ -28,7 +28,8 @@ from strew.telemetry.protocol import (
 
 
 class Announces(Protocol):
-    """`source` is the address of the node, `reached` the one at which it reached this process."""
+    """A tracker's side of announces and telemetry. `source` is the address of the node, `reached`
+    the one at which it reached this process."""
 
     async def announce(self, announce: Announce, source: str, reached: str) -> tuple[Handout, bool]:
         """The response to an announce; whether the node is new."""
@@ -49,7 +50,7 @@ class AnnounceHandlers:
         self._gate = gate
 
     def handlers(self) -> dict[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {"announce": self._announce, "telemetry": self._telemetry, "readers": self._readers}
 
     async def _announce(self, request: web.Request) -> web.Response:
@@ -68,7 +69,8 @@ class AnnounceHandlers:
         return json_response(self._announces.telemetry(telemetry, *_addresses(request)))
 
     async def _readers(self, request: web.Request) -> web.Response:
-        """Sealed if the request is signed, so that nobody on the way reads or adds a token."""
+        """Answer with the read tokens. They are sealed if the request is signed, so that nobody on
+        the way reads or adds a token."""
         await body_of(request, CONTROL_BODY_BYTES_MAX)
         readers, limit = self._announces.readers(), limit_of_caller()
         body = msgspec.json.encode(readers if limit is None else readers.within(limit))

@@ -52,7 +52,7 @@ class ContentHandlers:
         self._catalogue = catalogue
 
     def handlers(self) -> dict[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {"contents": self._answer}
 
     async def _answer(self, request: web.Request) -> web.Response:
@@ -65,7 +65,7 @@ class ContentHandlers:
         return json_response(await in_thread(self.report, manifest, names))
 
     def manifest(self, artifact: ArtifactId) -> Manifest:
-        """As far as this process keeps it. Raises NotFoundError."""
+        """The manifest of an artifact. Raises NotFoundError unless this process keeps it."""
         with contextlib.suppress(NotFoundError):
             return self._store.manifest(artifact)
         raw = self._catalogue(artifact) if self._catalogue is not None else None
@@ -92,7 +92,7 @@ class ContentHandlers:
         )
 
     def _versions(self, manifest: Manifest, names: list[Publication]) -> Iterable[ContentsVersion]:
-        """Others, newest first."""
+        """The other versions of an artifact, newest first."""
         own = {name_of(record.reference) for record in names if record.artifact == manifest.id}
         at_s = {
             stored.artifact: stored.added_unix_s

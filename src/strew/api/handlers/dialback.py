@@ -29,7 +29,7 @@ lost. Lower: a lossy link counts as closed; higher: `strew doctor` takes longer.
 
 ECHO_WITHIN_S: Final = 0.5
 ECHO_TRIES: Final = 3
-"""Datagrams may be lost: one of three must be echoed."""
+"""How often the datagram is sent, since it may be lost. One echo is enough."""
 
 
 MARK: Final = b"strew probe "
@@ -40,7 +40,7 @@ _decoder = msgspec.json.Decoder(ProbeRequest)
 
 
 def decode_probe(body: bytes) -> ProbeRequest:
-    """Read strictly. Raises ProtocolError."""
+    """Decode a request for a probe, strictly. Raises ProtocolError."""
     return decoded(body, _decoder, "request to be probed")
 
 

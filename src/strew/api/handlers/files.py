@@ -56,7 +56,7 @@ from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
 SEND_BYTES_MAX = 1 << 20
-"""Asked of sendfile at once, so that a rate limit is kept."""
+"""The most bytes for one call of sendfile, so that a rate limit is kept."""
 
 PART_WITHIN_S = 60.0
 """Timeout for sending up to 1 MiB (17 kB/s). Slower clients are disconnected and can resume: they
@@ -68,8 +68,8 @@ ARRIVAL_S = 10.0
 """How long a program on this machine waits for a chunk, before it is told to ask elsewhere."""
 
 FAR_CHUNKS, FAR_ARRIVAL_S = 16, 1.0
-"""The same for a chunk before which more than so many are missing. Pull requests it at once, but
-push keeps to the order of the file."""
+"""`FAR_ARRIVAL_S` replaces `ARRIVAL_S` for a chunk before which more than `FAR_CHUNKS` are missing.
+Pull requests it at once, but push keeps to the order of the file."""
 
 _BINARY = {"Content-Type": "application/octet-stream", "Cache-Control": "no-store"}
 
@@ -101,7 +101,7 @@ class FileHandlers:
         self._uplink = uplink
 
     def handlers(self) -> dict[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {"files": self.get}
 
     async def get(self, request: web.Request) -> web.StreamResponse:
@@ -354,7 +354,8 @@ async def _unless_stalled(request: web.Request) -> AsyncIterator[None]:
 async def _send_part(
     transport: asyncio.Transport, response: web.StreamResponse, fd: int, offset: int, count: int
 ) -> int:
-    """Some bytes of a file, by the kernel alone or, to be encrypted, by way of here."""
+    """Send some bytes of a file with sendfile, or through this process if they must be
+    encrypted."""
     if isinstance(transport, SecuredTransport):
         data = os.pread(fd, min(count, PIECE_BYTES), offset)
         await response.write(data)
@@ -396,7 +397,8 @@ def _entry_of(manifest: Manifest, path: str) -> int:
 _ONE_RANGE = re.compile(r"bytes=[ \t]*([0-9]*)-([0-9]*)[ \t]*", re.ASCII | re.IGNORECASE)
 
 DIGITS_MAX = 18
-"""More than any file needs. Python refuses to parse numbers of more than 4300 digits."""
+"""The most digits of a position, which is more than any file needs. Python refuses to parse numbers
+of more than 4300 digits."""
 
 POSITION_MAX = 10**DIGITS_MAX
 """The value of longer numbers: beyond the end of any file."""

@@ -113,7 +113,7 @@ class Fleet(Protocol):
         """A manifest; from another process only without `only_held`."""
 
     async def recording(self, artifact: ArtifactId) -> Recording:
-        """The course of its last transfer."""
+        """The recording of an artifact's last transfer."""
 
     @property
     def index(self) -> NameIndex:
@@ -148,7 +148,7 @@ class FleetHandlers:
         self._packed = PackedManifests(partial(fleet.manifest, only_held=True))
 
     def handlers(self) -> dict[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {
             "artifacts": self._artifacts,
             "artifact": self._artifact,
@@ -196,7 +196,7 @@ class FleetHandlers:
         return await in_thread(self._store.artifacts)
 
     async def _manifest(self, request: web.Request) -> web.StreamResponse:
-        """If many nodes ask at once, most are redirected to others."""
+        """Answer with a manifest. If many nodes ask at once, most are redirected to others."""
         artifact = parse_artifact_id(request.match_info["id"])
         only_held, raw = HELD in request.query, b""
         takes_packed, base = PACK in request.query, _base_in(request)
@@ -302,7 +302,8 @@ def _readable_rows(names: Iterable[NameRecords], nodes: Iterable[NodeReport]) ->
 
 
 def _readable(report: ReleaseReport) -> ReleaseReport:
-    """The gate cuts out the waves that the caller may not read."""
+    """A report with only the name, references and waves, unless the caller may read all tags. The
+    gate cuts out the waves that the caller may not read."""
     if may_read_all_tags(report.name):
         return report
     return ReleaseReport(name=report.name, references=report.references, waves=report.waves)

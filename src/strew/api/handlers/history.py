@@ -44,7 +44,8 @@ CATCHES_UP_S: Final = 50.0
 return within 30 s. Later, a version that only a machine knows is one that this process refuses."""
 
 REPORTS_WITHIN_S: Final = 5.0
-"""A node that has just started announces before it has read what it runs."""
+"""The time that a node has after its start to report its releases. A node that has just started
+announces before it has read what it runs."""
 
 
 def history_report(
@@ -86,7 +87,7 @@ def _may_know_more(
 
 
 class HistoryHandlers:
-    """Without `clients` no node is asked what is active on it."""
+    """Reads and saves histories. Without `clients` no node is asked what is active on it."""
 
     def __init__(
         self, fleet: Fleet, publisher: Publisher, gate: Gate, clients: Clients | None
@@ -99,7 +100,7 @@ class HistoryHandlers:
         self._started_s, self._started_unix_s = clocks.monotonic_s(), clocks.unix_s()
 
     def handlers(self) -> dict[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {"history": self._history, "save-history": self._save}
 
     async def _history(self, request: web.Request) -> web.Response:
@@ -138,7 +139,8 @@ class HistoryHandlers:
         return self._fleet.returning_s(f"{name}:{CURRENT}")
 
     def _is_behind(self, name: str) -> bool:
-        """See HistoryReport.is_behind. A data folder does not tell whether it is a backup."""
+        """Whether this process may lack later changes of a NAME; see HistoryReport.is_behind. A
+        data folder does not tell whether it is a backup."""
         if clocks.monotonic_s() - self._started_s >= CATCHES_UP_S:
             return False
         fleet, current = self._fleet, f"{name}:{CURRENT}"
@@ -197,8 +199,8 @@ class HistoryHandlers:
             await self._note(request, name_of(record.reference), change)
 
     async def _note(self, request: web.Request, name: str, change: NameChange | None) -> None:
-        """The change is made by now, so a failure is only logged. A process that runs for one
-        transfer keeps no history."""
+        """Add a change to the history of a NAME. The change is made by now, so a failure is only
+        logged. A process that runs for one transfer keeps no history."""
         if change is None or self._gate.guard.audit is None:
             return
         change = msgspec.structs.replace(change, by=self._gate.author_of(request))

@@ -92,7 +92,7 @@ class JoinHandlers:
         self._attempts = Budgets(JOINS_PER_MINUTE / 60, JOINS_PER_MINUTE)
 
     def handlers(self) -> Mapping[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {
             "join-challenge": self._challenge,
             "join": self._limited(self._join),

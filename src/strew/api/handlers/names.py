@@ -76,10 +76,10 @@ class NameHandlers:
         self._gate = gate
         self._history = history
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        """By NAME, while one of its tags is being published."""
+        """A lock for each NAME, while one of its tags is being published."""
 
     def handlers(self) -> dict[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {
             "upload": self._put_manifest,
             "publish": self._publish,
@@ -154,7 +154,7 @@ class NameHandlers:
         return json_response(withdrawn)
 
     def _note(self, request: web.Request, record: Publication) -> None:
-        """Write it to the audit log."""
+        """Write a publication or a withdrawal to the audit log."""
         event: Event = "withdraw" if is_withdrawn(record) else "publish"
         self._gate.note(request, event, reference=record.reference, artifact=record.artifact)
 

@@ -31,7 +31,8 @@ REQUEST_BYTES_MAX = 64 << 10
 
 
 class LocalNode(Protocol):
-    """Implemented by strew.agent.requests.node."""
+    """The node of this process, as the handlers see it. Implemented by
+    strew.agent.requests.node."""
 
     def snapshot(self) -> dict[str, Any]:
         """The present state, as strew.api.formats.values.NodeSnapshot."""
@@ -71,7 +72,7 @@ class NodeHandlers:
         self._prober = PortProber()
 
     def handlers(self) -> dict[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {
             "node": self._snapshot,
             "members": self._members,
@@ -101,7 +102,7 @@ class NodeHandlers:
         return web.Response(body=body, content_type="application/json")
 
     async def _check(self, request: web.Request) -> web.Response:
-        """The gate has checked the scope of the token."""
+        """Answer whether a push will be accepted. The gate has checked the scope of the token."""
         reference = reference_of(request)
         check = decoded(await body_of(request, REQUEST_BYTES_MAX), _check_decoder, "check")
         return json_response(await self._node.check_push(reference, check))

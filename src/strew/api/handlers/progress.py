@@ -18,7 +18,8 @@ from strew.telemetry.view import BoardView, TransferSummary
 
 
 class ProgressReader(Protocol):
-    """Implemented by strew.tracker.boards.observer, on trackers and on other nodes."""
+    """Reads the progress of transfers. Implemented by strew.tracker.boards.observer, on trackers
+    and on other nodes."""
 
     async def board_view(self, artifact: ArtifactId) -> BoardView:
         """Everything that is shown of a transfer; `board` events continue it. Raises
@@ -32,7 +33,8 @@ class ProgressReader(Protocol):
 
 
 class ProgressHandlers:
-    """`has_publications` is true on a tracker: only its stream tells nodes of new names."""
+    """The routes for progress and events. `has_publications` is true on a tracker: only its stream
+    tells nodes of new names."""
 
     def __init__(
         self, progress: ProgressReader, feed: EventFeed, *, has_publications: bool
@@ -43,7 +45,7 @@ class ProgressHandlers:
         self._has_publications = has_publications
 
     def handlers(self) -> dict[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {
             "board": self._board,
             "transfers": self._transfers,
@@ -62,8 +64,8 @@ class ProgressHandlers:
         return json_response(self._progress.machine(PeerId(request.match_info["node"])))
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
-        """A node that takes this process for a tracker asks for publications only; the error tells
-        it to use gossip."""
+        """Answer with the event stream. A node that takes this process for a tracker asks for
+        publications only; the error tells it to use gossip."""
         if not self._has_publications and kinds_of(request) == {"publication"}:
             raise NotFoundError("this node is no tracker: names come by gossip")
         limit = limit_of_caller()

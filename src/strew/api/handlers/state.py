@@ -23,7 +23,7 @@ _request_decoder = msgspec.json.Decoder(StateRequest)
 
 
 class States(Protocol):
-    """Implemented by strew.agent.trust.locking."""
+    """Reports and changes the state of the fleet. Implemented by strew.agent.trust.locking."""
 
     def report(self) -> StateReport:
         """The present state."""
@@ -49,7 +49,7 @@ class StateHandlers:
         self._gate = gate
 
     def handlers(self) -> dict[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {
             "state": self._state,
             "set-state": self._change,
@@ -73,7 +73,8 @@ class StateHandlers:
         return json_response(report)
 
     async def _certify(self, request: web.Request) -> web.Response:
-        """A command is a node while it transfers, and so needs a certificate in a locked fleet."""
+        """Issue a user's certificate for the caller's token. A command is a node while it
+        transfers, and so needs a certificate in a locked fleet."""
         body, token = await body_of(request, REQUEST_BYTES_MAX), self._token_shown()
         if token is None:
             raise UsageError("only a token earns a certificate, not the fleet key")

@@ -40,7 +40,7 @@ def caller_of(request: web.Request) -> Caller:
 def targeting(
     members: Iterable[Member], announced: Iterable[NodeRecord], own: PeerId | None, caller: Caller
 ) -> Steps[list[TargetGroup]]:
-    """One group for each zone. `own` is the id of this process.
+    """The targets for Prometheus, in one group for each zone. `own` is the id of this process.
 
     `members` are known by gossip. Those that died are listed as long as gossip remembers them: an
     alert needs a target that does not answer. `announced` are nodes known by a tracker. Commands

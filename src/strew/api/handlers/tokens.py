@@ -55,7 +55,7 @@ class TokenHandlers:
         self._vault = vault
 
     def handlers(self) -> Mapping[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         evicting = {"evict": self._evict_machine} if self._evict is not None else {}
         listing = {"access": self._list_access} if self._access is not None else {}
         return {
@@ -148,7 +148,8 @@ class TokenHandlers:
         return json_response(report)
 
     async def _spread(self, *references: str) -> None:
-        """After the answer, a backup of this process may be restored at once."""
+        """Wait until other machines have these records. After the answer, a backup of this process
+        may be restored at once."""
         if self._gate.spread is not None:
             await self._gate.spread(references)
 

@@ -62,8 +62,8 @@ class Transfers(Protocol):
 
 
 SILENT_S = 60.0
-"""A publisher asks for the progress of its upload all the time. One that did not for so long is
-gone, and its upload is not listed."""
+"""A publisher that has not asked for the progress of its upload for this long is gone, and the
+upload is not listed. A running publisher asks all the time."""
 
 
 @dataclass(slots=True)
@@ -99,7 +99,7 @@ class Upload:
 
 
 class TransferHandlers:
-    """Their routes."""
+    """The routes for the transfers of this process."""
 
     def __init__(
         self, transfers: Transfers, gate: Gate, clock: Callable[[], float] = clocks.unix_s
@@ -110,7 +110,7 @@ class TransferHandlers:
         self._uploads: dict[ArtifactId, Upload] = {}
 
     def handlers(self) -> dict[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {
             "fetch": self._fetch,
             "take": self._receive,
@@ -130,8 +130,8 @@ class TransferHandlers:
         return json_response(report, status=202)
 
     async def _receive(self, request: web.Request) -> web.Response:
-        """The body is the manifest, `port` in the query is that of the publisher; its address is
-        that of this connection."""
+        """Begin to receive an upload. The body is the manifest, `port` in the query is that of the
+        publisher; its address is that of this connection."""
         artifact = parse_artifact_id(request.match_info["id"])
         manifest = await parse_manifest(await body_of(request, MANIFEST_BYTES_MAX))
         if manifest.id != artifact:
@@ -169,7 +169,7 @@ class TransferHandlers:
         return json_response(priority)
 
     def _drop_old_uploads(self) -> None:
-        """Of uploads that have ended or were given up nothing is kept."""
+        """Forget the uploads that have ended or were given up."""
         for artifact, upload in list(self._uploads.items()):
             try:
                 stage = self._transfers.transfer(artifact)["stage"]

@@ -25,7 +25,7 @@ BODIES_BYTES_MAX = 64 << 20
 publishers wait for each other; higher: clients that may publish can use up twice as much memory."""
 
 SMALL_BYTES = 64 << 10
-"""Smaller bodies do not wait: announces are never queued behind manifests."""
+"""Bodies up to this size do not wait for room, so announces are never queued behind manifests."""
 
 
 class Room:
@@ -74,7 +74,7 @@ class _Taken:
         self._size_bytes = 0
 
     async def take(self, size_bytes: int) -> None:
-        """Refusal if there is none in time."""
+        """Take room for a body. Raises HttpRefusal if there is none in time."""
         try:
             async with asyncio.timeout(BODY_WITHIN_S):
                 await self._room.take(size_bytes)
@@ -89,7 +89,7 @@ class _Taken:
         self._size_bytes += size_bytes
 
     def give_back(self) -> None:
-        """The request is answered."""
+        """Free the room after the request is answered."""
         self._room.give_back(self._size_bytes)
 
 
@@ -100,9 +100,9 @@ _TAKEN = web.RequestKey("taken", _Taken)
 def with_room(
     request: web.Request, room: Room, check: Callable[[], None], digest: bytes | None = None
 ) -> Iterator[None]:
-    """Whatever room the request's body takes is free again when the block ends. `check` is called
-    when the body is here: much may have changed since its head came. `digest` is the SHA-256 that
-    the body must have."""
+    """Let a request's body take room, and free that when the block ends. `check` is called when the
+    body is here: much may have changed since its head came. `digest` is the SHA-256 that the body
+    must have."""
     request[_TAKEN] = taken = _Taken(room, check, digest)
     try:
         yield
@@ -136,7 +136,7 @@ async def body_of(request: web.Request, limit_bytes: int) -> bytes:
 
 
 def _ignore(_piece: bytes) -> None:
-    """For a body that nobody signed."""
+    """Do nothing with a piece: a body that nobody signed is not hashed."""
 
 
 async def _read(request: web.Request, limit_bytes: int, heed: Callable[[bytes], None]) -> bytes:

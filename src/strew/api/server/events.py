@@ -53,8 +53,9 @@ HEARTBEAT: Final = b": still here\n\n"
 BOARD: Final = "board"
 
 KINDS: Final = frozenset(("publication", "swarm", BOARD))
-"""publication: a name was given, sent at once. swarm: a SwarmSummary, board: a BoardChange; both
-are sent at most four times a second for each artifact, and only to subscribers."""
+"""The kinds of events. publication: a name was given, sent at once. swarm: a SwarmSummary, board: a
+BoardChange; both are sent at most four times a second for each artifact, and only to
+subscribers."""
 
 READERS: Final = "readers"
 """The kind of ReadersChanged. Nodes ask for it with a parameter of this name, because released
@@ -105,7 +106,7 @@ class Ring:
         """Events up to this id are gone."""
 
     def add(self, event: Event) -> None:
-        """Keep one, in place of the oldest."""
+        """Keep an event; in a full ring it replaces the oldest."""
         if len(self._events) == self._events.maxlen:
             self.floor = self._events[0].id
         self._events.append(event)
@@ -143,7 +144,7 @@ class Subscriber:
         times as long."""
 
     def wants(self, kind: str, artifact: str) -> bool:
-        """Whether it asked for events of this kind about this artifact."""
+        """Whether the subscriber asked for events of this kind about this artifact."""
         return kind in self.kinds and _is_about(artifact, self.artifact)
 
     def put(self, event: Event) -> None:
@@ -217,18 +218,19 @@ class EventFeed:
         self._boards_floor = 0
         """The floor of boards without a ring."""
         self._first_id = 0
-        """Ids below are of another process."""
+        """The first event id of this process. Lower ids are of another process."""
         self._last_id = 0
         self._subscribers: dict[str, Subscriber] = {}
         self._by_kind: dict[str, set[Subscriber]] = {kind: set() for kind in (*KINDS, READERS)}
-        """All nodes of a fleet subscribe to names; few clients subscribe to boards, whose events
-        are frequent."""
+        """The subscribers of each kind of event. All nodes of a fleet subscribe to names; few
+        clients subscribe to boards, whose events are frequent."""
         self._sending: deque[tuple[Event, list[Subscriber]]] = deque()
         """Events and those to whom they have not been sent yet."""
         self._looking: asyncio.TimerHandle | None = None
         self._closed = False
         self.group = ""
-        """Shared by trackers that send the same names: a node needs the stream of only one."""
+        """An id shared by trackers that send the same names: a node needs the stream of only
+        one."""
         self.readers = ""
         """The present version in ReadersChanged."""
 

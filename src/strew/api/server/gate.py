@@ -125,7 +125,7 @@ _FAULTS: Final[dict[Fault, tuple[int, str, str]]] = {
     ),
     Fault.REPEATED: (401, "this request came before", "sign it again to repeat it"),
 }
-"""How each is answered: status, detail, hint."""
+"""How each fault is answered: status, detail, hint."""
 
 _PROGRAM = re.compile(r"[A-Za-z0-9._-]{0,32}", re.ASCII)
 
@@ -214,7 +214,8 @@ class NamesView(Protocol):
 
 
 class Gate:
-    """Wraps handlers: see the module. One per application. For `readers` see Credentials."""
+    """Wraps handlers in the checks that come before every route. One per application. For `readers`
+    see Credentials."""
 
     def __init__(
         self,
@@ -235,7 +236,8 @@ class Gate:
         """Requests for the dashboard's files. No wrong credential counts here."""
         self._bodies = Room(BODIES_BYTES_MAX)
         self.fleet: NamesView | None = None
-        """All that are known. A credential that is limited to some names reads nothing else."""
+        """The view of all known names. A credential that is limited to some names reads nothing
+        else."""
         self.upcoming: Callable[[str], str] = lambda artifact: ""
         """The name that a trusted notice gives an artifact; empty if there is none."""
         self.lacking: Callable[[bool], str] = lambda with_database: ""
@@ -246,7 +248,8 @@ class Gate:
         self.spread: Callable[[Sequence[str]], Awaitable[None]] | None = None
         """At a tracker: returns when other machines have the records with these references."""
         self.knows_revocations = asyncio.Event()
-        """While it is clear, requests that depend on tokens, evictions or the lock wait."""
+        """Set once this process knows the fleet's revocations. While it is clear, requests that
+        depend on tokens, evictions or the lock wait."""
         self.knows_revocations.set()
         self._open: dict[str, set[asyncio.Timeout]] = {}
         """The ends of answers that stay open, by the token that they were opened with."""
@@ -263,7 +266,7 @@ class Gate:
         self.end_streams(_UNCERTIFIED)
 
     def use_salt(self, salt: str) -> None:
-        """The read tokens of trackers are derived with another salt from now on."""
+        """Use another salt for the read tokens of trackers from now on."""
         self._credentials.salt = salt
 
     @property
@@ -350,8 +353,8 @@ class Gate:
         )
 
     async def _held(self, row: Route, handler: Handler, request: web.Request) -> web.StreamResponse:
-        """An event stream has no end of its own, so a lock must end it if it lacks a
-        certificate."""
+        """Run a handler whose answer may stay open. An event stream has no end of its own, so a
+        lock must end it if it lacks a certificate."""
         answer = partial(self._while_valid, handler, request)
         if row.op != "events" or self._is_locked:
             return await answer()
@@ -477,7 +480,8 @@ class Gate:
                 raise HttpRefusal(status, DeniedError.code, detail, hint)
 
     def _note_caller(self, request: web.Request, way: Way) -> None:
-        """Commands of this machine will show its certificate."""
+        """Remember a client that a lock would shut out. Commands of this machine do not count,
+        because they will show its certificate."""
         source, reached = source_of(request), request.get_extra_info("sockname")
         if way in ("key", "publishes") and reached and is_same_machine(source, reached[0]):
             return
@@ -506,7 +510,8 @@ class Gate:
         raise HttpRefusal(status, DeniedError.code, detail, hint, _challenge(request, status))
 
     def _admit_to_files(self, row: Route, request: web.Request) -> None:
-        """A token to read opens files only if it has a scope: those of release 0.1.0 do not."""
+        """Refuse a request for files unless the caller may read the artifact. A token to read opens
+        files only if it has a scope: those of release 0.1.0 do not."""
         artifact = parse_artifact_id(request.match_info["id"])
         bearer = bearer_of(request.headers.get(hdrs.AUTHORIZATION, ""))
         # addresses are written down in many places: no token that may do more is taken from one

@@ -340,7 +340,7 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
         FellowRequest,
     ),
 }
-"""By op of strew.security.access.routes, each of which must be here."""
+"""The operations, by their `op` in strew.security.access.routes, each of which must be here."""
 
 
 def document(rows: Iterable[Route]) -> Schema:
@@ -435,8 +435,8 @@ def _is_type(kind: Any) -> bool:
 
 
 def _portable(value: Any) -> Any:
-    """Without the one sign of our patterns that only Python knows; no ``$`` of them is ever before
-    the end of a line, as JSON Schema's has no other meaning."""
+    """Replace Python's anchor for the end of a text by ``$`` in all patterns. In JSON Schema, ``$``
+    does not match before a line end, so the meaning is the same."""
     if isinstance(value, dict):
         return {name: _portable(inner) for name, inner in value.items()}
     if isinstance(value, list | tuple):

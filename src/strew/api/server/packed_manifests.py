@@ -13,7 +13,8 @@ from strew.packing.manifests import packed
 from strew.tasks import in_thread
 
 PACKED_FROM_BYTES = 8 << 10
-"""A shorter manifest travels as it is: it fits into the first window of a TCP connection."""
+"""The minimum size of a manifest that is packed. A shorter manifest travels as it is: it fits into
+the first window of a TCP connection."""
 
 KEPT_MAX = 4
 """Packed forms in memory. Lower: they are made again if machines are on many versions."""

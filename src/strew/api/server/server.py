@@ -40,14 +40,15 @@ class HealthHandlers:
         self._why_not_ready = why_not_ready
 
     def handlers(self) -> dict[str, Handler]:
-        """By op of strew.security.access.routes."""
+        """The handlers, by their `op` in strew.security.access.routes."""
         return {"healthz": self._healthz, "readyz": self._readyz, "metrics": self._metrics}
 
     async def _healthz(self, _request: web.Request) -> web.Response:
         return web.Response(text="ok\n")
 
     async def _readyz(self, request: web.Request) -> web.Response:
-        """Anybody may ask, so only callers on this machine get the details."""
+        """Answer whether the process is ready. Anybody may ask, so only callers on this machine get
+        the details."""
         if reason := self._why_not_ready():
             if not _is_from_this_machine(request):
                 reason = reason.partition("\n")[0]

@@ -22,7 +22,8 @@ from strew.telemetry.steps import ROWS, Steps
 T = TypeVar("T")
 
 TURN_S: Final = 0.01
-"""Lower: such work takes longer; higher: others wait longer."""
+"""How long a piece of long work runs before others have their turn. Lower: such work takes longer;
+higher: others wait longer."""
 
 SENT_AT_ONCE: Final = 1 << 20
 """Answers up to this size are sent without parts."""
@@ -31,12 +32,12 @@ PART_WITHIN_S: Final = 30.0
 """A client that does not take a part of an answer in this time is cut off: it uses memory."""
 
 FULL_COLLECTION_AFTER: Final = 5000
-"""Python searches all objects for cyclic garbage after so many searches among younger ones, by
+"""Python searches all objects for cyclic garbage after this many searches among younger ones, by
 default after 10. With 2,000 members that takes 0.1 s, with 100,000 nodes 1 s, and nobody is
-answered meanwhile. Lower: that; higher: such garbage takes memory for longer."""
+answered meanwhile. Lower: more such pauses; higher: such garbage takes memory for longer."""
 
 FULL_COLLECTION_GROWTH: Final = 2
-"""Python searches earlier if it has so many times as many blocks of memory as after the last
+"""Python searches earlier if it has this many times as many blocks of memory as after the last
 search. Each connection that has ended leaves 2 kB of garbage, and each closed swarm 20 kB or more.
 Lower: more searches while a fleet grows; higher: more garbage."""
 
@@ -55,7 +56,8 @@ class LoopTurns:
         self._until_s = clocks.monotonic_s() + TURN_S
 
     async def step(self) -> None:
-        """To be called after each small part of the work."""
+        """Yield to the event loop if this turn is over. Call it after each small part of the
+        work."""
         if clocks.monotonic_s() >= self._until_s:
             await asyncio.sleep(0)
             self._until_s = clocks.monotonic_s() + TURN_S
