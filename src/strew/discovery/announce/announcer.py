@@ -92,8 +92,9 @@ AnnouncerEvent = (
 
 
 class AnnouncerSnapshot(msgspec.Struct, frozen=True):
-    """For the dashboard and `strew doctor`. `silent_s`: time since the last answer, or since the
-    start. `stale`: that is longer than the lease, so the tracker has forgotten this node."""
+    """The state of an `Announcer`, for the dashboard and `strew doctor`. `silent_s`: time since the
+    last answer, or since the start. `stale`: that is longer than the lease, so the tracker has
+    forgotten this node."""
 
     trackers: tuple[str, ...]
     current: str
@@ -106,7 +107,7 @@ class AnnouncerSnapshot(msgspec.Struct, frozen=True):
 
 
 class Announcer:
-    """See the module's description. Does nothing without trackers."""
+    """Decides when a node announces, and to which tracker. Does nothing without trackers."""
 
     def __init__(
         self, trackers: tuple[str, ...], rng: random.Random, now: float, *, limited: bool = True

@@ -31,7 +31,7 @@ class SiteOrder:
         self._places: dict[PeerId, _Place] = {}
 
     def put(self, record: NodeRecord) -> None:
-        """A node has announced."""
+        """Add or move a node that has announced."""
         place = _place_of(record)
         if place != self._places.get(record.peer.id):
             self.discard(record.peer.id)
@@ -40,7 +40,7 @@ class SiteOrder:
                 insort(self._order, place)
 
     def discard(self, peer: PeerId) -> None:
-        """A node is gone."""
+        """Remove a node that is gone."""
         if (place := self._places.pop(peer, None)) is not None:
             del self._order[bisect_left(self._order, place)]
 

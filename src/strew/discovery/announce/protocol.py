@@ -43,8 +43,9 @@ INLINE_MANIFEST_BYTES_MAX = 16 << 10
 artifacts profit."""
 
 INLINE_BYTES_IN_ALL, INLINE_MANIFEST_BYTES_MIN = 128 << 10, 2 << 10
-"""The copies for all nodes have at most the first size together, unless each is no larger than a
-list of peers. Most nodes also ask the peer that invites them, so the origin would send both."""
+"""The inline copies of a manifest for all nodes have at most `INLINE_BYTES_IN_ALL` together, unless
+each is no larger than a list of peers (`INLINE_MANIFEST_BYTES_MIN`). Most nodes also ask the peer
+that invites them, so the origin would send both."""
 
 HOLDINGS_MAX = 1024
 """Artifacts that a node can report: with 500 bytes each, half of the largest request."""
@@ -148,28 +149,28 @@ class MachineFacts(msgspec.Struct, frozen=True, kw_only=True):
     disk_bytes: Count = 0
     free_bytes: Count = 0
     images: MachineText = ""
-    """The state of its mirror of images, if it has one: `shared`, `unused`, `private` or
+    """The state of the node's mirror of images, if it has one: `shared`, `unused`, `private` or
     `failed`."""
     trusts: Annotated[tuple[KeyIdText, ...], msgspec.Meta(max_length=TRUSTED_KEYS_MAX)] = ()
-    """The keys that it trusts for any name, so that a push can warn. Empty if every member may
-    sign, or if they are too many to list."""
+    """The keys that the node trusts for any name, so that a push can warn. Empty if every member
+    may sign, or if they are too many to list."""
     wire: MachineText = ""
-    """The state of the fleet as it knows it: `clear`, `encrypted` or `locked`. Empty from released
-    versions."""
+    """The state of the fleet as the node knows it: `clear`, `encrypted` or `locked`. Empty from
+    released versions."""
     certified: bool = False
-    """Whether it has a certificate of its own."""
+    """Whether the node has a certificate of its own."""
     certificate_trouble: ReasonText = ""
-    """Why it cannot get, renew or save that certificate."""
+    """Why the node cannot get, renew or save its certificate."""
     hand_made_until_s: Count = 0
-    """The unix time at which that certificate ends, if a person may have to replace it."""
+    """The unix time at which the node's certificate ends, if a person may have to replace it."""
     plain_payload: bool = False
-    """Whether it exchanges chunks unencrypted with others that do."""
+    """Whether the node exchanges chunks unencrypted with others that do."""
     addresses: Hosts = ()
-    """Where it listens, the address towards the fleet first. Empty from released versions."""
+    """Where the node listens, the address towards the fleet first. Empty from released versions."""
     unreached: Hosts = ()
-    """The nearby machines, if they are running and it has a link to none of them."""
+    """The nearby machines, if they are running and the node has a link to none of them."""
     distant: Hosts = ()
-    """Machines of its zone whose round trip is too long for one site."""
+    """Machines of the node's zone whose round trip is too long for one site."""
 
 
 class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -192,14 +193,15 @@ class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     manifest_format: Count = 1
     """The newest format of manifests that the node can read. Release 0.1.0 does not send it."""
     deployment: Deployment | None = None
-    """None from release 0.1.0, and from processes that install nothing."""
+    """How the node installs versions, and which are active. None from release 0.1.0, and from
+    processes that install nothing."""
     machine: MachineFacts | None = None
-    """None from release 0.1.0."""
+    """Facts about the node's machine; None from release 0.1.0."""
     stream: Annotated[str, msgspec.Meta(max_length=32)] = ""
     """Id of the node's event stream at this tracker (strew.api.server.events.Opened). While the
     stream is open, the tracker knows that the node is alive, and needs fewer announces."""
     site_links: SiteLinks | None = None
-    """None from releases that know no sites."""
+    """Some of the node's near and far peers; None from releases that know no sites."""
     rests: bool = False
     """Whether a sponsor watches over the node (strew.node.resting). It announces each change then,
     and needs few other announces."""

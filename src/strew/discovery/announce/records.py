@@ -73,12 +73,12 @@ class NodeRecord:
 
     @property
     def is_elsewhere(self) -> bool:
-        """Whether it announces to another tracker, which is alive and keeps its lease."""
+        """Whether the node announces to another tracker, which is alive and keeps its lease."""
         return self.lease_until_s == math.inf
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The addresses that it has announced, as far as others may be given them."""
+        """The addresses that the node has announced, as far as others may be given them."""
         return tuple(filter(is_routable, self.machine.addresses)) if self.machine else ()
 
     def holds_all_of(self, artifact: ArtifactId) -> bool:

@@ -37,7 +37,8 @@ GROUPS_MAX = 64
 """Groups, one per artifact; the oldest is dropped."""
 
 REFERRED_BYTES_MIN = 2 << 10
-"""Smaller manifests are always sent, as a second connection would take as long."""
+"""The minimum size of a manifest for a redirect. Smaller manifests are always sent, as a second
+connection would take as long."""
 
 REFERRED_WITHIN_S = 1.0
 """Timeout of a redirected request. After it the node asks the first machine again, which answers.
@@ -56,7 +57,7 @@ class _Group:
 
     began_s: float
     callers: list[Caller] = field(default_factory=list)
-    """In the order of their first requests."""
+    """The nodes, in the order of their first requests."""
     places: dict[Caller, tuple[int, float]] = field(default_factory=dict)
     """The index of each node in `callers`, and the time until which its request may wait."""
     redirected: set[Caller] = field(default_factory=set)

@@ -87,7 +87,8 @@ this only limits how outdated the free space of their disks can be. A resting no
 limit."""
 
 LINKED_WITHIN_S = 4 * IDLE_INTERVAL_S
-"""By then a new node has a link within its site, or has reported that it reaches nobody there."""
+"""Within this time a new node has a link within its site, or has reported that it reaches nobody
+there."""
 
 LEASE_INTERVALS = 3
 """Length of a lease in intervals: two announces in a row may be lost."""
@@ -141,7 +142,7 @@ RegistryEvent = AnnounceReceived | PublishAsked | RecordGiven | WithdrawAsked | 
 
 
 class Registry:
-    """See the module's description."""
+    """Makes the tracker's decisions: a reply and writes for each event."""
 
     def __init__(self, rng: random.Random, signatory: Signer) -> None:
         """`signatory` signs published names, if it has keys."""
@@ -357,7 +358,8 @@ def _is_fetching(announce: Announce) -> bool:
 def _is_at_rest(
     announce: Announce, known: NodeRecord | None, view: RegistryView, now: float
 ) -> bool:
-    """A node that has no link to the machines of its site tries again after each announce."""
+    """Whether the tracker counts a node as resting. A node that has no link to the machines of its
+    site tries again after each announce."""
     if not announce.rests or known is None or (announce.machine and announce.machine.unreached):
         return False
     if announce.site_links is not None and announce.site_links.near:

@@ -36,7 +36,7 @@ _NODES_LENGTH_BYTES = 2
 """Difference in length of ``5:nodes208:`` and ``5:nodes0:``."""
 _PEER_BYTES = 8
 _PEERS_FRAME_BYTES = 10
-"""``6:valuesl`` and ``e``."""
+"""The bytes around a list of peers: ``6:valuesl`` and ``e``."""
 
 
 class Answers:
@@ -53,7 +53,7 @@ class Answers:
         self._verified_s: BoundedMap[Address, float] = BoundedMap(VERIFIED_MAX)
 
     def verify(self, address: Address, now: float) -> None:
-        """A node at this address received what was sent there."""
+        """Record that a node at this address received what was sent there."""
         self._verified_s[address] = now
 
     def is_verified(self, address: Address, now: float) -> bool:

@@ -140,10 +140,11 @@ DhtEvent = Tick | DatagramReceived | ContactNamed | Provide | Withdraw | Find
 
 @dataclass(frozen=True, slots=True)
 class DhtSnapshot:
-    """For status, `strew doctor` and measurements. `buckets`: number of contacts without failures
-    in each bucket, farthest first. `stored_*`: what this node stores for others. `provided`: the
-    keys that it provides, with the number of nodes that store each. `records`: the last searches.
-    `ended` and `ended_s`: number and total duration of all finished searches."""
+    """The state of a `Dht`, for status, `strew doctor` and measurements. `buckets`: number of
+    contacts without failures in each bucket, farthest first. `stored_*`: what this node stores for
+    others. `provided`: the keys that it provides, with the number of nodes that store each.
+    `records`: the last searches. `ended` and `ended_s`: number and total duration of all finished
+    searches."""
 
     size: int
     buckets: tuple[int, ...]
@@ -318,8 +319,8 @@ class Dht:
         self._continue(search, now)
 
     def _on_own_id(self, pending: PendingQuery, now: float) -> None:
-        """The answer has this node's id: its own address was asked, or another node has the same
-        id."""
+        """Handle an answer that has this node's id: its own address was asked, or another node has
+        the same id."""
         if pending.contact is not None:
             self._table.forget(pending.contact)
         if pending.address in self._seeds:
@@ -334,7 +335,7 @@ class Dht:
             self._give_up(pending, now)
 
     def _give_up(self, pending: PendingQuery, now: float) -> None:
-        """A query failed."""
+        """Continue a search without a query that has failed."""
         if pending.step is not None and pending.step[0] in self._running:
             search, candidate = pending.step
             search.lookup.on_failure(candidate)
@@ -393,7 +394,7 @@ class Dht:
             self._providers.expire_all(now)
 
     def _on_overdue(self, pending: PendingQuery, now: float) -> None:
-        """A query is late, or has failed."""
+        """Handle a query that is late, or has failed."""
         if not self._queries.waits_for(pending):
             if pending.contact is not None and pending.counts:
                 self._table.failed(pending.contact)

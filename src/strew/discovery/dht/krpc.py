@@ -41,7 +41,7 @@ PEERS_READ_MAX = 150
 """Peers used of one answer: more than fit into 1400 bytes, and than libtorrent sends (100)."""
 
 ERROR_TEXT_BYTES_MAX = 200
-"""Longer texts of failures are cut."""
+"""The length to which the text of a failure is cut."""
 
 SERVER_ERROR = 202
 PROTOCOL_ERROR = 203

@@ -61,9 +61,9 @@ class LookupCandidate:
     hop: int
     state: CandidateState = CandidateState.FRESH
     path: int = 0
-    """The path on which it was asked."""
+    """The path on which the candidate was asked."""
     token: bytes = b""
-    """Its write token."""
+    """The candidate's write token."""
 
 
 class Lookup:
@@ -263,7 +263,7 @@ class Search:
 
     @property
     def for_peers(self) -> bool:
-        """Whether it asks for providers, and not only for nodes."""
+        """Whether the search asks for providers, and not only for nodes."""
         return self.purpose in (Purpose.FIND, Purpose.PROVIDE)
 
     def record(self, now: float) -> SearchRecord:

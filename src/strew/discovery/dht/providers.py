@@ -48,7 +48,7 @@ class Providers:
         """For each key the addresses with their expiry times, next to expire first."""
         self._count = 0
         self._secrets: tuple[bytes, bytes] | None = None
-        """The current and the previous one."""
+        """The current and the previous secret for write tokens."""
         self._secret_since_s = 0.0
 
     def __len__(self) -> int:
@@ -140,7 +140,7 @@ REPUBLISH_S = EXPIRY_S / 2
 A node that joined recently announces more often, because it soon finds nodes nearer to the key."""
 
 REPUBLISH_FIRST_S = 30.0
-"""Minimum interval. Also applies if no node stored the record."""
+"""Minimum interval between announces of a key. Also applies if no node stored the record."""
 
 PROVIDED_MAX = 4096
 """Keys that this node provides; more are ignored. Each costs about 12 kB in 15 minutes."""
@@ -183,7 +183,8 @@ class Publishing:
         return due
 
     def announced(self, key: Key, kept_by: int, age_s: float, now: float) -> None:
-        """A key was announced to `kept_by` nodes. `age_s`: time since this node joined."""
+        """Schedule the next announce of a key that `kept_by` nodes have stored. `age_s`: time since
+        this node joined."""
         self.kept_by[key] = kept_by
         wait_s = min(REPUBLISH_S, max(REPUBLISH_FIRST_S, age_s if kept_by else 0.0))
         self._due_s[key] = now + wait_s * self._rng.uniform(1.0 - _JITTER_RATIO, 1.0)

@@ -45,7 +45,7 @@ class PendingQuery:
     sent_s: float
     step: SearchStep | None = None
     counts: bool = True
-    """Whether its failure counts against the other node."""
+    """Whether the query's failure counts against the other node."""
 
 
 class Queries:

@@ -96,9 +96,9 @@ class RoutingTable:
         return len(self._usable())
 
     def seen(self, contact: Contact, now: float) -> None:
-        """The contact answered from its address. If its id is known at another address, that
-        address is kept until it fails: otherwise a node could replace another one by claiming its
-        id."""
+        """Record that the contact answered from its address. If its id is known at another address,
+        that address is kept until it fails: otherwise a node could replace another one by claiming
+        its id."""
         if contact.id == self._me:
             return
         bucket = self._bucket_of(contact.id)
@@ -123,7 +123,7 @@ class RoutingTable:
         bucket.spares = [spare for spare in bucket.spares if spare.contact.id != contact.id]
 
     def failed(self, contact: Contact) -> None:
-        """The contact did not answer in time."""
+        """Record that the contact did not answer in time."""
         bucket = self._bucket_of(contact.id)
         for index, entry in enumerate(bucket.entries):
             if entry.contact == contact:
@@ -174,7 +174,7 @@ class RoutingTable:
         return failed[:count]
 
     def touch(self, target: int, now: float) -> None:
-        """A lookup of `target` starts, which refreshes its bucket."""
+        """Count the bucket of `target` as refreshed, because a lookup starts there."""
         self._bucket_of(target).touched_s = now
 
     def stale(self, now: float, rng: random.Random) -> int | None:

@@ -20,7 +20,8 @@ _MASK = (1 << 64) - 1
 
 @lru_cache(maxsize=1 << 15)
 def _bucket_and_factor(identity: str) -> tuple[int, int]:
-    """Both come from the last 64 bits of the id, which are random. The factor is odd."""
+    """The bucket of a node's id, and its factor for digests. Both come from the last 64 bits of the
+    id, which are random. The factor is odd."""
     low = int(identity[16:], 16)
     return low % BUCKETS, low | 1
 

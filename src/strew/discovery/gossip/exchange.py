@@ -104,7 +104,8 @@ class ExchangeRequested(Event, frozen=True):
 
 
 class ExchangeAnswered(Event, frozen=True):
-    """`nat` is the address at which the other node has seen this one, if that is a router's."""
+    """The other node has answered an exchange. `nat` is the address at which the other node has
+    seen this one, if that is a router's."""
 
     host: str
     port: int
@@ -161,7 +162,8 @@ class Schedule:
         return min(self._due_s, self._last_datagram_s + SILENCE_S)
 
     def reset_silence(self, now: float) -> None:
-        """A datagram arrived. A node without seeds that was restarted may have missed names."""
+        """Record that a datagram arrived. A node without seeds that was restarted may have missed
+        names."""
         self._last_datagram_s = now
         if not (self.joined or self._seeds):
             self._due_s = min(self._due_s, now + NEXT_SEED_S)
@@ -243,11 +245,11 @@ class Schedule:
         return self._partner == address
 
     def extend(self, now: float) -> None:
-        """The second message was sent, and has its own timeout."""
+        """Restart the timeout for the second message of the exchange."""
         self._answer_by_s = now + ANSWER_WITHIN_S
 
     def done(self, now: float) -> None:
-        """The exchange was successful."""
+        """End a successful exchange, and schedule the next."""
         pause_s = PERIOD_S if self.joined else SECOND_S
         self._untried = self._not_members([s for s in self._untried if s != self._partner])
         self._partner = None
@@ -260,8 +262,8 @@ class Schedule:
             self._due_s = now + pause_s * self._rng.uniform(1 - JITTER_RATIO, 1 + JITTER_RATIO)
 
     def failed(self, address: Address, now: float) -> None:
-        """The exchange failed. A node that has not joined tries the next seed at once, and waits
-        only after a round in which none answered."""
+        """End a failed exchange, and schedule the next. A node that has not joined tries the next
+        seed at once, and waits only after a round in which none answered."""
         if self._partner != address:
             return
         self._partner = None

@@ -200,8 +200,9 @@ GossipEvent = (
 
 
 class GossipSnapshot(msgspec.Struct, frozen=True):
-    """For the dashboard, metrics and tests. `strangers`: living members known only from others.
-    `health`: 0 is good. `conflicts`: publications that lost against one by another publisher."""
+    """The state of a `Gossip`, for the dashboard, metrics and tests. `strangers`: living members
+    known only from others. `health`: 0 is good. `conflicts`: publications that lost against one by
+    another publisher."""
 
     me: Member
     joined: bool
@@ -669,9 +670,9 @@ class Gossip:
             self._schedule.done(now)
 
     def _locate(self, address: Address, seed: Member, nat: str) -> None:
-        """A seed has said whether this node is behind NAT. One in the same site cannot see that.
-        If the way there also leads over the internet or a forwarded port, the private addresses of
-        its site mean nothing here."""
+        """Apply what a seed has said about whether this node is behind NAT. A seed in the same site
+        cannot see that. If the way there also leads over the internet or a forwarded port, the
+        private addresses of its site mean nothing here."""
         self._seed_addresses[seed.id] = address
         if nat or address == self._located_by:
             self._located_by, host = address, address[0]

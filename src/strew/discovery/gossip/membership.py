@@ -189,7 +189,8 @@ class Membership:
         return member.id == me.id or self._heard_at.get(member.id) == member.host
 
     def hear(self, member: Member) -> None:
-        """A member has sent something from its own address, so that address leads to it."""
+        """Record that a member has sent something from its own address, so that address leads to
+        it."""
         if member.id in self.table and not self.reaches(member):
             self._heard_at[member.id] = member.host
             self._sort(self.table[member.id])
@@ -222,7 +223,8 @@ class Membership:
             (self._unmet if member.id in self.strangers else self._met).add(member.id)
 
     def _index(self, member: Member, step: int) -> None:
-        """An entry was added to the table (1) or removed from it (-1)."""
+        """Update the indexes for an entry that was added to the table (1) or removed from it
+        (-1)."""
         if member.sponsor or member.nat:
             address = (member.nat, 0) if member.nat else (member.host, member.port)
             if count := self._quiet.pop(address, 0) + step:
@@ -235,7 +237,7 @@ class Membership:
                 del self.sponsored[member.by]
 
     def _on_entry(self, peer: PeerId, before: Member | None) -> None:
-        """The table has another entry for a member, or none any more."""
+        """Update sums and indexes after a member's entry was changed or removed."""
         after = self.table.get(peer)
         self._count(before, after)
         if before is not None:
@@ -293,7 +295,7 @@ class Membership:
         return bool(self._evicted) and member.incarnation < self._evicted.get(member.id, 0)
 
     def meet(self, peer: PeerId) -> None:
-        """A stranger sent a datagram from its own address."""
+        """Record that a stranger sent a datagram from its own address."""
         del self.strangers[peer]
         self._met.add(peer)
 

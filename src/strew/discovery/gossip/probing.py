@@ -197,11 +197,11 @@ class Health:
         self.score = 0
 
     def worsen(self) -> None:
-        """This node may be slow or badly connected."""
+        """Raise the score, because this node may be slow or badly connected."""
         self.score = min(HEALTH_MAX, self.score + 1)
 
     def improve(self) -> None:
-        """A probe was answered."""
+        """Lower the score, because a probe was answered."""
         if self.score:
             self.score -= 1
 

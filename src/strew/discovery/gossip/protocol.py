@@ -60,7 +60,8 @@ HOLDERS_MAX = 3
 """Holders sent with a publication: several, so that one is probably alive."""
 
 INCARNATION_MAX = (1 << 62) - 1
-"""Later than any clock, and below the limit of the encoding, so that a member can exceed it."""
+"""The highest incarnation. It is later than any clock, and below the limit of the encoding, so that
+a member can exceed it."""
 
 EXCHANGE_BYTES_MAX = 4 << 20
 """Maximum size of an exchange message: 20,000 members, names and holdings. The rest follows in the
@@ -87,7 +88,7 @@ class MemberState(IntEnum):
     SUSPECT = 1
     DEAD = 2
     LEFT = 3
-    """It announced that it stops."""
+    """The member announced that it stops."""
 
 
 PeerTextOrNone = Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{32})?\Z", max_length=32)]

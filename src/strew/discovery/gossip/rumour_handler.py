@@ -195,7 +195,7 @@ class RumourHandler:
             self._queue_held(held)
 
     def _correct(self, claimed: Held) -> None:
-        """Others know a holding of this node that this run has not reported."""
+        """Correct a holding of this node that others know, but this run has not reported."""
         corrected = self._own.correct(claimed)
         if corrected is claimed:
             self._holdings.apply(claimed)
