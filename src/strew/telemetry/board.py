@@ -65,24 +65,26 @@ SILENT_INTERVALS: Final = 3
 """Missed messages after which a machine that sends telemetry counts as silent."""
 
 SILENT_MIN_S: Final = 4.0
-"""Minimum for that. Lower: machines that are busy for a moment are probed."""
+"""Minimum time after which a machine that sends telemetry counts as silent. Lower: machines that
+are busy for a moment are probed."""
 
 SILENT_ANNOUNCE_S: Final = 12.0
 """Time after which a machine that only announces, or sends telemetry rarely, counts as silent:
 during a download it announces every 10 s."""
 
 SILENT_PER_MACHINE_S: Final = 0.002
-"""In large fleets that takes longer: machines announce less often, and trackers tell each other of
-them less often (strew.tracker.postgres.shared_nodes). 200 s with 100,000."""
+"""The allowed silence for each machine of a large fleet. There, machines announce less often, and
+trackers tell each other of them less often (strew.tracker.postgres.shared_nodes). 200 s with
+100,000."""
 
 SAMPLE_S_PER_ROW: Final = 0.00003
 """Shortest interval of the points of the curves, 3 s with 100,000 machines. Lower: more than 3 % of
 a core for them."""
 
 LOOKS_APART_S: Final = 2.0
-"""Gossip does not say when a download ended. If that was within a longer pause between two calls of
-`set_members`, its time is unknown. Lower: a slow client sees no times; higher: times are wrong by
-as much."""
+"""The longest pause between two calls of `set_members` that still gives a download an end time.
+Gossip itself does not say when a download ended. Lower: a slow client sees no times; higher: times
+are wrong by as much."""
 
 LOST_AFTER_S: Final = 4.0
 """Time after which a chunk that no machine has counts as lost. Chunks that have just arrived are
@@ -118,7 +120,7 @@ class Board:
         self.announce_s = 0.0
         """A busy tracker has asked the machines to announce at most this often."""
         self.called = facts.references[0] if facts.references else ""
-        """The last name it had; empty during an upload."""
+        """The last name that the artifact had; empty during an upload."""
         self.rows: list[Row] = []
         self.zones: list[str] = []
         self.times_s: list[float] = []
@@ -209,7 +211,8 @@ class Board:
     def _add_member(
         self, row: Row | None, machine: MachineAnnounce, now: float, done_unix_s: float | None
     ) -> Row | None:
-        """`done_unix_s` is for a machine that is complete now, and was not before."""
+        """Add or update the row of a machine that is known by gossip. `done_unix_s` is for a
+        machine that is complete now, and was not before."""
         if row is not None and row.is_live and row.by_gossip == machine and row.telemetry is None:
             row.reported_s = now
             return row
@@ -289,7 +292,7 @@ class Board:
         return True
 
     def mark_left(self, peer: PeerId, now: float) -> None:
-        """A machine left, or its lease ended."""
+        """Record that a machine left, or its lease ended."""
         row = self.row(peer)
         if row is not None and row.is_live:
             row.leave(now)
@@ -299,8 +302,8 @@ class Board:
             self.changes.note(row.number, urgent=True)
 
     def mark_replaced(self, peer: PeerId, now: float) -> bool:
-        """A machine does not count any more: it was evicted or forgotten, is back with another id,
-        or its settings do not keep this version. Returns whether it is on the board."""
+        """Stop counting a machine: it was evicted or forgotten, is back with another id, or its
+        settings do not keep this version. Returns whether it is on the board."""
         row = self.row(peer)
         if row is None:
             return False

@@ -33,8 +33,8 @@ class BoundedDownload(NamedTuple):
 
     @property
     def is_compared(self) -> bool:
-        """Whether its time says how well the transfer went: it had something to download, and was
-        there from the beginning."""
+        """Whether the machine's time says how well the transfer went: it had something to download,
+        and was there from the beginning."""
         return self.wanted_bytes > 0 and self.began_s <= LATE_S
 
 

@@ -63,10 +63,10 @@ class Uplinks(Protocol):
     """The activity of all machines' uplinks, by time since the publication."""
 
     def idle(self, begin_s: float, end_s: float) -> float:
-        """Share of time in which they sent nothing, 0 to 1."""
+        """Share of time in which the uplinks sent nothing, 0 to 1."""
 
     def used(self, begin_s: float, end_s: float) -> float:
-        """Share of their capacity that was used, 0 to 1."""
+        """Share of the uplinks' capacity that was used, 0 to 1."""
 
     def ungiven(self, begin_s: float, end_s: float, link_bytes_per_s: float) -> float:
         """How far the origin sent less than a link can take, 0 to 1; 0 after it has sent
@@ -144,8 +144,9 @@ def _bins(timeline: Timeline, begun_s: float) -> list[_Bin]:
 
 
 def _count_unseen_writes(interval: _Bin) -> None:
-    """A chunk is being received until it is stored. No sample is taken while the event loop waits
-    for a write, so that time may have gone to the state between two chunks."""
+    """Count the time of writes that no sample saw as receiving time. A chunk is being received
+    until it is stored. No sample is taken while the event loop waits for a write, so that time may
+    have gone to the state between two chunks."""
     states = interval.states
     seen_s = states[Downlink.RECEIVING] + states[Downlink.STORING]
     unseen_s = interval.hash_s + interval.write_s - seen_s

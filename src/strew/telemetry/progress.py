@@ -51,7 +51,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     upload_s: float = 0.0
     """How much later than `published_unix_s` the name came."""
     is_image: bool = False
-    """It stands for a container image (strew.protocol.prefetches)."""
+    """Whether the artifact stands for a container image (strew.protocol.prefetches)."""
 
     @property
     def reported_as(self) -> ArtifactId:
@@ -229,7 +229,8 @@ def _wanted_bytes(row: Row, facts: Facts, usual_share: float) -> float:
 
 
 def _inflow_of(row: Row, facts: Facts, usual_share: float) -> Inflow:
-    """Machines that announce to another tracker have no telemetry here, but their bytes count."""
+    """A machine's part in what entered its site. Machines that announce to another tracker have no
+    telemetry here, but their bytes count."""
     telemetry, published_s = row.telemetry, facts.published_unix_s
     began_s = row.telemetry_s - telemetry.elapsed_s - published_s if telemetry else 0.0
     is_done = not row.is_under_way

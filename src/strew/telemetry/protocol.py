@@ -28,7 +28,7 @@ LINKS_MAX: Final = 64
 
 BANS_MAX: Final = 16
 EVENTS_MAX: Final = 32
-"""The most recent ones; older events were sent before."""
+"""Maximum number of events in a message, the most recent ones; older events were sent before."""
 
 LINKS_OVER_S: Final = 10.0
 """Period for the traffic of links."""
@@ -147,7 +147,7 @@ class PayloadCounters(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=T
     received_saved_bytes: Count = 0
     sent_saved_bytes: Count = 0
     exited_bytes: Count = 0
-    """Sent to other sites, as measured on the links."""
+    """Bytes sent to other sites, as measured on the links."""
 
     @property
     def fetched_bytes(self) -> int:
@@ -188,11 +188,12 @@ class SwarmTelemetry(PayloadCounters, frozen=True, omit_defaults=True, kw_only=T
     hash_s: Seconds = 0.0
     write_s: Seconds = 0.0
     elapsed_s: Seconds = 0.0
-    """Since the download started, even after its end; without a download, since the first
+    """Time since the download started, even after its end; without a download, since the first
     sample."""
     failed: bool = False
     timeline: Timeline | None = None
-    """Sent after the download is complete or has failed, until it was received once."""
+    """The course of the download. It is sent after the download is complete or has failed, until it
+    was received once."""
 
 
 class LinkTelemetry(msgspec.Struct, frozen=True, array_like=True):

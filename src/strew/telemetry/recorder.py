@@ -44,7 +44,7 @@ GIVEN_OVER_S: Final = 0.5
 origin seems to alternate between nothing and much; higher: short effects are missed."""
 
 GIVEN_OVER_CHUNKS: Final = 24
-"""That limit in chunks: as many can be in progress at a time."""
+"""Like `GIVEN_OVER_S`, in chunks: as many can be in progress at a time."""
 
 BUSY: Final = (Uplink.SENDING, Uplink.LIMITED)
 
@@ -74,7 +74,7 @@ class _Machine:
 
     @property
     def began_s(self) -> float:
-        """When its download began, since the publication."""
+        """When the machine's download began, since the publication."""
         elapsed_s = self.swarm.elapsed_s if self.swarm is not None else 0.0
         return max(0.0, (self.reported_s or 0.0) - elapsed_s)
 

@@ -64,7 +64,7 @@ class RecordedMachine(PayloadCounters, frozen=True, omit_defaults=True, kw_only=
     zone: ZoneText = ""
     origin: bool = False
     held: bool = False
-    """It had the artifact from the start."""
+    """Whether the machine had the artifact from the start."""
     failed: bool = False
     begun_s: Seconds = 0.0
     done_s: Seconds | None = None
@@ -74,7 +74,7 @@ class RecordedMachine(PayloadCounters, frozen=True, omit_defaults=True, kw_only=
     """The link's rate for which `lost_s` was calculated."""
     lost_s: Lost = ()
     link_site: Annotated[str, msgspec.Meta(max_length=300)] = ""
-    """Its site, if the link of that limits `link_bytes_per_s`."""
+    """The machine's site, if the site's link limits `link_bytes_per_s`."""
     site_link_from: LinkFrom = ""
 
     @property
@@ -123,7 +123,7 @@ class Recording(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     @property
     def followers(self) -> list[RecordedMachine]:
-        """Machines that had to download it."""
+        """Machines that had to download the artifact."""
         return [machine for machine in self.machines if not (machine.origin or machine.held)]
 
 

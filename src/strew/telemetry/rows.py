@@ -66,7 +66,8 @@ class MachineAnnounce(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(slots=True, eq=False)
 class Row:
-    """See the module. Times are unix seconds. Only the board changes it."""
+    """The reported state of one machine on a board. Times are unix seconds. Only the board changes
+    it."""
 
     number: int
     id: PeerId
@@ -88,30 +89,30 @@ class Row:
     traffic: Traffic = NO_TRAFFIC
     entered_before: int = 0
     exited_before: int = 0
-    """What it exchanged with other sites before a restart set its counters back."""
+    """What the machine exchanged with other sites before a restart set its counters back."""
     reused_bytes: int = 0
     received_bytes_per_s: float = 0.0
     sent_bytes_per_s: float = 0.0
     done_unix_s: float | None = None
     reason: str = ""
     is_waited_for: bool = False
-    """Whether the board counts it as under way."""
+    """Whether the board counts the machine as under way."""
     by_gossip: MachineAnnounce | None = None
-    """Its last state, if that came by gossip, which has no byte counts."""
+    """The machine's last state, if that came by gossip, which has no byte counts."""
     telemetry: SwarmTelemetry | None = None
     telemetry_s: float = 0.0
     reported_s: float = 0.0
     left_s: float | None = None
     left_as: MachineState = "gone"
-    """Its last state before it left."""
+    """The machine's last state before it left."""
     received_s: float = 0.0
-    """When it last received something."""
+    """When the machine last received something."""
     is_confirmed: bool = False
-    """Whether it has reported since the publication that it is complete. Earlier reports may refer
-    to an earlier time at which it had the same artifact."""
+    """Whether the machine has reported since the publication that it is complete. Earlier reports
+    may refer to an earlier time at which it had the same artifact."""
     has_fetched_image: bool = False
-    """It was seen to finish a container image, of which machines report no traffic. Its time stays
-    over a restart."""
+    """Whether the machine was seen to finish a container image, of which machines report no
+    traffic. Its time stays over a restart."""
     has_own_time: bool = False
     """Whether `done_unix_s` is from the machine itself, which is more precise than the time of the
     report."""
@@ -143,17 +144,18 @@ class Row:
 
     @property
     def is_source_only(self) -> bool:
-        """Whether it only gives the artifact to others: an origin that does not follow it."""
+        """Whether the machine only gives the artifact to others: an origin that does not follow
+        it."""
         return self.is_origin and not self.follows
 
     @property
     def entered_bytes(self) -> int:
-        """What it has received from other sites, also in earlier runs."""
+        """What the machine has received from other sites, also in earlier runs."""
         return self.entered_before + self.traffic.entered_bytes
 
     @property
     def is_entering(self) -> bool:
-        """Whether it is receiving from other sites."""
+        """Whether the machine is receiving from other sites."""
         rate = self.telemetry.entered_bytes_per_s if self.telemetry is not None else 0.0
         return bool(self.site and rate) and self.is_under_way and not self.probe
 
@@ -176,7 +178,8 @@ class Row:
 
     @property
     def part(self) -> float:
-        """Share of the chunks that it has. It has all of an empty artifact once it has begun."""
+        """Share of the chunks that the machine has. It has all of an empty artifact once it has
+        begun."""
         if self.chunk_count:
             return self.have_chunks / self.chunk_count
         return float((self.state if self.is_live else self.left_as) != "waiting")
@@ -239,7 +242,7 @@ class Row:
         self.probe = ""
 
     def leave(self, now: float) -> None:
-        """The machine left, or its lease ended."""
+        """Record that the machine left, or its lease ended."""
         self.state, self.left_as, self.left_s = "gone", self.state, now
         self.received_bytes_per_s = self.sent_bytes_per_s = 0.0
 
@@ -249,7 +252,7 @@ class Row:
             self.received_bytes_per_s = self.sent_bytes_per_s = 0.0
 
     def cells(self) -> str:
-        """Its row in the chunk map."""
+        """The machine's row in the chunk map."""
         telemetry = self.telemetry
         sources = telemetry.sources if telemetry is not None and not self.is_origin else ""
         if (self.bits, sources) != self._cells_of:

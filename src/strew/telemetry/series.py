@@ -21,7 +21,7 @@ class Rates(msgspec.Struct, frozen=True):
     at_s: list[float]
     fleet: list[float]
     origin: list[float]
-    """Sent by origins."""
+    """The rates at which origins sent."""
     zones: list[list[float]]
 
 
@@ -48,7 +48,7 @@ class Series:
             self._apart_s *= 2
 
     def shift(self, by_s: float) -> None:
-        """Times count from so many seconds earlier."""
+        """Count all times from `by_s` seconds earlier."""
         self._points = [(round(point[0] + by_s, 2), *point[1:]) for point in self._points]
 
     def after(self, at_s: float) -> Point | None:

@@ -38,10 +38,10 @@ STRETCHED_ZONE: Final = (
     "give each place its own zone, and none to a machine that travels; if they are in one place, "
     "let the nodes reach each other without the tunnel",
 )
-"""The same for a zone that round trips contradict."""
+"""Cause and remedy for a zone that round trips contradict."""
 
 _LISTED: Final = msgspec.Meta(max_length=16)
-"""Leaves room for later releases to report more."""
+"""The length limit of a list of peers. It leaves room for later releases to report more."""
 
 
 class SiteLinks(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -101,7 +101,7 @@ class SiteMap:
     """The sites of a fleet, by name. All is empty if the fleet is one site."""
 
     sites: Mapping[PeerId, str] = field(default_factory=dict)
-    """Without machines of which nothing is known."""
+    """The site of each machine, without machines of which nothing is known."""
     rates: Mapping[str, float] = field(default_factory=dict)
     """The configured rate of a site's link: the lowest of its machines."""
 
@@ -224,7 +224,8 @@ def _possible_names(group: Sequence[SiteMember]) -> Steps[tuple[str, ...]]:
 
 
 def _address_order(member: SiteMember) -> tuple[bool, bytes, int, str]:
-    """A tracker knows the nodes of its own machine by a loopback address, which says little."""
+    """Sort key of machines by address, with loopback addresses last. A tracker knows the nodes of
+    its own machine by a loopback address, which says little."""
     try:
         packed = ip_address(member.host).packed
     except ValueError:

@@ -14,7 +14,7 @@ ROWS: Final = 200
 
 
 def at_once(work: Steps[T]) -> T:
-    """The result, without a pause."""
+    """Run all steps without a pause, and return the result."""
     while True:
         try:
             next(work)

@@ -77,7 +77,7 @@ INSTALLING: Final = "installing the files"
 """What a machine does that needs no other one, instead of a cause."""
 
 SITE_LINK: Final = "it waits for the link of its site"
-"""Also instead of a cause: the machine keeps up with what enters its site."""
+"""Shown instead of a cause if the machine keeps up with what enters its site."""
 
 PORT_CLOSED: Final = "the process has stopped, the port is closed"
 DOCTOR: Final = "run 'strew doctor' there: it tests ports, packet sizes and the disk"
@@ -110,7 +110,7 @@ class FleetMedians(msgspec.Struct, frozen=True):
     is_site: bool = False
     """Whether the fleet has other sites."""
     entering_part: float | None = None
-    """The best progress of the machines that are receiving from them, if any is."""
+    """The best progress of the machines that are receiving from other sites, if any is."""
 
 
 class Observation(msgspec.Struct, frozen=True):
@@ -123,10 +123,10 @@ class Observation(msgspec.Struct, frozen=True):
     reason: str
     silent_s: float
     is_silent: bool
-    """For longer than the interval of its messages."""
+    """Whether the machine has been silent for longer than the interval of its messages."""
     probe: Probe
     since_s: float
-    """How long it could have been downloading."""
+    """How long the machine could have been downloading."""
     part: float
     down: tuple[float, ...]
     up: tuple[float, ...]
@@ -134,7 +134,7 @@ class Observation(msgspec.Struct, frozen=True):
     still_s: float = 0.0
     """Time since it last received data."""
     lost_chunks: int = 0
-    """Its missing chunks that no live machine has."""
+    """The machine's missing chunks that no live machine has."""
     banned_by: int = 0
     ban_reason: str = ""
 
@@ -174,7 +174,7 @@ def diagnose(machine: Observation, medians: FleetMedians) -> Diagnosis:
 
 
 def _works_alone(machine: Observation, telemetry: SwarmTelemetry) -> str:
-    """What it does that needs no other machine; empty if it does need them."""
+    """What a machine does that needs no others; empty if it does need them."""
     if machine.part >= 1.0 or _share(machine.down, Downlink.FINISHING) >= DISK_SHARE:
         return INSTALLING
     is_reading = (
@@ -293,8 +293,8 @@ def _chunks(machine: Observation, telemetry: SwarmTelemetry, medians: FleetMedia
 
 
 def _disk(machine: Observation, telemetry: SwarmTelemetry, medians: FleetMedians) -> Diagnosis:
-    """Whether its disk is slower than its link, or hashing and writing make it slower than
-    others."""
+    """The cause for a machine if its disk is slower than its link, or hashing and writing make it
+    slower than others."""
     storing = _share(machine.down, Downlink.STORING)
     worked_s = telemetry.hash_s + telemetry.write_s
     is_busy = worked_s >= DISK_BUSY * telemetry.elapsed_s and _is_behind(machine, medians)
@@ -318,7 +318,7 @@ def _site_link(
 
 
 def _peers(machine: Observation, telemetry: SwarmTelemetry, medians: FleetMedians) -> Diagnosis:
-    """Whether it has too few neighbours, and receives less than others."""
+    """The cause for a machine that has too few neighbours, and receives less than others."""
     if (
         medians.machines < PEERS_MIN
         or medians.neighbours < USUAL_MIN

@@ -21,15 +21,15 @@ class Traffic(msgspec.Struct, frozen=True):
     received_origin_bytes: Count = 0
     """The part of `received_bytes` that came from an origin."""
     duplicate_bytes: Count = 0
-    """Received and discarded."""
+    """Bytes received and discarded."""
     sent_bytes: Count = 0
     entered_bytes: Count = 0
-    """Received from other sites, duplicates included. The agent counts it, not the swarm."""
+    """Bytes received from other sites, duplicates included. The agent counts it, not the swarm."""
     received_saved_bytes: Count = 0
     sent_saved_bytes: Count = 0
     """The parts of `received_bytes` and `sent_bytes` that packing kept off the links."""
     exited_bytes: Count = 0
-    """Sent to other sites, after packing. The agent counts it too."""
+    """Bytes sent to other sites, after packing. The agent counts it too."""
 
 
 class Counts(Protocol):
@@ -75,7 +75,7 @@ def link_rates(machine: Counts, received: float, sent: float) -> tuple[float, fl
 
 
 def wanted_link_bytes(machine: Counts, wanted_bytes: int, usual_share: float) -> float:
-    """What so much content takes on a machine's link. Until it has received something, it is
+    """What this much content takes on a machine's link. Until it has received something, it is
     expected to save as much as others do, which is `usual_share`."""
     if not machine.received_bytes:
         return wanted_bytes * usual_share

@@ -49,9 +49,9 @@ ENTERING_OVER_S: Final = 5.0
 lost packet: over one second, a link of 20 Mbit/s and 60 ms seemed a third faster than it is."""
 
 BEST_OVER_CHUNKS, BEST_OVER_RATIO = 128, 1 / 3
-"""The best rate of a link is that of a period in which so many chunks passed, or this share of the
-artifact if that is less. A node counts bytes when they enter or leave the kernel's buffers, which
-hold a dozen chunks: over one second, a link of 4 Mbit/s seemed to have 20."""
+"""The best rate of a link is that of a period in which this many chunks passed, or this share of
+the artifact if that is less. A node counts bytes when they enter or leave the kernel's buffers,
+which hold a dozen chunks: over one second, a link of 4 Mbit/s seemed to have 20."""
 
 SHORT_S: Final = 0.25
 """Minimum period at the start."""
@@ -61,12 +61,13 @@ SAMPLES_MAX: Final = 256
 
 
 def sample_every_s(elapsed_s: float) -> float:
-    """The time until the next sample, so long after a transfer began."""
+    """The time until the next sample, `elapsed_s` after a transfer began."""
     return min(max(SAMPLE_EVERY_S, SAMPLE_EVERY_RATIO * elapsed_s), SAMPLE_EVERY_MAX_S)
 
 
 class Throughput:
-    """Must be given both totals regularly, with a clock that does not jump."""
+    """Measures the rates of receiving and sending. It must be given both totals regularly, with a
+    clock that does not jump."""
 
     def __init__(self, over_s: float = OVER_S) -> None:
         self._over_s = over_s
@@ -126,7 +127,8 @@ class BestRate:
 
 
 class TransferStats:
-    """Counters only increase. `fetches`: false if the node had the artifact from the start."""
+    """The counters of one artifact at one node, which only increase. `fetches`: false if the node
+    had the artifact from the start."""
 
     def __init__(self, artifact: ArtifactText, now: float, *, fetches: bool) -> None:
         self.artifact = artifact
@@ -139,9 +141,9 @@ class TransferStats:
         self.sent_saved_bytes = 0
         """The parts of `received_bytes` and `sent_bytes` that packing kept off the links."""
         self.entered_bytes = 0
-        """Received from other sites, duplicates included."""
+        """Bytes received from other sites, duplicates included."""
         self.exited_bytes = 0
-        """Sent to other sites, after packing."""
+        """Bytes sent to other sites, after packing."""
         self.bad_chunks = 0
         self.store_s = 0.0
         """Time that the store spent on hashing, comparing and writing."""
@@ -190,8 +192,8 @@ class TransferStats:
                 self.by_source[ChunkSource.LOCAL] += lengths[index] - received_bytes
 
     def continue_as(self, artifact: ArtifactText) -> None:
-        """This was a provisional artifact, and its final one has other chunks. What was received
-        does not count again as found."""
+        """Continue with the final artifact of a provisional one, which has other chunks. What was
+        received does not count again as found."""
         self.artifact = artifact
         self._sources = SourceMap(0)
         self._converted_bytes = self.received_bytes
@@ -199,7 +201,8 @@ class TransferStats:
     def received(
         self, index: int, source: ChunkSource, length_bytes: int, saved_bytes: int = 0
     ) -> None:
-        """A chunk was verified and stored. It took `saved_bytes` fewer on the link than it has."""
+        """Count a chunk that was verified and stored. It took `saved_bytes` fewer on the link than
+        it has."""
         self.by_source[source] += length_bytes
         self.received_saved_bytes += saved_bytes
         if index < len(self._sources):
@@ -267,13 +270,13 @@ class TransferStats:
             )
 
     def skip_to(self, now: float) -> None:
-        """Nothing is in progress: time until the next sample does not count."""
+        """Skip the time until the next sample, because nothing is in progress."""
         self._sampled_s = now
         self.throughput.reset()
         self._entering.reset()
 
     def end(self, now: float, link_states: LinkStates, *, failed: bool) -> None:
-        """The download is complete or has failed."""
+        """Finish the timeline of a download that is complete or has failed."""
         if self.ended_s is not None or self._log is None:
             return
         self.sample(now, link_states)

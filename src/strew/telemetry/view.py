@@ -77,11 +77,11 @@ class MachineRow(msgspec.Struct, array_like=True, kw_only=True):
     site: str = ""
     """The name of its site; empty if that is unknown, or the fleet is one site."""
     entered_bytes: int = 0
-    """Received from other sites, duplicates included."""
+    """Bytes received from other sites, duplicates included."""
     received_saved_bytes: int = 0
     sent_saved_bytes: int = 0
     exited_bytes: int = 0
-    """As in Traffic."""
+    """Bytes sent to other sites, after packing."""
 
 
 class RarestChunk(msgspec.Struct, frozen=True):
@@ -224,9 +224,11 @@ class TransferSummary(msgspec.Struct, frozen=True, kw_only=True):
     total_bytes: int = 0
     eta_s: float | None = None
     is_outside: bool = False
-    """It comes from an address outside the fleet, `reference`, and has no page of its own."""
+    """Whether the transfer comes from an address outside the fleet, `reference`, and has no page of
+    its own."""
     is_retired: bool = False
-    """No machine is expected to get it any more: it has lost its name, or newer versions count."""
+    """True if no machine is expected to get the artifact any more: it has lost its name, or newer
+    versions count."""
 
 
 class MachineSwarm(Traffic, frozen=True, kw_only=True):
