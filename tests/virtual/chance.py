@@ -36,7 +36,7 @@ def replacements(scheduler: Scheduler) -> Replacements:
 
     def urandom(count: int) -> bytes:
         entropy = scheduler.current.process.entropy
-        if count > 4096:  # each data folder has a reserve of megabytes, and this is much quicker
+        if count > 4096:  # this is much quicker
             return blake3(entropy.randbytes(32)).digest(count)
         return entropy.randbytes(count)
 

@@ -12,6 +12,8 @@ import os
 from pathlib import Path
 from typing import Final
 
+from blake3 import blake3
+
 from strew.logs import Logger
 from strew.store.system.posix import free_bytes_at
 
@@ -48,7 +50,12 @@ def make(folder: Path) -> None:
     try:
         if not path.exists() and free_bytes_at(str(folder)) >= SPARE_RATIO * RESERVE_BYTES:
             # random: some file systems compress, and store no zeros
-            path.write_bytes(os.urandom(RESERVE_BYTES))
+            path.write_bytes(_random_bytes(RESERVE_BYTES))
     except OSError:  # that the disk fails is said by whoever writes something of use
         with contextlib.suppress(OSError):
             path.unlink()
+
+
+def _random_bytes(count: int) -> bytes:
+    """Expand a random key, which is several times as quick as the kernel's generator."""
+    return blake3(os.urandom(32)).digest(count)
