@@ -61,13 +61,13 @@ class Process:
     """What tests use of `subprocess.Popen`, for a process that another one has started."""
 
     def __init__(
-        self, words: Sequence[str], env: dict[str, str], cwd: Path, wrapped: Sequence[str] = ()
+        self,
+        server: socket.socket,
+        words: Sequence[str],
+        env: dict[str, str],
+        cwd: Path,
+        tracer: Sequence[str] = (),
     ) -> None:
-        if isinstance(wrapped, Release):
-            server = _server_of((wrapped.folder / "strew").resolve().parent)
-            env, tracer = env | {"PYTHONPATH": str(wrapped.folder)}, []
-        else:
-            server, tracer = next(_servers()), [word for word in wrapped if word != "-D"]
         out, out_end = os.pipe()
         errors, errors_end = os.pipe()
         self._status, status_end = socket.socketpair()
@@ -117,6 +117,14 @@ class Process:
         self.send_signal(signal.SIGKILL)
 
 
+def start(words: Sequence[str], env: dict[str, str], cwd: Path, wrapped: Sequence[str]) -> Process:
+    """Start a command of strew whose variables and wrapper fit a fork."""
+    if isinstance(wrapped, Release):
+        server = _server_of((wrapped.folder / "strew").resolve().parent)
+        return Process(server, words, env | {"PYTHONPATH": str(wrapped.folder)}, cwd)
+    return Process(next(_servers()), words, env, cwd, [word for word in wrapped if word != "-D"])
+
+
 def fits(env: dict[str, str], wrapped: Sequence[str]) -> bool:
     """Whether an interpreter with these variables, after this wrapper, would begin like a fork."""
     needs_interpreter = wrapped and not isinstance(wrapped, Tracer | Release)
@@ -137,22 +145,22 @@ def _environment() -> dict[str, str]:
 @cache
 def _servers() -> Iterator[socket.socket]:
     """Two processes that fork in turn. Their hashes of strings differ, as on two machines."""
-    return itertools.cycle([_server(_environment()), _server(_environment())])
+    return itertools.cycle([start_server(__name__, _environment()) for _ in range(2)])
 
 
 @cache
 def _server_of(release: Path) -> socket.socket:
     """The process that forks for the released strew in a folder."""
     paths = os.pathsep.join([str(release), str(Path(__file__).parents[1])])
-    return _server(_environment() | {"PYTHONPATH": paths}, "released")
+    return start_server(__name__, _environment() | {"PYTHONPATH": paths}, "released")
 
 
-def _server(env: dict[str, str], *words: str) -> socket.socket:
-    """Start a process that forks on request, until this one ends."""
+def start_server(module: str, env: dict[str, str], *words: str) -> socket.socket:
+    """Run a module that forks on request, until this process ends."""
     near, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with far:
         subprocess.Popen(
-            [sys.executable, "-m", "tests.forks", str(far.fileno()), *words],
+            [sys.executable, "-m", module, str(far.fileno()), *words],
             stdin=subprocess.DEVNULL,
             env=env,
             pass_fds=[far.fileno()],

@@ -74,7 +74,7 @@ def _started(
         process: forks.Process = world.start_strew(world.here, words, env, cwd)
         return process
     if forks.fits(env, wrapped):
-        return forks.Process(words, env, cwd, wrapped)
+        return forks.start(words, env, cwd, wrapped)
     return subprocess.Popen(
         [*wrapped, sys.executable, "-m", "strew", *words],
         stdout=subprocess.PIPE,

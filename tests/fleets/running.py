@@ -191,7 +191,7 @@ def _run_here(plan: Plan, story: Story, run_class: type[Run], folder: Path, end:
 
 
 @cache
-def _prepare_forks() -> None:
+def prepare_forks() -> None:
     """Do once what each run would do again."""
     with without_collection():
         import_strew()
@@ -203,7 +203,7 @@ def _prepare_forks() -> None:
 def run_plan(plan: Plan, story: Story | None = None, run_class: type[Run] = Run) -> Outcome:
     """Run it in a forked process, so that no run leaves anything to the next. Without a story, the
     run follows the plan."""
-    _prepare_forks()
+    prepare_forks()
     gc.freeze()
     with _folder_for(run_class.FOLDER, plan.seed) as folder:
         reading, writing = os.pipe()

@@ -1,22 +1,18 @@
 """Seeds replay, a failure says how to repeat it, and what seeds have found stays mended. The seeds
 themselves run in `make test-seeds`."""
 
-import os
 import re
 import shlex
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-from tests.fleets.command_line import VARIABLES
+from tests.fleets.forks import ROOT, check_module, environment
 from tests.fleets.found import FOUND
 from tests.fleets.lasting.found import FOUND as FOUND_IN_YEARS
 from tests.fleets.releasing.found import FOUND as FOUND_IN_RELEASES
 from tests.fleets.ways import RULES
-
-ROOT = Path(__file__).parents[2]
 
 PLANTED = """
 import runpy
@@ -33,7 +29,7 @@ runpy.run_module("tests.fleets", run_name="__main__", alter_sys=True)
 
 def python(*words: str, **variables: str) -> subprocess.CompletedProcess[str]:
     """The runs need a process of their own: they fork, and their order depends on hashes."""
-    env = os.environ | VARIABLES | {"PYTHONPATH": f"{ROOT / 'src'}:{ROOT}"} | variables
+    env = environment() | variables
     return subprocess.run(
         [sys.executable, *words], cwd=ROOT, env=env, capture_output=True, text=True, check=False
     )
@@ -66,11 +62,9 @@ FAMILIES = {
 
 @pytest.mark.parametrize("name", FAMILIES)
 def test_what_seeds_have_found_stays_mended(name: str) -> None:
-    done = python("-m", f"{FAMILIES[name]}.found", name)
-    assert done.returncode == 0, done.stdout + done.stderr
+    check_module(f"{FAMILIES[name]}.found", name)
 
 
 @pytest.mark.parametrize("rule", RULES)
 def test_a_rule_holds_for_every_way_to_download(rule: str) -> None:
-    done = python("-m", "tests.fleets.ways", rule)
-    assert done.returncode == 0, done.stdout + done.stderr
+    check_module("tests.fleets.ways", rule)
