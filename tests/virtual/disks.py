@@ -351,6 +351,8 @@ class Disks:
                 elif statement.startswith("BEGIN"):
                     with _as_errors_of_sqlite():
                         disks._step()
+                elif statement.startswith("PRAGMA synchronous="):
+                    statement = "PRAGMA synchronous=OFF"  # like fsync, it spares the real disk
                 return super().execute(statement, values)
 
             def executemany(self, statement: str, rows: Any) -> sqlite3.Cursor:
