@@ -33,6 +33,20 @@ READ_ONCE = ("PYTHON", "LANG", "LC_", "LD_", "MALLOC_", "OPENSSL_", "SSL_", "TZ"
 COMMON = ("serve", "node", "push", "get")
 """The commands that tests start most often."""
 
+FREQUENT = (*COMMON, "activate", "cp", "ls", "rm", "rollback", "share", "show", "status")
+"""The commands whose arguments are derived before forking. Some releases lack some of them."""
+
+IMPORTED_LATER = (
+    "cryptography.hazmat.backends.openssl.backend",
+    "cryptography.x509",
+    "encodings.idna",
+    "pyfastcdc",
+    "strew.api.client.enrolling",
+    "strew.store.merge.store",
+    "strew.tracker.service",
+)
+"""Large modules that the common commands import while they run."""
+
 REQUEST_BYTES_MAX = 1 << 20
 CODE_BYTES = 4
 PR_SET_PDEATHSIG = 1
@@ -246,6 +260,16 @@ def use_libraries() -> None:
     ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
+def compile_routes() -> None:
+    """Fill the cache of `re` with the patterns that aiohttp compiles for each server."""
+    from aiohttp import web
+
+    from strew.security.access.routes import ROUTES
+
+    for row in ROUTES:
+        web.UrlDispatcher().add_resource(row.path)
+
+
 def _leave(code: int) -> NoReturn:
     """End as an interpreter does, but without freeing the modules. That writes to all their pages,
     which a fork would have to copy first."""
@@ -268,7 +292,10 @@ def _import_present_version() -> None:
         importlib.import_module(command.module)
     with without_rich():
         importlib.import_module("structlog")  # for nodes, which import it when they run
-    derive_arguments_once(*COMMON)
+    for name in IMPORTED_LATER:
+        importlib.import_module(name)
+    derive_arguments_once(*FREQUENT)
+    compile_routes()
 
 
 def _import_release() -> None:

@@ -31,5 +31,6 @@ def is_guard(path: str, name: str) -> bool:
     return not _is_in(path, MEASURING) and any(map(SUBJECTS.search, (path, name)))
 
 
+@cache
 def _is_in(path: str, places: tuple[str, ...]) -> bool:
     return f"{path}/".startswith(tuple(f"{place.rstrip('/')}/" for place in places))

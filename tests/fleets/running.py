@@ -33,7 +33,7 @@ from tests.fleets.faults import Faults
 from tests.fleets.fleet import Fleet
 from tests.fleets.operations import Operations
 from tests.fleets.plans import Plan, Step
-from tests.forks import COMMON, use_libraries
+from tests.forks import FREQUENT, compile_routes, use_libraries
 from tests.virtual.loops import hashed_by_address
 from tests.virtual.world import World, import_strew, virtual_world
 
@@ -196,7 +196,8 @@ def prepare_forks() -> None:
     with without_collection():
         import_strew()
         hashed_by_address()
-        derive_arguments_once(*COMMON, "activate", "share", "rm", "rollback", "status")
+        derive_arguments_once(*FREQUENT)
+        compile_routes()
         use_libraries()
 
 
