@@ -47,6 +47,14 @@ def test_the_origin_gives_chunks_in_turn() -> None:
     assert board.sent("a", 1) == ["a << 5 owned"]
 
 
+def test_the_first_machine_to_join_gets_only_its_share_of_a_small_file() -> None:
+    board = Board(8, origin=True, push_slots=8)
+    board.names(*"abcd")
+    first = assigned(board.joins("a"))
+    assert len(first) == 2
+    assert not [line for owner, chunk in first for line in pushed(board.sent(owner, chunk))]
+
+
 def test_the_origin_sends_each_chunk_once() -> None:
     board, lines = origin_with("abcd", chunks=40)
     everything = list(lines)

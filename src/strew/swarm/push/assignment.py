@@ -289,6 +289,8 @@ class Assignment:
         credit = max(OWNER_CREDIT, CREDIT_IN_ALL // max(1, self._state.member_count))
         if self._state.is_slow:
             credit -= 1  # a report returns long before the next chunk has arrived
+        if stripes := self._routes.current.stripes:  # the first owners must not get all chunks
+            credit = min(credit, -(-len(self._handled) // stripes))
         return (
             neighbour.fit
             and not neighbour.have.complete
