@@ -3,9 +3,10 @@
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from strew.discovery.announce.naming import PublishAsked
-from strew.discovery.announce.protocol import Announce, Handout, Holding
+from strew.discovery.announce.protocol import Announce, Handout, Holding, MachineFacts
 from strew.discovery.announce.records import Decision, Refused
 from strew.discovery.announce.registry import (
     FETCHING_INTERVAL_S,
@@ -18,6 +19,7 @@ from strew.discovery.announce.registry import (
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.security.trust.signing import UNSIGNED
+from strew.telemetry.site_map import SiteLinks
 from strew.tracker.state.state import MemoryState
 from tests.discovery.announce.makers import announce, artifact_id, facts, holding, peer_id
 
@@ -97,6 +99,16 @@ def test_a_downloading_node_gets_holders_and_other_downloading_nodes(board: Boar
     assert ids(handout) == {peer_id(1), peer_id(2)}
     assert handout.interval_s == FETCHING_INTERVAL_S
     assert {p.host for p in handout.peers[APP]} == {"10.0.0.1", "10.0.0.2"}
+
+
+@pytest.mark.parametrize(("links", "have", "nearby"), [(4, 1, 0), (1, 1, 1), (4, 4, 1)])
+def test_a_download_with_links_in_its_site_gets_no_nearby_machines(board, links, have, nearby):
+    for number in (1, 2):
+        machine = MachineFacts(addresses=(f"10.0.0.{number}",))
+        site_links = SiteLinks(near=tuple(peer_id(10 + n) for n in range(links)))
+        message = announce(number, holding("app", have), follows=("*",))
+        handout = board.announce(replace(message, machine=machine, site_links=site_links))
+    assert len(handout.nearby) == nearby
 
 
 def test_followers_get_a_publication_once_with_manifest_and_peers(board: Board) -> None:

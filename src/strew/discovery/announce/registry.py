@@ -38,6 +38,7 @@ from strew.discovery.announce.protocol import (
     INLINE_MANIFEST_BYTES_MAX,
     INLINE_MANIFEST_BYTES_MIN,
     LIVES_THERE,
+    NEARBY_MAX,
     OWN_FOLDER,
     PEERS_MAX,
     PUBLICATIONS_MAX,
@@ -215,7 +216,7 @@ class Registry:
             manifests=_small_manifests(news, announce, view, nodes),
             nearby=tuple(
                 Nearby(_seen_from(record, n.peer, event.reached, view), max(0.0, now - n.heard_s))
-                for n in view.nearby(record)
+                for n in ([] if _fetches_with_site(announce) else view.nearby(record))
             ),
         )
         return Decision(handout, (PutNode(record), *listed), changed_swarms(known, record))
@@ -353,6 +354,13 @@ def _news_for(
 
 def _is_fetching(announce: Announce) -> bool:
     return any(holding.state == "fetching" for holding in announce.holdings)
+
+
+def _fetches_with_site(announce: Announce) -> bool:
+    """Whether a node downloads with enough links in its site. It then needs no nearby machines,
+    which are half of an answer's bytes."""
+    near = announce.site_links.near if announce.site_links is not None else ()
+    return _is_fetching(announce) and not announce.wants and len(near) >= NEARBY_MAX
 
 
 def _is_at_rest(
