@@ -76,6 +76,22 @@ async def test_a_peer_that_cannot_be_dialled_comes_back_with_small_segments(monk
     await high.port.close()
 
 
+@pytest.mark.parametrize(
+    ("queue_s", "stalled_s", "is_narrow"), [(0.01, 2, True), (2.0, 8, False), (9.0, 40, True)]
+)
+async def test_a_full_queue_is_no_narrow_path(monkeypatch, queue_s, stalled_s, is_narrow):
+    low, high = await two_linked()
+    first, checks = low.link, []
+    monkeypatch.setattr(PeerLink, "loses_large", lambda link: link is first)
+    monkeypatch.setattr(PeerLink, "packets_rtt_s", queue_s)
+    monkeypatch.setattr(PeerLink, "stalled_s", stalled_s)
+    low.port.on_path_check = lambda: checks.append(first.closed)
+    await until(lambda: checks)
+    assert checks[0] is is_narrow
+    await low.port.close()
+    await high.port.close()
+
+
 def segment_bytes(sock: socket.socket) -> int:
     return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
 

@@ -142,6 +142,15 @@ def test_a_gateway_is_replaced_when_it_has_given_no_sign_of_life(sign):
     assert machine.sent() == dict.fromkeys("abx", claim_of("m", 5))
 
 
+def test_claims_become_rare_in_a_site_whose_origin_always_seems_silent():
+    machine, waits_s = Machine(), []
+    for term in range(1, 11, 2):
+        machine.hears("a", claim_of("o", term, is_origin=True))
+        waits_s.append(int(machine.seconds_until_it_sends(60.0)))
+        machine.sent()
+    assert waits_s == [3, 6, 24, 48, 48]
+
+
 def test_the_successor_of_a_gateway_that_has_left_has_a_higher_term():
     machine = Machine()
     machine.hears("a", claim_of("a", 4))

@@ -70,6 +70,13 @@ def test_a_source_that_begins_late_is_no_slow_link() -> None:
     assert hop_after([3600.0]).seconds == UNEXPLAINED_GAP_MAX_S
 
 
+def test_a_process_that_is_always_late_allows_its_peers_the_same() -> None:
+    hop = hop_after([0.001] * 40)
+    for turn in range(5):
+        hop.on_tick(3.0, 100.0 + 3.0 * turn)
+    assert hop.seconds == 3.0
+
+
 def test_a_late_process_is_patient_for_a_while() -> None:
     hop = hop_after([0.001] * 40)
     hop.on_tick(60.0, 100.0)

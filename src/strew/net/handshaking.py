@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError
+from strew.net.countdown import Countdown
 from strew.net.handshake import Handshake
 from strew.net.paths import min_rtt_s
 from strew.net.sealed_slices import Secrets
@@ -47,13 +49,13 @@ class HandshakeProtocol(asyncio.Protocol):
         self._failed: Callable[[StrewError], None] | None = failed
         self._own_dial = own_dial
         self._transport: asyncio.Transport | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: Countdown | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         timeout = UnavailableError("peer did not finish its handshake in time")
-        self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_S, self._fail, timeout)
+        self._timer = Countdown(HANDSHAKE_S, partial(self._fail, timeout))
         if self._dialled:
             transport.write(self._handshake.start())
 

@@ -39,6 +39,10 @@ connection still waits for its next retransmission."""
 ANSWERING_MS = 2000
 """A control connection that is probed each second works if its last answer is not older."""
 
+QUEUE_MIN_S, QUEUES, QUEUED_MAX_S = 0.25, 16, 40.0
+"""Where packets wait in queues for the first time or longer, a stall must last this many times as
+long, up to the last time. Lower: links are replaced just when the network is fullest."""
+
 REMEMBERED_S = 3600.0
 """How long new connections to such a host use small segments. Lower: each new link first stalls for
 seconds; higher: a repaired path stays 2 % slower."""
@@ -126,6 +130,11 @@ def loses_large(control: SendStatistics, data: SendStatistics) -> bool:
     )
 
 
+def outlasts_queue(stalled_s: float, queue_s: float) -> bool:
+    """Whether a stall is too long to be explained by a queue of this length."""
+    return queue_s < QUEUE_MIN_S or stalled_s >= min(QUEUES * queue_s, QUEUED_MAX_S)
+
+
 class Stall:
     """A time in which a data connection retransmits one segment."""
 
@@ -133,9 +142,12 @@ class Stall:
         self._since = data
         """The data connection when the control connection began to answer without a pause."""
         self._is_answered = False
+        self.seconds = 0.0
+        """The calls of `is_narrow` since a byte was last acknowledged."""
 
     def is_narrow(self, control: SendStatistics, data: SendStatistics) -> bool:
         """Whether the size of the packets is the cause. To be called each second."""
+        self.seconds = self.seconds + 1.0 if data.acked_bytes == self._since.acked_bytes else 0.0
         if not self._is_answered or data.acked_bytes != self._since.acked_bytes:
             self._since = data
         self._is_answered = control.answered_ms <= ANSWERING_MS

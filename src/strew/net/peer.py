@@ -288,6 +288,11 @@ class PeerLink:
                 keep_alive(self.sockets[0], LOST_AFTER_S, self._probe_after_s)
                 keep_alive(self.sockets[1], idle_s=self._probe_after_s)
 
+    @property
+    def stalled_s(self) -> float:
+        """For how long `loses_large` has seen the same segment retransmitted."""
+        return self._stall.seconds if self._stall is not None else 0.0
+
     def loses_large(self) -> bool:
         """Whether the path loses large packets, while small ones arrive. To be called
         repeatedly."""

@@ -35,6 +35,7 @@ from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.net.accepting import Acceptor
 from strew.net.clients import ClientConnections
+from strew.net.countdown import Countdown
 from strew.net.handshake import Handshake
 from strew.net.handshaking import HANDSHAKE_S, HandshakeProtocol
 from strew.net.limits import Buckets, ByteRate
@@ -46,6 +47,7 @@ from strew.net.paths import (
     has_our_address,
     is_own_address,
     min_rtt_s,
+    outlasts_queue,
     small_socket,
 )
 from strew.net.payload_loops import PayloadLoops, Threads
@@ -131,7 +133,7 @@ class Sniffer(asyncio.Protocol):
         self._port = port
         self._inside_tls = inside_tls
         self._transport: asyncio.Transport | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: Countdown | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -139,8 +141,7 @@ class Sniffer(asyncio.Protocol):
         if not self._inside_tls and not self._port.clients.admit(transport):
             transport.abort()
             return
-        loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(HANDSHAKE_S, transport.abort)
+        self._timer = Countdown(HANDSHAKE_S, transport.abort)
 
     def data_received(self, data: bytes) -> None:
         assert self._transport is not None
@@ -365,12 +366,11 @@ class Port:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[PeerLink] = loop.create_future()
         self._dials[session] = self._dials_by_address[host, port] = future
-        began_s = loop.time()
-        timeout = asyncio.timeout_at(began_s + DIAL_S)
+        timeout = asyncio.timeout(None)
+        countdown = Countdown(DIAL_S, lambda: timeout.reschedule(loop.time()))
 
         def allow(more_s: float) -> None:
-            if not (future.done() or timeout.expired()):
-                timeout.reschedule(max(timeout.when() or 0.0, began_s + DIAL_S + more_s))
+            countdown.seconds = max(countdown.seconds, DIAL_S + more_s)
 
         async with Tasks() as tasks:
             for channel in ("control", "data"):
@@ -379,11 +379,11 @@ class Port:
                 async with timeout:
                     return await future
             except TimeoutError:
-                within_s = loop.time() - began_s
                 raise UnavailableError(
-                    f"{host}:{port} did not answer within {within_s:.0f} s"
+                    f"{host}:{port} did not answer within {countdown.elapsed_s:.0f} s"
                 ) from None
             finally:
+                countdown.cancel()
                 del self._dials[session]
                 if self._dials_by_address.get((host, port)) is future:
                     del self._dials_by_address[host, port]
@@ -479,7 +479,7 @@ class Port:
         for link in list(self.links.values()):
             link.measure_round_trip()
             self.striping.check(link)
-        for link in [link for link in self.links.values() if link.loses_large()]:
+        for link in self._narrow_links():
             if not self._paths.are_narrow(link.host, loop.time()):
                 _log.warning(
                     "large packets are lost (path MTU): using a smaller segment size",
@@ -491,6 +491,16 @@ class Port:
             if link.port:  # a released version ignores that, and would dial with large segments
                 self._tasks.start(self._redial(link.host, link.port))
         self.on_path_check()
+
+    def _narrow_links(self) -> list[PeerLink]:
+        """The links that lose large packets. In a full queue these are late and lost too, so a
+        stall must outlast the queues that this node's links show."""
+        links = self.links.values()
+        suspects = [link for link in links if link.loses_large()]
+        if not suspects:
+            return []
+        queue_s = max(link.packets_rtt_s - link.rtt_s for link in links)
+        return [link for link in suspects if outlasts_queue(link.stalled_s, queue_s)]
 
     async def _redial(self, host: str, port: int) -> None:
         with contextlib.suppress(StrewError):  # the node dials lost peers again anyway

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, cast
 
 from strew.errors import DeniedError, StrewError, UnavailableError
+from strew.net.countdown import Countdown
 from strew.net.scratch import scratch
 from strew.net.sealed_slices import Secrets
 from strew.security.certificates.identity import CERTIFIED, Certified
@@ -84,7 +85,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         self.on_open: Callable[[], None] = lambda: None
         self.failure: ssl.SSLError | None = None
         """Why the handshake failed, as TLS says it."""
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: Countdown | asyncio.TimerHandle | None = None
         self._refused: StrewError | None = None
         """Why TLS failed."""
         self._paused = False
@@ -103,7 +104,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
             self._protocol.connection_made(self)
             return
         self._put = transport.write
-        self._timer = self._loop.call_later(HANDSHAKE_WITHIN_S, self._time_out)
+        self._timer = Countdown(HANDSHAKE_WITHIN_S, self._time_out)
         self._continue_handshake()
 
     def get_buffer(self, sizehint: int) -> memoryview:

@@ -46,6 +46,15 @@ def test_a_late_answer_counts() -> None:
     assert queries.overdue(TIMEOUT_S) == []
 
 
+def test_answers_that_all_come_too_late_lengthen_the_timeout() -> None:
+    queries, answered = made(), []
+    for sent_s in (0.0, 10.0):
+        transaction = queries.open(A, CONTACT, sent_s)
+        queries.overdue(sent_s + 4.0)
+        answered.append(queries.close(transaction, A, sent_s + 4.0) is not None)
+    assert answered == [False, True]
+
+
 def test_the_late_timeout_follows_the_round_trip_time() -> None:
     queries = made()
     for second in range(30):

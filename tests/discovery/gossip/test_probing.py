@@ -282,6 +282,14 @@ def test_the_score_stays_between_well_and_worst() -> None:
     assert health.score == HEALTH_MAX - 1
 
 
+def test_a_node_that_is_late_asks_no_others_to_ping() -> None:
+    play = Play()
+    play.start()
+    play.now += 2 * TIMEOUT_MIN_S
+    play.prober.advance(play.now)
+    assert [type(message) for _, message in play.step()] == [Ping]
+
+
 def test_a_node_that_was_late_during_a_probe_suspects_nobody() -> None:
     play = Play()
     play.start()

@@ -53,7 +53,7 @@ ENOUGH_CONTACTS = 16
 """With this many contacts, addresses from other sources are no longer pinged at once: gossip
 reports every machine of the fleet."""
 
-PINGED_MAX = 64
+PINGED_MAX = ENOUGH_CONTACTS
 """With this many queries in flight, addresses from other sources are not pinged."""
 
 REJOIN = Backoff(1.0, 30.0)
@@ -281,7 +281,7 @@ class Dht:
         ping = None
         if (
             not query.read_only
-            and len(self._queries) < NEWCOMERS_PENDING_MAX
+            and len(self._queries) < NEWCOMERS_PENDING_MAX / self._queries.slowness
             and self._table.would_add(query.sender)
             and not (self._queries.awaits(address) or address in self._greeted)
         ):
@@ -405,7 +405,7 @@ class Dht:
             self._continue(search, now)
 
     def _upkeep(self, now: float) -> None:
-        self._upkeep_s = now + UPKEEP_S
+        self._upkeep_s = now + UPKEEP_S * self._queries.slowness
         self._greeted.clear()
         for contact in self._table.questionable(now, UPKEEP_PINGS_MAX):
             self._ping(contact.address, contact, now)
@@ -423,7 +423,7 @@ class Dht:
 
     def _schedule_self_lookup(self, now: float) -> None:
         """Set when this node looks up its own id again."""
-        wait_s = min(SELF_LOOKUP_S, max(SETTLE_S, now - self._joined_s))
+        wait_s = min(SELF_LOOKUP_S, max(SETTLE_S, now - self._joined_s) * self._queries.slowness)
         self._self_lookup_s = now + wait_s * self._rng.uniform(0.5, 1.0)
 
     def _publish_due(self, now: float) -> None:

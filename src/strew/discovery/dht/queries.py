@@ -2,7 +2,8 @@
 
 An answer must have the transaction id of its query and come from the address that was asked. There
 are two timeouts. After the usual round-trip time a query is *late*, and the lookup continues with
-another node. After one second it has failed.
+another node. After one second it has failed, or later if answers take longer. An answer to a failed
+query still measures the round trip: otherwise the queries of busy nodes would all fail, for ever.
 """
 
 import random
@@ -12,16 +13,21 @@ from heapq import heappop, heappush
 from strew.discovery.dht.contact import Address, Contact
 from strew.discovery.dht.lookup import LookupCandidate, Search
 from strew.discovery.round_trip import RoundTrip
+from strew.limits.bounded import BoundedMap
 
-TIMEOUT_S = 1.0
-"""Timeout of a query. Round trips across the world take 0.4 s."""
+TIMEOUT_S, TIMEOUT_MAX_S = 1.0, 10.0
+"""Bounds of the timeout of a query. Round trips across the world take 0.4 s."""
+
+FAILED_MAX = 64
+"""Failed queries whose answers are still timed."""
 
 LATE_MIN_S = 0.05
 """Minimum time until a query is late: a busy process may take this long to read a datagram. Lower:
 unnecessary queries; higher: a dead node delays a lookup for longer."""
 
 LATE_MAX_S = 0.5
-"""Maximum time until a query is late. Also applies before any round trip was measured."""
+"""Maximum time until a query is late, which grows with the timeout. Also applies before any round
+trip was measured."""
 
 PAUSE_S = 3.0
 """If a deadline is missed by more than this, the process was suspended. The queries then do not
@@ -54,6 +60,8 @@ class Queries:
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
         self._pending: dict[bytes, PendingQuery] = {}
+        self._failed: BoundedMap[tuple[bytes, Address], float] = BoundedMap(FAILED_MAX)
+        """When each was sent, by transaction id and address."""
         self._timers: list[tuple[float, int, PendingQuery]] = []
         self._timer_number = 0
         self.round_trip = RoundTrip()
@@ -61,6 +69,11 @@ class Queries:
     def __len__(self) -> int:
         """Queries in flight."""
         return len(self._pending)
+
+    @property
+    def slowness(self) -> float:
+        """The factor by which slow answers have lengthened the timeout."""
+        return min(max(TIMEOUT_S, 2.0 * self.round_trip.mean_s), TIMEOUT_MAX_S) / TIMEOUT_S
 
     def open(
         self,
@@ -75,8 +88,9 @@ class Queries:
             transaction = self._random_bytes()
         pending = PendingQuery(transaction, address, contact, now, step)
         self._pending[transaction] = pending
-        measured = self.round_trip.mean_s
-        late_s = self.round_trip.timeout_s(LATE_MIN_S, LATE_MAX_S) if measured else LATE_MAX_S
+        late_s = LATE_MAX_S * self.slowness
+        if self.round_trip.mean_s:
+            late_s = self.round_trip.timeout_s(LATE_MIN_S, late_s)
         self._wake(now + late_s, pending)
         return transaction
 
@@ -84,6 +98,9 @@ class Queries:
         """Remove the query that this answers; None if there is none."""
         pending = self._pending.get(transaction)
         if pending is None or pending.address != address:
+            sent_s = self._failed.pop((transaction, address), None)
+            if sent_s is not None and now - sent_s <= TIMEOUT_MAX_S:
+                self.round_trip.add(now - sent_s)
             return None
         del self._pending[transaction]
         self.round_trip.add(max(0.0, now - pending.sent_s))
@@ -100,11 +117,12 @@ class Queries:
             _, _, pending = heappop(self._timers)
             if not self.waits_for(pending):
                 continue
-            fails_s = pending.sent_s + TIMEOUT_S
+            fails_s = pending.sent_s + TIMEOUT_S * self.slowness
             if now < fails_s:
                 self._wake(fails_s, pending)
             else:
                 del self._pending[pending.transaction]
+                self._failed[pending.transaction, pending.address] = pending.sent_s
                 pending.counts = now - fails_s < PAUSE_S
             due.append(pending)
         return due

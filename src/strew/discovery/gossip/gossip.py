@@ -537,10 +537,12 @@ class Gossip:
             self._outbox.ping(dead, self._prober.number())
 
     def _after_pause(self, paused_s: float, now: float) -> None:
+        """Catch up after a pause. A node that is often late is busy, and has missed nothing."""
+        if paused_s > PAUSE_S * self._health.multiplier:
+            self._schedule.start_now(now)
         self._health.worsen()
         self._suspicions.pause(paused_s)
         self._prober.pause(now)
-        self._schedule.start_now(now)
 
     # --- resting --------------------------------------------------------------------------------
 

@@ -12,7 +12,7 @@ repeated pings would load them further.
 *Health* (Lifeguard, section IV-A). The problem may also be the probing node. Its score rises when a
 probe fails and the relays do not answer either, and when it has to refute a suspicion. It falls
 with each answer. Intervals and timeouts are multiplied by the score. A node that runs late during a
-probe may not have read the answer, so that probe makes nobody suspect.
+probe may not have read the answer, so that probe is not repeated and makes nobody suspect.
 
 *Suspicions* (Lifeguard, section IV-B) start with a long timeout. Each independent accuser shortens
 it logarithmically, down to a minimum. A dead machine is soon accused by several members; a member
@@ -296,7 +296,9 @@ class Prober:
         probe = self._probe
         if probe is not None and now >= probe.next_s:
             probe.was_late |= now - probe.next_s > LATE_S
-            if now < probe.ends_s:
+            if now < probe.ends_s and probe.was_late:
+                probe.next_s = probe.ends_s
+            elif now < probe.ends_s:
                 self._repeat(probe, now)
             else:
                 failed = self._fail(probe)

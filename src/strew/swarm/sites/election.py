@@ -34,6 +34,11 @@ BEAT_S, SILENT_S = 1.0, 3.0
 """A gateway that has stored nothing for the first time shows that it is alive. It is replaced if
 neither that nor a chunk has come for the second."""
 
+USUAL_TERMS, DOUBLINGS_MAX = 2, 4
+"""With each term after these that time doubles, this often: in a busy site every gateway seems
+silent, and each claim costs a message on every link (as view changes do in PBFT: Castro and Liskov,
+OSDI 1999, section 4.5.2)."""
+
 STARVED_S, STARVED_CHUNKS, STARVED_BYTES_PER_S = 30.0, 24, 16 << 10
 """A machine that gets nothing from its site fetches from others itself, whatever the gateway says:
 after this time, plus that of so many chunks at this rate."""
@@ -76,6 +81,8 @@ class Election:
         self._needed_since_s: float | None = None
         """Since when other sites have chunks that this one lacks."""
         self._spread = 0.0
+        self._terms = 0
+        """The terms that this node has seen."""
         self._has_replaced = False
         self._has_outbid = False
         """It does that once for its base: earlier releases pass claims on without `prospect`."""
@@ -137,6 +144,7 @@ class Election:
     def _adopt(self, claim: Gateway, now: float) -> None:
         state, before = self._state, self.gateway
         self.gateway, self._beat_s = claim, now
+        self._terms += claim.term != before.term
         is_new = (claim.node, claim.term) != (before.node, before.term)
         for neighbour in state.neighbours.values():
             if neighbour.id != self._towards or claim.node == state.me:
@@ -185,10 +193,16 @@ class Election:
             if outbids:
                 due_s = max(due_s, self._beat_s)
             elif self.gateway.node or knows_origin:
-                due_s = max(due_s, self._beat_s, self._stored_s) + SILENT_S + state.hop.seconds
+                due_s = max(due_s, self._beat_s, self._stored_s) + self._patience_s
             if now >= due_s + LISTEN_S + SPREAD_S * self._spread * bool(state.neighbours):
                 self._has_outbid |= outbids
                 self._claim(now)
+
+    @property
+    def _patience_s(self) -> float:
+        """The silence after which the gateway is replaced."""
+        doublings = min(max(0, self._terms - USUAL_TERMS), DOUBLINGS_MAX)
+        return (SILENT_S + self._state.hop.seconds) * (1 << doublings)
 
     def _beat(self, now: float) -> None:
         claim, prospect = self.gateway, self.bases.prospect

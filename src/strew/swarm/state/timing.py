@@ -97,8 +97,9 @@ BEST_RATIO, BEST_GROWTH = 1.25, 1.02
 with each push. Otherwise slow machines would lengthen the time that excuses them."""
 
 LATE_MAX_S, LATE_HALVES_S = 1.0, 5.0
-"""A process that was late allows its peers the same, up to the first time. That halves in the
-second (local health, as in Dadgar, Phillips and Currey, "Lifeguard", DSN 2018)."""
+"""A process that was late allows its peers the same, up to the first time, or up to the second if
+it is late again and again. That halves in the second time (local health, as in Dadgar, Phillips and
+Currey, "Lifeguard", DSN 2018)."""
 
 
 def tick_every_s(chunk_s: float) -> float:
@@ -211,7 +212,8 @@ class HopTime:
     def on_tick(self, late_s: float, now: float) -> None:
         """Note by how much this process has missed a timer."""
         faded_s = self.late_s * math.exp2(min(0.0, self._looked_s - now) / LATE_HALVES_S)
-        self.late_s, self._looked_s = max(faded_s, min(late_s, LATE_MAX_S)), now
+        most_s = min(LATE_MAX_S + 2.0 * faded_s, LATE_HALVES_S)
+        self.late_s, self._looked_s = max(faded_s, min(late_s, most_s)), now
         self.seconds = max(self._round_s, self.late_s)
 
     @property
