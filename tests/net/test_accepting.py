@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import resource
 import socket
@@ -25,6 +26,7 @@ VISITORS = 40
 @contextmanager
 def descriptors_left(count: int) -> Iterator[None]:
     """As if the limit were so near."""
+    gc.collect()  # or a file of an earlier test may be closed meanwhile, and leave a gap
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     highest = max(map(int, os.listdir("/proc/self/fd")))
     gaps = [os.open(os.devnull, os.O_RDONLY)]  # which earlier tests of this process have left
