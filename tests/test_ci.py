@@ -20,7 +20,7 @@ def test_new_tests_are_guards_by_their_folder_or_their_subject() -> None:
 
 
 def collected(*words: str) -> set[str]:
-    """The cited tests that pytest selects with these options."""
+    """The cited tests. Fails unless pytest selects all of them with these options."""
     command = [
         sys.executable,
         "-m",
@@ -31,22 +31,22 @@ def collected(*words: str) -> set[str]:
         *sorted(set(cited())),
     ]
     listed = subprocess.check_output(command, cwd=ROOT, text=True)
+    assert "deselected" not in listed.splitlines()[-1], listed.splitlines()[-1]
     return {line for line in listed.splitlines() if "::" in line}
 
 
-def selection_of(target: str) -> list[str]:
-    """The options with which the Makefile selects the tests of a target that CI runs."""
+def selection_of(target: str) -> str:
+    """The marks with which the Makefile selects the tests of a target that CI runs."""
     assert re.search(rf"\bmake .*(?<![\w-]){target}(?![\w-])(?!`)", (ROOT / ".ci/run").read_text())
     recipe = re.search(rf"^{target}:.*\n\t.*( -m '.*')", (ROOT / "Makefile").read_text(), re.M)
     assert recipe is not None
-    return shlex.split(recipe[1])
+    return shlex.split(recipe[1])[1]
 
 
 @pytest.mark.long
 @pytest.mark.guards
 def test_each_test_that_the_security_page_cites_is_in_ci() -> None:
-    everything = collected()
-    assert collected(*selection_of("test")) | collected(*selection_of("test-guards")) == everything
+    everything = collected("-m", f"({selection_of('test')}) or ({selection_of('test-guards')})")
     for place in cited():
         assert any(test.startswith(place) for test in everything), f"{place} has no test"
         assert not re.match(r"tests/(experiments/sim|laws)", place), "these run only compiled"

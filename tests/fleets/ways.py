@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -156,6 +156,7 @@ def _random(size_bytes: int, seed: int = 1) -> bytes:
     return random.Random(seed).randbytes(size_bytes)
 
 
+@cache
 def _table(rows: int) -> bytes:
     """Text that compresses well."""
     return b"%d,in stock\n" * rows % tuple(range(rows))
@@ -214,7 +215,7 @@ def compression(cell: Cell) -> None:
 
 def packed_rate(cell: Cell) -> None:
     """A limit counts what travels, also on a long path and where the content changes."""
-    text = _table(SIZE // 3)
+    text = _table(ROWS[packed_rate])
     cell.publish(text + _random(SIZE // 3))
     for machine, start_s in ((NEIGHBOUR, 1.0), (OFFICE, 30 * ROUND_TRIP_S)):
         seen = cell.download(machine, rate_down=f"{LIMIT}B")
@@ -224,7 +225,7 @@ def packed_rate(cell: Cell) -> None:
 
 def measured_link(cell: Cell) -> None:
     """Nobody says that the link is slow."""
-    cell.publish(_table(10 * SIZE // 17))
+    cell.publish(_table(ROWS[measured_link]))
     assert (received_bytes := cell.download(HOME).received_bytes) < 3 * SIZE, received_bytes
 
 
@@ -304,6 +305,9 @@ def frozen_node(cell: Cell) -> None:
     assert (seconds := cell.download(NODE).seconds) < 22.0, seconds
 
 
+ROWS = {packed_rate: SIZE // 3, measured_link: 10 * SIZE // 17}
+"""The large tables, which are made once for all cells."""
+
 RULES = {
     rule.__name__: rule
     for rule in (
@@ -335,6 +339,7 @@ if __name__ == "__main__":
     settings = {machine: {"keep": keep} for machine in ("tracker1", NODE)}
     shape = Shape(nodes=1, has_zones=True, settings=settings)
     plan = Plan(10**6 + list(RULES).index(name), shape, {0: Step("get", {"way": "token"})})
+    _table(ROWS.get(RULES[name], 0))
     failures = []
     for way in ways or WAYS:
         if (outcome := run_plan(plan, partial(_story, RULES[name], way))).promise:
