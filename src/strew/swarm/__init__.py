@@ -1,1 +1,1 @@
-"""Which chunk, from whom, to whom: one artifact on one node, without input or output."""
+"""Schedules the chunks of one artifact on one node, without input or output."""

@@ -19,7 +19,7 @@ it."""
 
 
 class HandOver:
-    """See the module. Does nothing before `begin`."""
+    """Sends the chunks that only this node has to its neighbours. Does nothing before `begin`."""
 
     def __init__(self, state: SwarmState) -> None:
         self._state = state
@@ -28,7 +28,7 @@ class HandOver:
         self.begun = False
 
     def begin(self) -> None:
-        """This node is about to stop."""
+        """Start the hand-over, because this node is about to stop."""
         self.begun = True
 
     @property
@@ -40,7 +40,7 @@ class HandOver:
         return state.availability.held_by(0, state.have.bits)
 
     def step(self, now: float) -> None:
-        """Send these chunks to neighbours that can take one."""
+        """Send the chunks that only this node has to neighbours that can take one."""
         state = self._state
         only_here = self.only_here
         self._sent = {

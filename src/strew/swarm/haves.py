@@ -22,8 +22,8 @@ PUSHED_BATCH_S, PUSHED_BATCH_S_PER_NEIGHBOUR = 0.4, 0.025
 """Batches last longer while chunks come by push, when no peer waits for these messages."""
 
 BATCH_S_MAX = 1.0
-"""The longest time in either case. No time of this module is shorter than a hop, though: on a slow
-link or a busy machine each chunk would cost a message to every neighbour."""
+"""The longest time of a batch, with or without push. No time of this module is shorter than a hop,
+though: on a slow link or a busy machine each chunk would cost a message to every neighbour."""
 
 BATCH_MAX = 256
 """Chunks after which a batch is sent at once."""
@@ -65,7 +65,7 @@ class Haves:
         neighbour.haves_sent = len(self._stored)
 
     def add(self, index: int, now: float) -> None:
-        """A chunk was stored and is to be announced."""
+        """Queue a stored chunk for the next announcement."""
         if self._sent == len(self._stored):
             self._since_s = now
         if self._sent_to_seeds == len(self._stored):

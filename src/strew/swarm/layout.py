@@ -104,7 +104,7 @@ def deal(lengths: tuple[int, ...], weights: tuple[float, ...], trees: int = 1) -
 
 
 def _dealt(lengths: Sequence[int], weights: tuple[float, ...]) -> list[int]:
-    """Each chunk goes to the number that has carried least for its weight."""
+    """Deal each chunk to the stripe or tree that has carried least for its weight."""
     carried = [(0.0, number) for number in range(len(weights))]
     dealt: list[int] = []
     for length_bytes in lengths:

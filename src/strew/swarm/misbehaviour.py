@@ -15,11 +15,11 @@ DUPLICATES_MAX = 256
 as one, because its sender decided once."""
 
 DUPLICATES_CORRECTED = 4
-"""After this many it gets a Have for all that is here. Lower: chance costs more messages. Higher:
-more chunks come twice."""
+"""After this many duplicates a peer gets a Have for all that is here. Lower: chance costs more
+messages. Higher: more chunks come twice."""
 
 REMEMBERED_MAX = 4096
-"""Peers with a bad chunk that are not connected, the oldest forgotten first."""
+"""The most disconnected peers whose bad chunks are remembered. The oldest are forgotten first."""
 
 
 class Misbehaviour:
@@ -38,7 +38,8 @@ class Misbehaviour:
             self._bad[neighbour.id] = neighbour.bad_chunks
 
     def on_bad_chunk(self, peer: PeerId, neighbour: Neighbour | None) -> None:
-        """A chunk had a wrong digest. `neighbour` is None if it came before its sender's Join."""
+        """Count a chunk with a wrong digest, and ban its sender at `BAD_CHUNKS_MAX`. `neighbour` is
+        None if it came before its sender's Join."""
         bad_chunks = self._bad.pop(peer, 0) if neighbour is None else neighbour.bad_chunks
         bad_chunks += 1
         if neighbour is not None:
@@ -50,7 +51,7 @@ class Misbehaviour:
             self._bad[peer] = bad_chunks
 
     def on_duplicate(self, neighbour: Neighbour, run: range) -> None:
-        """Chunks that are here or arriving came again, unrequested."""
+        """Count unrequested chunks that are here or arriving already. Too many ban their sender."""
         self._state.duplicate_bytes += self._state.bytes_of(run)
         neighbour.duplicates += 1
         if neighbour.duplicates > DUPLICATES_MAX:

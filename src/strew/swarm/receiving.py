@@ -83,7 +83,7 @@ class Receiving:
             state.actions.append(Discard(event.peer, state.key, event.index))
 
     def _on_near(self, sender: Neighbour, run: range, role: int, now: float) -> list[int]:
-        """Returns the chunks that are wanted."""
+        """Handle a run that begins to arrive from this site. Returns the chunks that are wanted."""
         state, pushed = self._state, role != Role.SERVED
         upstream = sender.id if role == Role.OWNED and self._push.obeys(sender) else None
         wanted = [index for index in run if self._is_wanted(state.incoming, sender, index, now)]
@@ -112,7 +112,8 @@ class Receiving:
         return wanted
 
     def _is_wanted(self, incoming: Incoming, sender: Neighbour, index: int, now: float) -> bool:
-        """A chunk that is arriving already is taken from a neighbour that was asked for it."""
+        """Whether to accept a chunk that begins to arrive. One that is arriving already is taken
+        only from a neighbour that was asked for it."""
         chunk = self._state.state_of(index, now)
         if chunk is ChunkState.ARRIVING:
             return incoming.find(sender, index, arriving=False) is not None
@@ -138,7 +139,8 @@ class Receiving:
         return True
 
     def _on_discarded(self, sender: Neighbour, run: range, pushed: bool) -> None:
-        """All chunks of a run are here, or arriving from another neighbour."""
+        """Count a run as a duplicate: all its chunks are here, or arriving from another
+        neighbour."""
         self._misbehaviour.on_duplicate(sender, run)
         if sender.duplicates == DUPLICATES_CORRECTED:
             self._haves.catch_up(sender)
@@ -205,8 +207,8 @@ class Receiving:
             self._planning.assignment.on_stored(index, is_spreading=is_spreading)
 
     def _correct_pusher(self, index: int, sender: PeerId) -> None:
-        """A chunk did not come from the neighbour that pushes its stripe: announce it to that one,
-        which is about to send it."""
+        """Announce a chunk to the neighbour that pushes its stripe, if it came from another one.
+        That neighbour is about to send it."""
         if not self._pushers or not self._routes.current.stripes:
             return
         pusher = self._pushers.get(self._routes.current.stripe_of[index])

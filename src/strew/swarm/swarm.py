@@ -97,7 +97,7 @@ RECHECK_EVERY_S = 0.5
 
 
 class Swarm:
-    """See the module.
+    """Decides which chunks of one artifact this node requests and sends.
 
     `lengths` are the chunks' lengths in bytes, in order. `have` is what is verified and stored
     here; the swarm keeps its own copy. `slots` is shared by all swarms of the node. `fit` is false
@@ -171,7 +171,7 @@ class Swarm:
         }
 
     def _message_handlers(self) -> dict[type, Callable[[Neighbour, Any, float], None]]:
-        """For neighbours in this site."""
+        """The handlers for messages of neighbours in this site, by type."""
         return {
             Have: self._on_have,
             Offer: self._on_offer,
@@ -194,8 +194,8 @@ class Swarm:
     # --- events in, actions out ------------------------------------------------------------------
 
     def handle(self, event: Event, now: float) -> list[Action]:
-        """Something happened. Returns what must be done at once, in order. `decide` must follow,
-        once for all events that came together."""
+        """Apply an event. Returns what must be done at once, in order. `decide` must follow, once
+        for all events that came together."""
         self._on_event[type(event)](event, now)
         return self._state.take_actions()
 
@@ -245,8 +245,8 @@ class Swarm:
             )
 
     def set_inviting(self, invites: bool, now: float) -> None:
-        """The terms of this node's Joins have changed: whether they are invitations from now on.
-        `decide` must follow; the actions come with it."""
+        """Set whether this node's Joins are invitations, after their terms have changed. `decide`
+        must follow; the actions come with it."""
         self._state.invites = invites
         self._planning.upkeep.invite_again(now)
 
@@ -305,7 +305,7 @@ class Swarm:
 
     @property
     def neighbours(self) -> Mapping[PeerId, Neighbour]:
-        """Those of all sites; to be read only."""
+        """The neighbours of all sites; to be read only."""
         state = self._state
         return ChainMap(state.far, state.neighbours) if state.far else state.neighbours
 
@@ -400,8 +400,8 @@ class Swarm:
         return any(n.sending or not n.have.complete for n in state.neighbours.values())
 
     def _tick_every_s(self) -> float:
-        """The timeouts of chunks grow with the time that a chunk takes. Those of plans, gateways,
-        readers and a hand-over do not."""
+        """The time between two ticks. The timeouts of chunks grow with the time that a chunk takes.
+        Those of plans, gateways, readers and a hand-over do not."""
         state = self._state
         has_more = state.origin or state.far or self._handover.begun or self._planning.is_due
         return TICK_S if has_more or self._pull.readers.positions else state.tick_s
@@ -472,7 +472,8 @@ class Swarm:
         self._planning.on_joined(neighbour, now)
 
     def _on_new_origin(self, neighbour: Neighbour, event: NeighbourJoined) -> None:
-        """`BecameOrigin` at a neighbour: what is under way goes on."""
+        """Note that a neighbour has become the origin (`BecameOrigin`). What is under way goes
+        on."""
         neighbour.publishes = True
         if neighbour.is_far:
             neighbour.have.include(event.have.bits)
@@ -535,7 +536,7 @@ class Swarm:
             handler(neighbour, event.message, now)
 
     def _on_other_message(self, event: MessageReceived, now: float) -> None:
-        """The sender is in another site, or no neighbour."""
+        """Handle a message whose sender is in another site, or is no neighbour."""
         far, message = self._state.far.get(event.peer), event.message
         if far is None:
             if type(message) is Leave and self._state.invites:
@@ -590,9 +591,10 @@ class Swarm:
     # --- sending ---------------------------------------------------------------------------------
 
     def _on_request(self, neighbour: Neighbour, message: Request | Renew, now: float) -> None:
-        """In a tree other machines wait for what this node has to pass on, and requests come
-        second. In a star none do. A busy node withdraws its offers only once one is used: else it
-        would send two messages to every neighbour for each moment of delay."""
+        """Serve a request, or refuse it if this node is busy. In a tree other machines wait for
+        what this node has to pass on, and requests come second. In a star none do. A busy node
+        withdraws its offers only once one is used: else it would send two messages to every
+        neighbour for each moment of delay."""
         busy = self._push.is_busy and not self._routes.newest.is_star
         busy = busy or self._handover.begun
         renew = isinstance(message, Renew)

@@ -60,7 +60,7 @@ IDLE_AFTER_S = 1.0
 they have."""
 
 UNRESTRICTED_S = 5.0
-"""For this long after that, chunks are requested from any neighbour."""
+"""For this long after `IDLE_AFTER_S`, chunks are requested from any neighbour."""
 
 
 class Pull:
@@ -95,7 +95,7 @@ class Pull:
     # --- offers ----------------------------------------------------------------------------------
 
     def on_offer(self, neighbour: Neighbour) -> None:
-        """The offer stands until it is used or withdrawn."""
+        """Record a neighbour's offer, which stands until it is used or withdrawn."""
         neighbour.offers = True
         if neighbour.origin:
             self._origin_fills = not neighbour.have.complete
@@ -103,7 +103,7 @@ class Pull:
         self._offers[neighbour.id] = self._useful[neighbour.id] = neighbour
 
     def end_offer(self, neighbour: Neighbour) -> None:
-        """The offer, if there is one, was used or withdrawn."""
+        """Forget the neighbour's offer, if there is one: it was used or withdrawn."""
         if neighbour.origin:
             self._state.origin_offers = False
         neighbour.offers = False
@@ -224,7 +224,7 @@ class Pull:
         return neighbour.answer_s + (chunk_s or self._state.arrival_pace.seconds(average_bytes))
 
     def renew(self, neighbour: Neighbour, now: float) -> None:
-        """If the chunk that it is sending is about to end, request the next one."""
+        """Request the next chunk from a neighbour whose current chunk is about to end."""
         state = self._state
         deliveries = self._incoming.from_sender(neighbour)
         if neighbour.renewed or len(deliveries) != 1 or neighbour.id in state.sources:
@@ -309,7 +309,7 @@ class Pull:
                 self._state.set_unreliable((neighbour,), True)
 
     def _cancel_requests(self, index: int) -> None:
-        """No other neighbour need send this chunk."""
+        """Cancel all open requests for a chunk."""
         for neighbour in self._incoming.cancel_all(index):
             self._state.send(neighbour, Cancel(self._state.key, index))
 
@@ -327,7 +327,8 @@ class Pull:
             self.renew(sender, now)
 
     def on_stored(self, sender: Neighbour | None, run: range, now: float) -> None:
-        """The chunks are verified and stored. Each took as long as the whole run."""
+        """End the deliveries of chunks that are verified and stored, and time their sender. Each
+        chunk took as long as the whole run."""
         state, at_once = self._state, self._incoming.arrival_count
         started_s: float | None = None
         for index in run:
@@ -346,12 +347,12 @@ class Pull:
             state.arrival_pace.add_sample(length_bytes // len(run), seconds, at_once)
 
     def on_failed(self, sender: Neighbour, index: int) -> None:
-        """What was arriving is not kept."""
+        """Forget the arrival of a chunk that is not kept."""
         sender.renewed = False
         self._incoming.fail(sender, index)
 
     def on_left(self, neighbour: Neighbour) -> None:
-        """What the neighbour was to send may be requested elsewhere."""
+        """Forget a neighbour that has left, so that its chunks may be requested elsewhere."""
         self._incoming.remove_sender(neighbour)
         self.end_offer(neighbour)
 
@@ -426,8 +427,9 @@ class Pull:
         return min(REQUEST.seconds(expected_s), longest_s)
 
     def _count_stall(self, neighbour: Neighbour, since_s: float, now: float) -> bool:
-        """The neighbour did not send in time. If chunks are arriving from others and none of them
-        came either, this node's own link may be slow, and nothing is counted: False."""
+        """Count a stall for a neighbour that did not send in time. If chunks are arriving from
+        others and none of them came either, this node's own link may be slow, and nothing is
+        counted: the result is then False."""
         state, incoming = self._state, self._incoming
         if incoming.arrival_count > 1 and not state.arrival_pace.known:
             return False
@@ -473,7 +475,7 @@ def _is_shunned(neighbour: Neighbour, now: float) -> bool:
 
 
 def _kind(neighbour: Neighbour) -> int:
-    """Which part of `_excluded` applies to it."""
+    """Which part of `_excluded` applies to the neighbour."""
     if neighbour.origin:
         return 2
     return 0 if neighbour.near else 1

@@ -23,8 +23,8 @@ WINDOW = 64
 reader gets its bytes in longer bursts."""
 
 JOINING_S = 1.0
-"""What neighbours bring that join within this time of the first one was pushed before this node
-came."""
+"""If a neighbour joins within this time of the first one, its chunks count as pushed before this
+node came."""
 
 
 class Readers:
@@ -41,7 +41,7 @@ class Readers:
         self._joining_until_s: float | None = None
 
     def move_to(self, indexes: Sequence[int]) -> None:
-        """Programs read from these chunks on."""
+        """Set the chunks from which programs read on."""
         chunks = len(self._state.lengths)
         self.positions = [index for index in dict.fromkeys(indexes) if 0 <= index < chunks]
         self.positions = self.positions[:READERS_MAX]
@@ -81,7 +81,7 @@ class Readers:
 
     def choose(self, sender: Neighbour, wanted: int) -> int | None:
         """The chunk of `wanted` to request from a neighbour, for the reader that needs one soonest.
-        None if it is better asked for a chunk elsewhere in the file."""
+        None if the neighbour is better asked for a chunk elsewhere in the file."""
         windows = [
             (lowest_index(window), head, position)
             for position, head in self._heads()

@@ -116,7 +116,7 @@ class Serving:
             self._refuse(requester, index, now)
 
     def serve_collected(self, now: float) -> None:
-        """All requests that came together are known: send consecutive chunks as runs."""
+        """Serve the requests that came together, and send consecutive chunks as runs."""
         state = self._state
         while self._collected:
             requester, indexes = self._collected.popitem()

@@ -18,7 +18,7 @@ BEHIND_RATIO = 0.5
 
 
 class ZoneShare:
-    """One for each swarm."""
+    """Finds the chunks of one swarm that this node leaves to the others of its zone."""
 
     def __init__(self, state: SwarmState) -> None:
         self._state = state
@@ -29,8 +29,8 @@ class ZoneShare:
         """When this node last had enough to fetch: its share, or chunks of its own zone."""
 
     def update(self, now: float) -> None:
-        """Dividing begins when more than a few chunks lack in the zone, and ends when this node has
-        waited for the others for long."""
+        """Compute `left_to_others` again. Dividing begins when more than a few chunks lack in the
+        zone, and ends when this node has waited for the others for long."""
         state = self._state
         if not state.zone:
             return

@@ -30,14 +30,15 @@ from strew.swarm.state.timing import MEMORY, PASS_ON
 
 ANNOUNCED_S = 0.1
 """A node that becomes the origin or a gateway waits this long before it assigns chunks to a
-neighbour. That does not pass on a chunk which overtakes the news."""
+neighbour. The neighbour does not pass on a chunk which overtakes the news."""
 
 OWNER_CREDIT = 3
 """Unfinished chunks of an owner: one that it passes on, one that arrives, one to spare. Lower: the
 origin idles. Higher: a lost owner holds more chunks."""
 
 CREDIT_IN_ALL = 12
-"""With few owners each may hold more, so that the origin does not wait for credit."""
+"""The credit of all owners together. With few owners each may hold more, so that the origin does
+not wait for credit."""
 
 FIRST_OWNERS_MIN, FIRST_OWNERS_MAX = 2, 4
 """Machines that are sent chunks at once until each has had one: with more, none would arrive soon.
@@ -76,10 +77,11 @@ WITHHELD_S = 1.0
 """An origin that could assign nothing for this long serves requests: its plan does not work."""
 
 TAIL_S = 0.3
-"""After its last chunk it serves no requests for this long: that chunk is still on its way."""
+"""After its last chunk the origin serves no requests for this long: that chunk is still on its
+way."""
 
 WITHHELD_ROUNDS = 2.0
-"""Both times are at least this many times what an owner usually needs."""
+"""`WITHHELD_S` and `TAIL_S` are at least this many times what an owner usually needs."""
 
 IDLE_RATIO = 0.5
 """A filling origin whose uplink waits for its source more than this share of the time serves
@@ -106,21 +108,22 @@ class Assignment:
 
         # the state of each chunk
         self._handled = [False] * chunks
-        """Assigned or skipped."""
+        """By chunk: whether it was assigned or skipped."""
         self._queues: list[deque[int]] = [deque(state.have if state.origin else ())]
         """Unassigned chunks that are stored here, by stripe and in order."""
         self._earlier_holders = 0
         """Neighbours that had the chunks before all were assigned a second time."""
         self._skipped: list[int] = []
-        """Not assigned under the present plan, because enough neighbours have them."""
+        """Chunks that are not assigned under the present plan, because enough neighbours have
+        them."""
         self._assigned: dict[int, tuple[PeerId, float]] = {}
-        """Owner, and when it was assigned."""
+        """By chunk: its owner, and when it was assigned."""
         self._creditless: set[int] = set()
         """Assigned chunks that are not the last of their run."""
         self._reported: deque[tuple[int, PeerId, float]] = deque()
         """Chunk, owner, and when that reported it as passed on. Not seen elsewhere yet."""
         self._reassign: deque[int] = deque()
-        """To be assigned again."""
+        """Chunks that are to be assigned again."""
 
         # stripes and owners
         self._carried: list[float] = [0.0]
@@ -213,8 +216,8 @@ class Assignment:
                 self._queue_for(index).append(index)
 
     def begin_at(self, begins_s: float, spreading: Iterable[int]) -> None:
-        """This node has become the origin, and assigns chunks from this time on: not those that are
-        `spreading` already."""
+        """Assign chunks from `begins_s` on, as this node has become the origin. Chunks that are
+        `spreading` already are left out."""
         self._begins_s = begins_s
         for index in spreading:
             self._handled[index] = True
@@ -403,18 +406,18 @@ class Assignment:
         return not (self._state.have.complete or self.unassigned)
 
     def tick(self, now: float) -> None:
-        """Look at the uplink and at the owners."""
+        """Measure how much the uplink idles, and take chunks back from late owners."""
         is_idle = self._awaits_source and not self._state.slots.pushing
         self._idle += MEMORY * (is_idle - self._idle)
         self.look_again()
         self._reclaim(now)
 
     def look_again(self) -> None:
-        """A machine may be able to take a chunk now. Announced chunks, the most frequent message,
-        cannot change that."""
+        """Let `assign_one` search again, as a machine may be able to take a chunk now. Announced
+        chunks, the most frequent message, cannot change that."""
         self._none_free = False
 
-    # --- what became of it -----------------------------------------------------------------------
+    # --- what became of a chunk ------------------------------------------------------------------
 
     def on_sent(self, receiver: PeerId, index: int, now: float) -> None:
         """Time a chunk that has left for its owner. One that was served says nothing about push."""
@@ -438,7 +441,7 @@ class Assignment:
             self._passes[owner] += 1
 
     def _end(self, index: int, owner: PeerId) -> None:
-        """An owner no longer holds a chunk."""
+        """End the assignment of a chunk, and return its credit to the owner."""
         del self._assigned[index]
         if index in self._creditless:
             self._creditless.remove(index)
@@ -467,7 +470,7 @@ class Assignment:
         self._check_reported(now)
 
     def _measure_median(self) -> None:
-        """Once most owners have passed on a few chunks."""
+        """Compute the median time of the owners, once most have passed on a few chunks."""
         times_s = sorted(self._pass_times_s.values())
         sure = sum(self._passes[owner] >= PASSES_MIN for owner in self._pass_times_s)
         if 2 * sure > len(times_s):
@@ -475,8 +478,8 @@ class Assignment:
             self._median_s = times_s[(len(times_s) - 1) // 2]
 
     def _owner_s(self, now: float) -> float:
-        """What an owner needs for a chunk. Until it is measured, at least the time since the first
-        one was assigned."""
+        """The time that an owner needs for a chunk. Until it is measured, at least the time since
+        the first one was assigned."""
         if self._timed:
             return max(self._median_s, self._state.hop.seconds)
         since_s = now if self._timing_since_s is None else self._timing_since_s
@@ -489,7 +492,7 @@ class Assignment:
         return [owner for owner, until_s in self._unfit_until_s.items() if until_s > now]
 
     def shift_times(self, late_s: float) -> None:
-        """This process did not run for `late_s`: no owner is later for that."""
+        """Move the owners' timeouts by `late_s`, the time for which this process did not run."""
         self._assigned = {i: (owner, at_s + late_s) for i, (owner, at_s) in self._assigned.items()}
         self._reported = deque((i, owner, at_s + late_s) for i, owner, at_s in self._reported)
 

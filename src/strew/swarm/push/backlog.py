@@ -52,7 +52,7 @@ class Backlog:
         """Receivers that became free since the last search found none; None: any may be free."""
 
     def __len__(self) -> int:
-        """Chunks for which more than a few wait."""
+        """The number of chunks for which more than a few receivers wait."""
         return len(self._waiting)
 
     @property
@@ -61,7 +61,7 @@ class Backlog:
         return not (self._waiting or self._rests)
 
     def add(self, run: range, targets: dict[PeerId, Role], upstream: PeerId) -> None:
-        """A chunk or a run is to be sent to these neighbours."""
+        """Queue a chunk or a run for these neighbours."""
         passing = Passing(run, targets, upstream)
         self._waiting.append(passing)
         self._include(passing)
@@ -75,7 +75,7 @@ class Backlog:
         return {index for passing in (*waiting, *rests) for index in passing.run}
 
     def _include(self, passing: Passing) -> None:
-        """The chunk is searched for free receivers from now on: some may be free already."""
+        """Include a chunk in the search for free receivers. Some of its own may be free already."""
         if self._free is not None:
             for peer in passing.targets:
                 neighbour = self._state.neighbours.get(peer)
@@ -132,7 +132,7 @@ class Backlog:
         return neighbour
 
     def _sort(self, passing: Passing) -> None:
-        """Some targets of a chunk were served: it may belong to the rests now, or be done."""
+        """Move a chunk to the rests if only a few targets still wait, and drop it if none does."""
         if not passing.is_rest and len(passing.targets) <= passing.few:
             passing.is_rest = True
             self._waiting.remove(passing)
@@ -144,7 +144,7 @@ class Backlog:
             self._rests.remove(passing)
 
     def look_again(self) -> None:
-        """Any neighbour may be able to take a chunk now."""
+        """Search all receivers next time, as any neighbour may be able to take a chunk now."""
         self._free = None
 
     def on_sent(self, peer: PeerId) -> None:

@@ -143,7 +143,7 @@ class _Zone:
         return list(self.places)
 
     def _fill(self, hole: int) -> None:
-        """The place of an entry is never empty: the last machine takes it."""
+        """Move the last machine to the empty place of an entry, which must never be empty."""
         last = max(n for n, member in enumerate(self.places) if member.id)
         if last > hole:
             self.places[hole], self.places[last] = self.places[last], NOBODY
@@ -187,8 +187,8 @@ class PlanMembers:
         return len(self._left_out)
 
     def add(self, member: PlanMember, zone: str, *, seen: bool = False) -> bool:
-        """A machine takes part. False if it was removed and is only named by others, not `seen`
-        since."""
+        """Add a machine to the next plan. False if it was removed and is only named by others, not
+        `seen` since."""
         peer = PeerId(member.id)
         if peer in self._gone and not seen:
             return False
@@ -217,12 +217,12 @@ class PlanMembers:
         return next(member for member in self._zones[zone].places if member.id == peer)
 
     def remove(self, peer: PeerId) -> bool:
-        """A machine is gone until it is seen again. False if the plan did not have it."""
+        """Remove a machine until it is seen again. False if the plan did not have it."""
         self._gone.add(peer)
         return self._take_out(peer)
 
     def remove_zone(self, zone: str, but: Container[PeerId]) -> None:
-        """The machines of a zone have no place until they are added again."""
+        """Remove the machines of a zone, except those in `but`, until they are added again."""
         if zone in self._zones:
             leaving = {peer for peer, own in self._zone_of.items() if own == zone}
             leaving = {peer for peer in leaving if peer not in but}
@@ -234,7 +234,8 @@ class PlanMembers:
         return iter(self._zone_of)
 
     def decline(self, peer: PeerId) -> None:
-        """A machine does not take part, until it is seen or `invite_again` is called."""
+        """Remove a machine that does not take part, until it is seen or `invite_again` is
+        called."""
         member = self.member(peer)
         if member is not None and len(self._declined) < MEMBERS_MAX:
             self._declined[peer] = (member, self._zone_of[peer])
@@ -244,7 +245,8 @@ class PlanMembers:
         return peer in self._declined
 
     def invite_again(self) -> None:
-        """The machines that declined get a place again, and those that are gone may be named."""
+        """Give the machines that declined a place again, and let others name those that are
+        gone."""
         self._gone.clear()
         for member, zone in list(self._declined.values()):
             self.add(member, zone)
@@ -258,8 +260,8 @@ class PlanMembers:
         return True
 
     def leave_out(self, peer: PeerId, now: float) -> bool:
-        """A machine is too slow to pass chunks on and has no place for a while. False if the plan
-        does not have it."""
+        """Take a machine out for a while, because it is too slow to pass chunks on. False if the
+        plan does not have it."""
         member = self.member(peer)
         if member is None:
             return False
@@ -277,7 +279,7 @@ class PlanMembers:
             self.changed |= self._is_narrow and not self._needs_narrow_trees(is_early=False)
 
     def take_back(self, now: float) -> None:
-        """Machines that were left out for long enough get a place again, unless they are gone."""
+        """Add the machines again that were left out for long enough, unless they are gone."""
         due = [peer for peer, left_out in self._left_out.items() if left_out.until_s <= now]
         for peer in due:
             member, zone, _ = self._left_out.pop(peer)
@@ -325,7 +327,7 @@ class PlanMembers:
         return saved >= ratio * self._chunk_count
 
     def _fanout(self, groups: list[list[PlanMember]]) -> int:
-        """That of the largest group. A huge group counts as such until it has half the size:
+        """The fan-out of the largest group. A huge group counts as such until it has half the size:
         another number of stripes changes all trees."""
         largest = max(map(len, groups), default=0)
         self._huge = largest >= (HUGE_MIN // 2 if self._huge else HUGE_MIN)
@@ -339,21 +341,22 @@ class Suspects:
         self._since_s: dict[PeerId, float] = {}
 
     def add(self, peer: PeerId, now: float) -> bool:
-        """Whether to dial it now; False if it is being dialled, or too many are."""
+        """Suspect a machine, and return whether to dial it now. False if it is being dialled, or
+        too many are."""
         if peer in self._since_s or len(self._since_s) >= SUSPECTS_MAX:
             return False
         self._since_s[peer] = now
         return True
 
     def discard(self, peer: PeerId) -> None:
-        """The machine has answered."""
+        """Stop suspecting a machine that has answered."""
         self._since_s.pop(peer, None)
 
     def take_gone(
         self, present: Callable[[PeerId], bool], now: float, patience_s: float = ABSENT_S
     ) -> list[PeerId]:
-        """Those that did not connect in time, each once. Those that did are no suspects any
-        more."""
+        """Remove and return the suspects that did not connect in time. Those that did are no
+        suspects any more."""
         gone: list[PeerId] = []
         for peer, since_s in list(self._since_s.items()):
             if present(peer):
@@ -397,8 +400,8 @@ class Planner:
     def add_members(
         self, members: Iterable[tuple[PlanMember, str]], now: float, *, seen: bool, is_near: bool
     ) -> None:
-        """Machines take part, each given with its zone. `seen`: they are connected with this node;
-        else others say so. `is_near`: they are known to be in this site."""
+        """Add machines to the next plan, each given with its zone. `seen`: they are connected with
+        this node; else others say so. `is_near`: they are known to be in this site."""
         for member, zone in members:
             if is_near and len(self._near) < 2 * MEMBERS_MAX:
                 self._near.add(PeerId(member.id))
@@ -424,7 +427,7 @@ class Planner:
         self._plan_soon(now)
 
     def plan_again(self, now: float) -> None:
-        """Machines may have forgotten the plan."""
+        """Make a new plan soon, because machines may have forgotten the last one."""
         self._members.changed = len(self._members) > 0
         self._plan_soon(now)
 
@@ -435,8 +438,8 @@ class Planner:
         self._plan_soon(now)
 
     def invite_again(self, now: float) -> None:
-        """The notice has changed: machines that declined may take part now. If most did, pull would
-        have few senders, so the chunks are assigned a second time."""
+        """Give the machines that declined a place again, because the notice has changed. If most
+        declined, pull would have few senders, so the chunks are assigned a second time."""
         accepted = list(self._members)
         self._members.invite_again()
         if not self._state.invites and len(accepted) <= HELD_RATIO * len(self._members):
@@ -444,7 +447,8 @@ class Planner:
         self._plan_soon(now)
 
     def _assign_again(self, now: float) -> None:
-        """The forerunners have all chunks. Nothing is pushed to them, so they get no place."""
+        """Assign all chunks a second time, now that the forerunners have them. Nothing is pushed to
+        the forerunners, so they get no place."""
         for peer in self._forerunners:
             self._members.remove(peer)
         holders = sum(peer in self._state.neighbours for peer in self._forerunners)
@@ -460,7 +464,7 @@ class Planner:
     # --- making plans ----------------------------------------------------------------------------
 
     def tick(self, now: float) -> None:
-        """Make the plan that is due, and look at those that the origin sends chunks to."""
+        """Make the plan that is due, and look at the machines that the origin sends chunks to."""
         if not self._routes.settled and now >= self._planned_s + SETTLE_S * self._slowness:
             self._assign_by_newest(now)
         if self.due_s is not None and now >= self.due_s:
@@ -551,7 +555,7 @@ class Planner:
         self._plan_soon(now)
 
     def _count_slow(self, peer: str, now: float, reports: int = 1) -> None:
-        """This many more machines found one too slow. With enough, the next plan leaves it out."""
+        """Count reports that a machine is too slow. With enough, the next plan leaves it out."""
         self._reports[peer] += reports
         self._members.doubt(peer)
         few = self._members.left_out < LEFT_OUT_RATIO * len(self._members)

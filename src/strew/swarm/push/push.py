@@ -120,7 +120,8 @@ class Forwarding:
         return targets
 
     def _keep_for_absent(self, index: int) -> None:
-        """A link may take longer than the first chunks, which all machines behind it would lack."""
+        """Remember a chunk for the targets that are not connected yet. A link may take longer than
+        the first chunks, which all machines behind it would lack."""
         neighbours, route = self._state.neighbours, self._routes.newest
         if route is not self._missed_in:
             self._missed, self._missed_in = {}, route
@@ -149,8 +150,7 @@ class Forwarding:
     # --- credit ----------------------------------------------------------------------------------
 
     def _on_passed(self, upstream: PeerId, run: range) -> None:
-        """The chunk was sent to enough of its receivers, or had none: its sender gets credit
-        back."""
+        """Return the credit for a run that was sent to enough of its receivers, or had none."""
         if not upstream:
             return
         self._credit_due.setdefault(upstream, []).extend(run)
@@ -181,5 +181,5 @@ class Forwarding:
 
     @property
     def is_busy(self) -> bool:
-        """So much is to be passed on that anything else would be late as well."""
+        """Whether so much is to be passed on that anything else would be late as well."""
         return len(self.backlog) > BUSY_MIN

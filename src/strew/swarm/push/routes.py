@@ -88,7 +88,7 @@ class Route:
         self._layout = self._layout_of(max(plan.group, 0))
         self.stripes = self._layout.stripes
         self.hops = depth(len(self._members), self.stripes)
-        """From the entry of a stripe to its last machine."""
+        """The hops from the entry of a stripe to its last machine."""
         trees = self._order.trees
         self.stripe_of: Sequence[int] = deal(lengths, self._layout.weights, trees)
         self._tree_of = trees_of(lengths, trees)
@@ -114,7 +114,7 @@ class Route:
             for hop in self._branch
             if not all(hop in turn for turn in self._turns)
         }
-        """Those of them that get only some of the chunks from this node."""
+        """The machines of `branch` that get only some of the chunks from this node."""
         self.targets: tuple[PlanMember, ...] = self._all_targets()
         """The machines that this node sends chunks to."""
         self.target_ids = [PeerId(member.id) for member in self.targets]
@@ -348,11 +348,12 @@ class Routes:
         return self.current is self.newest
 
     def settle(self) -> None:
-        """The newest plan has had time to arrive: the origin assigns chunks by it."""
+        """Let the origin assign chunks by the newest plan, which has had time to arrive."""
         self.current = self.newest
 
     def forget(self) -> None:
-        """The origin is gone. If it comes back, it counts its versions from the beginning."""
+        """Forget the plans of an origin that is gone. If it comes back, it counts its versions from
+        the beginning."""
         if self.newest is not NO_ROUTE:
             self._replaced = self.newest.plan
         self.newest = self.current = NO_ROUTE

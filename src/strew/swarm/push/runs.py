@@ -26,7 +26,7 @@ are sent before its own. That is about this time at most, and this share of the 
 
 SLOW_RUN_S = 1.0
 """A run that takes longer is on a link that has become slow, as after a change of a rate limit. Its
-chunks then count as they arrive, and no more runs are made that would take so long. Lower: a
+chunks then count as they arrive, and no more runs are made that would take this long. Lower: a
 machine that waits for its processor gets more events."""
 
 RUN_BYTES = 5 << 20
@@ -34,7 +34,8 @@ RUN_BYTES = 5 << 20
 
 
 def run_length(state: SwarmState, receivers: list[Neighbour], copies: int = 1) -> int:
-    """The number of chunks in a run for any of these, if so many copies of it are sent in a row."""
+    """The number of chunks in a run for any of these receivers, if it is sent `copies` times in a
+    row."""
     bytes_per_s = min([each.run_rate for each in receivers])
     slow_bytes = SLOW_RUN_S * min([each.sending_rate for each in receivers])
     delay_bytes = min(bytes_per_s * DELAY_S, DELAY_RATIO * len(state.lengths) * state.average_bytes)
@@ -51,8 +52,8 @@ def assigned_length(state: SwarmState, route: Route) -> int:
 
 
 def evened(length: int, chunk_count: int) -> int:
-    """The length near a given one that divides so many chunks evenly. A short rest would cost as
-    many decisions as a whole run."""
+    """The length near a given one that divides `chunk_count` chunks evenly. A short rest would cost
+    as many decisions as a whole run."""
     return min(math.ceil(chunk_count / max(1, round(chunk_count / length))), RUN_CHUNKS_MAX)
 
 

@@ -38,8 +38,8 @@ class Targets:
         return max(ABSENT_S, min(BUSY_S, 2 * self._longest_s), self._state.hop.silence_s)
 
     def follow_newest(self, *, mutual: bool) -> None:
-        """There is a new plan: connect to the machines it names, and forward it. `mutual`: they
-        connect to this node as well."""
+        """Connect to the targets of the newest plan, and forward the plan. `mutual`: they connect
+        to this node as well."""
         state, route = self._state, self._routes.newest
         state.frontier.on_plan(*route.course())
         if route.targets:

@@ -89,7 +89,7 @@ class Upkeep:
         self._declined[peer] = None
 
     def invite_again(self, now: float) -> None:
-        """The notice has changed: machines that declined may take part now."""
+        """Forget which machines declined. The notice has changed, so they may take part now."""
         self._declined.clear()
 
     def on_failed_sender(self, peer: PeerId, now: float) -> None:
@@ -98,7 +98,8 @@ class Upkeep:
         self._failed_until_s[peer] = now + FAILED_S
 
     def tick(self, now: float) -> None:
-        """Look at the machines that this node sends to. A star needs no upkeep."""
+        """Report the targets that are gone or slow, and the senders that failed. A star needs no
+        upkeep."""
         state, routes = self._state, self._routes
         if routes.newest.is_star:
             return

@@ -16,19 +16,20 @@ from strew.swarm.state.state import SwarmState
 from strew.swarm.state.timing import Timeout
 
 ANSWER = Timeout(6.0, 1.0)
-"""A gateway waits so many round trips for the origin's answer, or for a machine with a base. Lower:
-whole chunks cross the link first. Higher: an update without patches begins later."""
+"""A gateway waits this many round trips for the origin's answer, or for a machine with a base.
+Lower: whole chunks cross the link first. Higher: an update without patches begins later."""
 
 PREPARING_S = 10.0
-"""It waits so long for a machine of its site that has named a base, and is still copying the
-unchanged chunks from it."""
+"""A gateway waits this long for a machine of its site that has named a base, and is still copying
+the unchanged chunks from it."""
 
 STALLS_MAX = 2
-"""A sender of patches that was late so often in a row is not relied on any more."""
+"""A sender of patches that was late this often in a row is not relied on any more."""
 
 
 class Bases:
-    """One for each swarm. It also hears of linked peers that are no neighbours yet."""
+    """Tracks which peers of one swarm have a base, and which send patches. It also hears of linked
+    peers that are no neighbours yet."""
 
     def __init__(self, state: SwarmState) -> None:
         self._state = state
@@ -78,8 +79,8 @@ class Bases:
         return Prospect.NO_SENDER if is_denied else Prospect.PATCHES
 
     def is_better_than(self, prospect: int) -> bool:
-        """Whether this node should replace a gateway. If that has found no sender, only a machine
-        that has found one does, or all would try in turn."""
+        """Whether this node should replace a gateway. If the gateway has found no sender, only a
+        machine that has found one does, or all would try in turn."""
         if prospect == Prospect.NO_BASE:
             return self.prospect == Prospect.PATCHES
         return prospect == Prospect.NO_SENDER and bool(self.senders())

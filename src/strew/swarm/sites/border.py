@@ -32,7 +32,7 @@ from strew.swarm.state.state import SwarmState
 
 
 class Border:
-    """One for each swarm; it does nothing while there are no far neighbours."""
+    """Handles the far neighbours of one swarm. It does nothing while there are none."""
 
     def __init__(self, state: SwarmState, haves: Haves, planning: Planning, stall_s: float) -> None:
         self._state = state
@@ -41,7 +41,7 @@ class Border:
         self.importing = Importing(state, self.bases, stall_s)
         self.exporting = Exporting(state, haves)
         self._feeders = Feeders(state.key, [])
-        """As last sent to all far neighbours."""
+        """The feeders, as last sent to all far neighbours."""
         self._fetches = False
         """Whether this node requested chunks from far neighbours at the last decision."""
 
@@ -68,7 +68,7 @@ class Border:
         return state.availability.held_by(0, state.have.bits & ~self.held)
 
     def add(self, neighbour: Neighbour, now: float) -> None:
-        """A far neighbour came."""
+        """Add a far neighbour."""
         self._state.far[neighbour.id] = neighbour
         self._planning.election.on_joined(neighbour, now)
         self.importing.on_changed()
@@ -77,14 +77,14 @@ class Border:
             self._state.send(neighbour, self._feeders)
 
     def remove(self, neighbour: Neighbour) -> None:
-        """A far neighbour is gone, or is near from now on."""
+        """Remove a far neighbour that is gone, or is near from now on."""
         state = self._state
         del state.far[neighbour.id]
         state.actions += [CancelSend(neighbour.id, state.key, i) for i in neighbour.sending]
         self.importing.on_left(neighbour)
 
     def on_message(self, neighbour: Neighbour, message: Wire, now: float) -> None:
-        """A far neighbour sends a message. Those about plans are ignored."""
+        """Handle a message of a far neighbour. Those about plans are ignored."""
         state = self._state
         match message:
             case Have():
@@ -117,7 +117,8 @@ class Border:
         self.importing.on_changed()
 
     def on_fetching(self, sender: Neighbour, message: Fetching, now: float) -> None:
-        """Another gateway says what it has requested. That takes at most two steps in this site."""
+        """Another gateway says what it has requested. The message takes at most two steps in this
+        site."""
         self.importing.sourcing.on_fetching(sender, message)
         towards = self._planning.election.towards
         if towards is not None and (sender.is_far or towards.origin):
@@ -156,7 +157,8 @@ class Border:
             self.consider_claim(now)
 
     def consider_claim(self, now: float) -> None:
-        """A site without gateway and origin needs one as soon as it meets the origin's site."""
+        """Let the election decide whether this node becomes the gateway. A site without gateway and
+        origin needs one as soon as it meets the origin's site."""
         state, planning = self._state, self._planning
         knows_origin = planning.has_plan or any(n.origin for n in state.neighbours.values())
         lacked = state.lacked_by_site

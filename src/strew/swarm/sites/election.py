@@ -31,17 +31,17 @@ LISTEN_S, SPREAD_S = 0.02, 0.2
 if it has neighbours. Lower: several claim at once. Higher: a site starts late."""
 
 BEAT_S, SILENT_S = 1.0, 3.0
-"""A gateway that has stored nothing for the first time shows that it is alive. It is replaced if
-neither that nor a chunk has come for the second."""
+"""A gateway that has stored nothing for `BEAT_S` shows that it is alive. It is replaced if neither
+that sign nor a chunk has come for `SILENT_S`."""
 
 USUAL_TERMS, DOUBLINGS_MAX = 2, 4
-"""With each term after these that time doubles, this often: in a busy site every gateway seems
-silent, and each claim costs a message on every link (as view changes do in PBFT: Castro and Liskov,
-OSDI 1999, section 4.5.2)."""
+"""With each term after the usual ones `SILENT_S` doubles, up to `DOUBLINGS_MAX` times: in a busy
+site every gateway seems silent, and each claim costs a message on every link (as view changes do in
+PBFT: Castro and Liskov, OSDI 1999, section 4.5.2)."""
 
 STARVED_S, STARVED_CHUNKS, STARVED_BYTES_PER_S = 30.0, 24, 16 << 10
 """A machine that gets nothing from its site fetches from others itself, whatever the gateway says:
-after this time, plus that of so many chunks at this rate."""
+after this time, plus that of this many chunks at this rate."""
 
 TERM_MAX = 1 << 62
 """Higher terms are ignored: there would be none left to outbid them."""
@@ -57,8 +57,9 @@ Members = Iterable[tuple[PlanMember, str]]
 
 
 class Election:
-    """`on_elected` is called when the site has another gateway, with its id or none; `on_enrolled`
-    with the machines that want a place in this node's plan."""
+    """This node's part in the election of its site's gateway. `on_elected` is called when the site
+    has another gateway, with its id or none; `on_enrolled` with the machines that want a place in
+    this node's plan."""
 
     def __init__(
         self,
@@ -85,7 +86,8 @@ class Election:
         """The terms that this node has seen."""
         self._has_replaced = False
         self._has_outbid = False
-        """It does that once for its base: earlier releases pass claims on without `prospect`."""
+        """This node outbids a gateway only once for its base: earlier releases pass claims on
+        without `prospect`."""
         self._enrolling: list[tuple[PlanMember, str]] = []
         self._enrol_s = 0.0
         self._enrol_tries = 0
@@ -111,7 +113,7 @@ class Election:
     # --- claims ----------------------------------------------------------------------------------
 
     def announce_origin(self, now: float) -> None:
-        """This node is the origin, and its site is not the only one."""
+        """Claim the gateway's part for this node, the origin, as its site is not the only one."""
         if not self.gateway.is_origin:
             self._claim(now)
 
@@ -128,7 +130,7 @@ class Election:
         self._adopt(claim, now)
 
     def replace_slow(self, now: float) -> None:
-        """The gateway sends so slowly that this node would do better. It tries that once."""
+        """Claim the part of a gateway that sends too slowly. This node tries that once."""
         loses_patches = self.bases.prospect < self.gateway.prospect
         if not (self._has_replaced or self.gateway.is_origin or loses_patches):
             self._has_replaced = True
@@ -168,7 +170,7 @@ class Election:
             self.give_up(now)
 
     def give_up(self, now: float) -> None:
-        """The gateway is none any more."""
+        """Drop the present claim, so that the site has no gateway."""
         self._lost, self.gateway = self.gateway, NO_GATEWAY
         self._needed_since_s = None
         self._on_elected(PeerId(""), now)
@@ -218,7 +220,8 @@ class Election:
         return self.bases.is_better_than(claim.prospect)
 
     def shift_times(self, late_s: float) -> None:
-        """This process did not run for `late_s`: the gateway has not been silent for longer."""
+        """Move the wait for the gateway by `late_s`, the time for which this process did not
+        run."""
         if self._needed_since_s is not None:
             self._needed_since_s += late_s
 

@@ -36,16 +36,18 @@ GAP_S, QUEUED_MAX_S = 0.005, 0.5
 how long queues make the round trip, which counts up to the second time."""
 
 REQUESTS_MAX = FAR_PIPELINE_MAX // 2
-"""Open at one sender, which may still count as many that were cancelled."""
+"""The most open requests at one sender, which may still count as many that were cancelled."""
 
 START_BYTES, SMALL_BYTES = 512 << 10, 2 << 20
-"""Requested in all before anything is known of the links. A small artifact is requested whole."""
+"""The bytes that are requested in all before anything is known of the links. A small artifact is
+requested whole."""
 
 DOUBT_RATIO = 8.0
 """A sender is late after this many timeouts even if no other delivers."""
 
 UNTIMED_BYTES = 256 << 10
-"""Until chunks were timed, one may take the setting `chunk-stall` once more for so many bytes."""
+"""Until chunks were timed, a chunk may take the setting `chunk-stall` once, and once more for each
+part of this size."""
 
 
 @dataclass(slots=True)
@@ -62,7 +64,7 @@ class _Sender:
     stored_then: int = 0
     """The chunks that had come from all senders by then."""
     waiting_bytes: int = 0
-    """Requested and not yet arriving."""
+    """The bytes that are requested and not yet arriving."""
     refused: bool = False
     """It gets no request before the next tick."""
 
@@ -101,7 +103,7 @@ class Importing:
         self.sourcing.on_have(neighbour)
 
     def on_left(self, neighbour: Neighbour) -> None:
-        """What a far neighbour was to send may be requested elsewhere."""
+        """Forget a far neighbour that has left, so that its chunks may be requested elsewhere."""
         self._imports.remove_sender(neighbour)
         self._senders.pop(neighbour, None)
         self.on_changed()
@@ -173,7 +175,7 @@ class Importing:
         return max(window_bytes, self._start_bytes / max(1, len(self._choices or ())))
 
     def cancel(self, source: Neighbour, index: int) -> bool:
-        """A request is no longer open. False if it was not."""
+        """Forget an open request. False if there was none."""
         if not self._imports.cancel(source, index):
             return False
         self._senders[source].waiting_bytes -= self._state.lengths[index]
@@ -211,7 +213,8 @@ class Importing:
         self._stir(source)
 
     def _cancel_skipped(self, source: Neighbour, index: int) -> None:
-        """A sender keeps the order of the requests, so it could not read what it has skipped."""
+        """Forget the requests to a source that are older than the one for this chunk. A sender
+        keeps the order of the requests, so it could not read what it has skipped."""
         if self._imports.find(source, index, arriving=False):
             earlier = takewhile(lambda d: d.index != index, self._imports.from_sender(source))
             for request in [delivery for delivery in earlier if not delivery.arriving]:
@@ -245,7 +248,7 @@ class Importing:
             self.on_changed()
 
     def on_failed(self, source: Neighbour, index: int) -> None:
-        """What was arriving is not kept."""
+        """Forget the arrival of a chunk that is not kept."""
         self._imports.fail(source, index)
         self.on_changed()
 
@@ -271,7 +274,8 @@ class Importing:
             self._choices, self._news = None, False
 
     def _request_twice(self, arrivals: list[Delivery], now: float) -> None:
-        """Nothing else is requested, so others may send what is still coming from a thin site."""
+        """Mark the chunks that are still coming from a thin site as late, so that others may send
+        them. Called when nothing else is requested."""
         self._news = True
         for arrival in arrivals:
             if self.sourcing.is_thin(arrival.sender):
@@ -306,7 +310,7 @@ class Importing:
         return is_sure or silent_s > DOUBT_RATIO * timeout_s
 
     def _idle_site_has_chunks_of(self, source: Neighbour) -> bool:
-        """Whether a site that sends nothing could send what this source is to."""
+        """Whether a site that sends nothing could send a chunk that is awaited from this source."""
         awaited = sum({1 << delivery.index for delivery in self._imports.from_sender(source)})
         return any(
             site.held & awaited and not any(map(self._imports.from_sender, site.sources))
@@ -314,7 +318,7 @@ class Importing:
         )
 
     def _give_up(self, source: Neighbour, now: float) -> None:
-        """What a late source was to send may be requested from others."""
+        """Give up on a late source, so that its chunks may be requested from others."""
         sender = self._senders[source]
         sender.progress_s, sender.stored_then, sender.refused = now, self._stored, True
         source.stalls += 1
@@ -325,12 +329,13 @@ class Importing:
         self.on_changed()
 
     def shift_times(self, late_s: float) -> None:
-        """This process did not run for `late_s`: no sender is later for that."""
+        """Move the senders' timeouts by `late_s`, the time for which this process did not run."""
         for sender in self._senders.values():
             sender.progress_s += late_s
 
 
 def _recent_bytes(source: Neighbour, sender: _Sender, now: float) -> float:
-    """At a steady rate this is what the source delivers in the time of its window."""
+    """The bytes that a source has lately delivered. At a steady rate this is what the source
+    delivers in the time of its window."""
     window_s = WINDOW_ROUND_TRIPS * (source.rtt_s + sender.queued_s) + WINDOW_SPARE_S
     return sender.recent_bytes * math.exp(min(0.0, sender.recent_s - now) / window_s)

@@ -25,11 +25,11 @@ SLOW_RATIO, SLOW_MIN_S = 8.0, 0.02
 least: a busy processor is no slow link."""
 
 CHUNKS_MIN = 3
-"""Chunks from them before a node has an opinion."""
+"""The chunks that must have come from senders before a node judges their speed."""
 
 
 class InletWatch:
-    """One for each swarm."""
+    """Compares the senders of one swarm, to find a slow gateway or a slow link into the zone."""
 
     def __init__(self, state: SwarmState, election: Election) -> None:
         self._state = state
@@ -39,7 +39,7 @@ class InletWatch:
         self._opinions: dict[PeerId, bool] = {}
 
     def on_opinion(self, neighbour: Neighbour, message: Inlet, now: float) -> None:
-        """A neighbour says what it sees."""
+        """Record whether a neighbour of this zone finds the link into the zone slow."""
         if neighbour.near:
             self._opinions[neighbour.id] = message.is_slow
 

@@ -23,7 +23,8 @@ from strew.swarm.state.state import SwarmState
 
 
 class Planning:
-    """`assignment` and `upkeep` are replaced when the part changes."""
+    """Switches this node between making plans and following them. `assignment` and `upkeep` are
+    replaced when the part changes."""
 
     def __init__(self, state: SwarmState, routes: Routes, push: Forwarding) -> None:
         self._state = state
@@ -85,8 +86,8 @@ class Planning:
     # --- changes of the part ---------------------------------------------------------------------
 
     def become_origin(self, now: float, *, takes_offers: bool) -> None:
-        """The artifact is published here from now on. Chunks that this node was still passing on
-        are assigned like new ones, because its uplink is now the one that all machines wait for."""
+        """Make this node the origin of the artifact. Chunks that this node was still passing on are
+        assigned like new ones, because its uplink is now the one that all machines wait for."""
         state = self._state
         state.publishes = True
         is_known = any(not neighbour.have.complete for neighbour in state.neighbours.values())
@@ -166,6 +167,6 @@ class Planning:
         self.upkeep.on_unfit(reporter, message, now)
 
     def report_sender(self, peer: PeerId, now: float) -> None:
-        """A neighbour sent a bad chunk, or was late with a push."""
+        """Report a neighbour that sent a bad chunk, or was late with a push."""
         if isinstance(self.upkeep, Upkeep) and not self._routes.newest.is_star:
             self.upkeep.on_failed_sender(peer, now)

@@ -19,7 +19,7 @@ from strew.protocol.zones import shared_levels
 from strew.swarm.state.neighbour import Neighbour
 
 PROBE_MIN_S, PROBE_MAX_S = 2.0, 64.0
-"""All sites are asked for the first time at least, and twice as long each time that it helped."""
+"""All sites are asked for `PROBE_MIN_S` at least, and twice as long each time that it helped."""
 
 SLOWER_RATIO = 0.75
 """The better sites hold this one back if they bring less than this share of what all did."""
@@ -75,7 +75,7 @@ class Lasting:
         self._last = 0
 
     def look(self, bits: int) -> None:
-        """These are in the state now."""
+        """Record the chunks that are in the state now."""
         self.bits, self._last = self._last, bits
 
 
@@ -89,11 +89,11 @@ class Taken:
         self._earlier: dict[Rank, int] = {}
 
     def add(self, rank: Rank, bits: int) -> None:
-        """The gateway of a site of this rank has requested these."""
+        """Record chunks that the gateway of a site of this rank has requested."""
         self._recent[rank] = self._recent.get(rank, 0) | bits
 
     def look(self) -> None:
-        """Forget the older ones: they have arrived, or will not."""
+        """Forget the older requests: their chunks have arrived, or will not."""
         self._recent, self._earlier = {}, self._recent
 
     def by_better_than(self, rank: Rank) -> int:
@@ -117,7 +117,7 @@ class Choice(NamedTuple):
     undone: int
     """Chunks of other gateways' shares that this one may take."""
     rng: random.Random | None
-    """None: in the order of the file."""
+    """The generator for a random choice; None to choose in the order of the file."""
     holders: Availability | None
     """With `rng`: the number of sites that have each chunk, if the rarest is to be taken."""
 
@@ -165,8 +165,8 @@ def ranked_sites(neighbours: Iterable[Neighbour], zone: str) -> list[list[FarSit
 
 
 def share_of(gateway: str, gateways: Sequence[str], chunks: int) -> int:
-    """The chunks that a gateway fetches when these divide them, as a bit set; it may have higher
-    bits. It has none if it is not among them."""
+    """The chunks that a gateway fetches when `gateways` divide them, as a bit set; it may have
+    higher bits. It has none if it is not among them."""
     if gateway not in gateways:
         return 0
     return _every(sorted(gateways).index(gateway), len(gateways), chunks)
@@ -182,7 +182,7 @@ def _every(turn: int, turns: int, chunks: int) -> int:
 
 
 def span_of(wanted: int, chunks: int) -> int:
-    """The range of the file that has about the first so many chunks of `wanted`, as a bit set. An
+    """The range of the file that has about the first `chunks` chunks of `wanted`, as a bit set. An
     update lacks only some."""
     head = lowest_index(wanted) if wanted else 0
     width = chunks * (wanted.bit_length() - head) // max(1, wanted.bit_count())
@@ -201,22 +201,22 @@ class Probing:
         """Whether all sites are asked, whatever better ones have."""
         self._since_s = 0.0
         self._bytes = 0
-        """Received since then."""
+        """The bytes received since `_since_s`."""
         self._open_s = PROBE_MIN_S / 2
         self._open_bytes_per_s: float | None = None
         """The rate while all sites were last asked."""
         self._shortfall_bytes = 0.0
-        """By how much the better sites have stayed behind that since (a cumulative sum: Page,
+        """By how much the better sites have stayed behind that rate since (a cumulative sum: Page,
         Biometrika 1954)."""
 
     def count(self, length_bytes: int) -> None:
-        """A chunk has come from another site."""
+        """Count a chunk that has come from another site."""
         self._bytes += length_bytes
 
     def step(self, now: float, noise_bytes: float, *, is_held_back: bool) -> None:
-        """To be called regularly. `noise_bytes` may be arriving at once: less than that says
-        nothing of a rate. `is_held_back`: chunks have waited at better sites for long, and worse
-        ones have them too."""
+        """Decide whether all sites are asked. To be called regularly. `noise_bytes` may be arriving
+        at once: less than that says nothing of a rate. `is_held_back`: chunks have waited at better
+        sites for long, and worse ones have them too."""
         seconds = now - self._since_s
         if self.is_open:
             if seconds < self._open_s or self._bytes < 2 * noise_bytes:

@@ -47,13 +47,13 @@ from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
 
 SENDERS_MIN, SENDERS_MAX, CHUNKS_PER_SENDER = 8, 24, 32
-"""Senders at once: one for so many chunks of the artifact, within these bounds. More spread the
+"""Senders at once: one for this many chunks of the artifact, within these bounds. More spread the
 load and make up for lost packets, but each chunk takes longer to pass a site."""
 
 SPAN_MIN, SPAN_RATIO = 32, 5
-"""Gateways divide a span of chunks from the first missing one: so many at least, and this multiple
-of what all of them have under way. Lower: they take each other's chunks. Higher: a site receives
-the file less in order."""
+"""Gateways divide a span of chunks from the first missing one: this many at least, and this
+multiple of what all of them have under way. Lower: they take each other's chunks. Higher: a site
+receives the file less in order."""
 
 BEHIND_RATIO = 0.33
 """A gateway that is this share of a span behind a better site asks no worse one. The other leaves
@@ -64,11 +64,12 @@ IN_ORDER_SITES_MAX = 4
 each needs chunks that the others lack."""
 
 FEEDERS_MAX = 16
-"""Lower: each feeder's link must carry more. Higher: chunks leave the origin's site more slowly."""
+"""The most feeders. Lower: each feeder's link must carry more. Higher: chunks leave the origin's
+site more slowly."""
 
 
 class Sourcing:
-    """One for each swarm."""
+    """Chooses the far senders of one swarm, and the chunks to request from each."""
 
     def __init__(self, state: SwarmState, bases: Bases) -> None:
         self._bases = bases
@@ -77,7 +78,7 @@ class Sourcing:
         chunks = len(state.lengths)
         self._senders_max = min(max(SENDERS_MIN, chunks // CHUNKS_PER_SENDER), SENDERS_MAX)
         self._ranked: list[list[FarSite]] | None = None
-        """None after a change of the neighbours."""
+        """The sites in groups of equal rank; None after a change of the neighbours."""
         self._site_of: dict[Neighbour, FarSite] = {}
         """The neighbours that are not spared."""
         self.uplinks = Uplinks()
@@ -93,11 +94,11 @@ class Sourcing:
         self._passed = 0
         """Chunks of other gateways' shares that this one has passed in its own."""
         self._overdue = Lasting()
-        """Those of them that the others have had time for."""
+        """The chunks of `_passed` that the other gateways have had time for."""
         self._spans = 0
-        """Where the others are at work."""
+        """The parts of the file in which the other gateways are at work."""
         self._stuck = Lasting()
-        """Overdue chunks there, for which they have had that time twice."""
+        """Overdue chunks in `_spans`, for which the other gateways have had that time twice."""
         self._held_twice = Lasting()
         """What better sites have, and worse ones too."""
 
@@ -113,7 +114,8 @@ class Sourcing:
             self._site_of[neighbour].held |= neighbour.have.bits
 
     def _groups(self) -> list[list[FarSite]]:
-        """An origin that is filled by its sources alone spares none."""
+        """The sites that are not spared, in groups of equal rank, the best first. An origin that is
+        filled by its sources alone spares none."""
         if self._ranked is None:
             state = self._state
             patching = self._bases.senders() if state.takes_offers else []
@@ -147,7 +149,7 @@ class Sourcing:
     # --- other gateways --------------------------------------------------------------------------
 
     def add_feeders(self, nodes: Iterable[str]) -> None:
-        """These gateways can fetch from the origin's site."""
+        """Add gateways that can fetch from the origin's site. The lowest ids become the feeders."""
         self.feeders = sorted({*self.feeders, *nodes})[:FEEDERS_MAX]
 
     def on_fetching(self, sender: Neighbour, message: Fetching) -> None:
@@ -175,7 +177,8 @@ class Sourcing:
                 state.send(max(site.sources, key=lambda n: n.assigns), message)
 
     def look(self, now: float) -> None:
-        """To be called whenever other gateways have had time to fetch a chunk."""
+        """Find the chunks that have waited at other sites or for other gateways. To be called
+        whenever other gateways have had time to fetch a chunk."""
         state = self._state
         available = twice = 0
         for held in map(_held_by, self._groups()):
@@ -258,7 +261,7 @@ class Sourcing:
         return choice
 
     def _span_chunks(self, group: list[FarSite], gateways: int) -> int:
-        """The length of the span in which so many gateways divide the chunks of these sites."""
+        """The length of the span in which this many gateways divide the chunks of these sites."""
         deliveries = self._imports.from_sender
         under_way = sum(len(deliveries(source)) for site in group for source in site.sources)
         return max(SPAN_MIN, SPAN_RATIO * gateways * (under_way + 1))

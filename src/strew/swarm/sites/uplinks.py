@@ -20,19 +20,19 @@ from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.timing import MEMORY, Timeout
 
 THIN_RATIO = 3.0
-"""Sites are thin if one that has everything sends so many times faster than all of them together.
+"""Sites are thin if one that has everything sends this many times faster than all of them together.
 Lower: more copies leave the origin's site. Higher: thin uplinks delay other sites."""
 
 CONNECTION_RATIO = 2.0
-"""Each of their connections must also be so many times slower. If this site's own link is the
-limit, all connections are about equally quick, and a site with few of them only seems slow."""
+"""Each connection of a thin site must also be this many times slower. If this site's own link is
+the limit, all connections are about equally quick, and a site with few of them only seems slow."""
 
 RETRY_RATIO = 30.0
 """A thin site is tried again after this multiple of the time that its last chunks took. Lower: its
 uplink is full more often. Higher: a short stall costs the origin's site more."""
 
 TIMED = Timeout(8.0, 0.3)
-"""A site must have sent for so many round trips before it is thin: TCP begins slowly."""
+"""A site must have sent for this many round trips before it is thin: TCP begins slowly."""
 
 
 @dataclass(slots=True)
@@ -66,21 +66,22 @@ class _Timing:
 
 
 class Uplinks:
-    """One for each swarm."""
+    """Times the far sites of one swarm, to find the thin ones."""
 
     def __init__(self) -> None:
         self._timings: dict[SiteKey, _Timing] = {}
         self._estimates: dict[SiteKey, _Timing] = {}
-        """For sites whose first chunks are still arriving, as if these ended now."""
+        """The timings of sites whose first chunks are still arriving, as if these ended now."""
         self._thin: dict[SiteKey, _Timing] = {}
 
     def count(self, source: Neighbour, length_bytes: int, started_s: float, now: float) -> None:
-        """A chunk from another site is stored, whose header came at `started_s`."""
+        """Time a stored chunk from another site, whose header came at `started_s`."""
         timing = self._timings.setdefault(site_key_of(source), _Timing())
         timing.add(length_bytes, started_s, now, source.rtt_s)
 
     def tick(self, arrivals: Iterable[Delivery], lengths: Sequence[int], now: float) -> None:
-        """These chunks are arriving. On a thin uplink the first ones may take many seconds."""
+        """Try thin sites again when that is due, and estimate untimed sites from their arriving
+        chunks. On a thin uplink the first chunks may take many seconds."""
         for key, timing in self._thin.items():
             if now > timing.stored_s + RETRY_RATIO * timing.busy_s:
                 self._timings.pop(key, None)

@@ -18,11 +18,11 @@ what a chunk takes from the origin to the last machine of its stripe. Lower: chu
 Higher: gaps are filled late."""
 
 LAG_SPARE = 32
-"""Chunks added to that: busy processors delay single chunks."""
+"""Chunks added to the distance of `LAG_RATIO`: busy processors delay single chunks."""
 
 INNER_RATIO = 0.5
-"""Share of that for chunks that this node has to pass on: they are missing at all machines behind
-it as well. Much lower or higher, the last of 1000 machines ends later."""
+"""Share of that distance for chunks that this node has to pass on: they are missing at all machines
+behind it as well. Much lower or higher, the last of 1000 machines ends later."""
 
 LAG_MAX_RATIO = 2
 """The distance may grow this many times when chunks arrive by push that were requested already.

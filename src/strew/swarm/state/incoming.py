@@ -90,12 +90,13 @@ class Incoming:
     # --- changes ---------------------------------------------------------------------------------
 
     def request(self, sender: Neighbour, index: int, now: float) -> None:
-        """The chunk was requested from this neighbour."""
+        """Record that the chunk was requested from this neighbour."""
         self.cancel(sender, index)
         self._add(Delivery(sender, index, now, arriving=False, requested=True))
 
     def cancel(self, sender: Neighbour, index: int, *, late: bool = False) -> bool:
-        """The neighbour refused a request, or was too `late` to answer it. False if it had none."""
+        """Remove a request that the neighbour refused, or was too `late` to answer. False if it had
+        none."""
         request = self.find(sender, index, arriving=False)
         if request is None:
             return False
@@ -105,8 +106,8 @@ class Incoming:
         return True
 
     def cancel_all(self, index: int) -> list[Neighbour]:
-        """No open request for the chunk is needed any more. Returns the neighbours that had one, in
-        the order in which they joined."""
+        """Remove all open requests for the chunk. Returns the neighbours that had one, in the order
+        in which they joined."""
         if not self.request_count:
             return []
         requests = [delivery for delivery in self.for_chunk(index) if not delivery.arriving]
@@ -115,7 +116,8 @@ class Incoming:
         return sorted([request.sender for request in requests], key=by_joining)
 
     def begin(self, sender: Neighbour, index: int, now: float, *, pushed: bool) -> float | None:
-        """The chunk's header came. Returns when it was requested from this neighbour, if it was."""
+        """Record that the chunk's header came. Returns when it was requested from this neighbour,
+        if it was."""
         requested_s = None
         for earlier in [d for d in self.for_chunk(index) if d.sender is sender]:
             self._remove(earlier)
@@ -126,12 +128,12 @@ class Incoming:
         return requested_s
 
     def restart_requests(self, sender: Neighbour, now: float) -> None:
-        """The time of the open requests to this neighbour starts again."""
+        """Restart the time of the open requests to this neighbour."""
         for request in self.requests(sender):
             request.since_s = now
 
     def mark_late(self, arrival: Delivery, now: float) -> None:
-        """An arriving chunk takes too long. Its time starts again, so that it is late once for each
+        """Mark an arriving chunk as late. Its time starts again, so that it is late once for each
         timeout and not at each tick."""
         arrival.since_s = now
         arrival.late = True
@@ -139,14 +141,15 @@ class Incoming:
         self._update_in_flight(arrival.index)
 
     def fail(self, sender: Neighbour, index: int) -> None:
-        """What was arriving from this neighbour is not kept."""
+        """Remove the arrival of a chunk that is not kept, so that any neighbour may be asked."""
         arrival = self.find(sender, index, arriving=True)
         if arrival is not None:
             self._remove(arrival)
             self.urgent |= 1 << index
 
     def complete(self, sender: Neighbour | None, index: int) -> float | None:
-        """The chunk is stored. Returns when it began to arrive from this neighbour, if it did."""
+        """Record that the chunk is stored. Returns when it began to arrive from this neighbour, if
+        it did."""
         arrival = None if sender is None else self.find(sender, index, arriving=True)
         if arrival is not None:
             self._remove(arrival)
@@ -157,14 +160,14 @@ class Incoming:
         return None if arrival is None else arrival.since_s
 
     def remove_sender(self, sender: Neighbour) -> None:
-        """The neighbour is gone: what it was to send may be requested elsewhere."""
+        """Remove the deliveries of a neighbour that is gone. They may be requested elsewhere."""
         for request in self.requests(sender):
             self._remove(request)
         for arrival in self.arrivals(sender):
             self.fail(sender, arrival.index)
 
     def shift_times(self, late_s: float) -> None:
-        """This process did not run for `late_s`: no delivery is later for that."""
+        """Move all deliveries' times by `late_s`, the time for which this process did not run."""
         for deliveries in self._by_chunk.values():
             for delivery in deliveries:
                 delivery.since_s += late_s

@@ -30,10 +30,10 @@ class Neighbour:
 
     id: PeerId
     have: Bitfield
-    """As it says."""
+    """The chunks that the neighbour says it has."""
     zone: str
     near: bool
-    """In this node's zone."""
+    """Whether the neighbour is in this node's zone."""
     origin: bool
     """It assigns the chunks in this site: it is the origin, or the site's gateway."""
     fit: bool
@@ -45,13 +45,13 @@ class Neighbour:
     """The artifact was published there."""
     host: str = ""
     port: int = 0
-    """0 if it does not listen."""
+    """The neighbour's port; 0 if it does not listen."""
 
     # if it is in another site
     is_far: bool = False
     rtt_s: float = 0.0
     gateway: Gateway | None = None
-    """That of its site, as it says."""
+    """The gateway that the neighbour names for its site."""
     imports: bool = False
     """It requests chunks from this site."""
     is_named: bool = False
@@ -68,7 +68,7 @@ class Neighbour:
     offered: bool = False
     """It has an open offer of this node."""
     no_offer_until_s: float = 0.0
-    """It was refused a chunk a moment ago."""
+    """Until when the neighbour gets no offer, because it was just refused a chunk."""
     streak: int = 0
     """Chunks that it requested one after the other, without a new offer."""
     haves_sent: int = 0
@@ -81,10 +81,11 @@ class Neighbour:
     recent_pushes: tuple[float, ...] = ()
     """Seconds per byte of each of the last pushes."""
     push_pace: float = 0.0
-    """Their median or mean, whichever is less: one delayed push spoils the mean, and a receiver
-    whose queue takes every other chunk at once spoils the median. 0 before there are enough."""
+    """The median or mean of `recent_pushes`, whichever is less: one delayed push spoils the mean,
+    and a receiver whose queue takes every other chunk at once spoils the median. 0 before there are
+    enough."""
     no_push_until_s: float = 0.0
-    """It is a slow receiver, and requests its chunks meanwhile."""
+    """Until when the neighbour is a slow receiver, and requests its chunks meanwhile."""
     pauses: int = 0
     """Pauses in a row; each is twice as long as the last."""
     socket_full: bool = False
@@ -109,9 +110,9 @@ class Neighbour:
     stalls: int = 0
     """Chunks in a row that did not come in time."""
     stalled_s: float = 0.0
-    """When the last of these was late."""
+    """When the last of the `stalls` happened."""
     refusals: int = 0
-    """In a row."""
+    """The requests that the neighbour has refused in a row."""
     unreliable: bool = False
     """What it says it has does not keep this node from requesting a chunk elsewhere."""
     bad_chunks: int = 0
@@ -138,12 +139,12 @@ class Neighbour:
 
     @property
     def sent_rate(self) -> float:
-        """Bytes/s at which it took its last chunks; 0 before the first."""
+        """Bytes/s at which the neighbour took its last chunks; 0 before the first."""
         return 1.0 / self.sent_pace if self.sent_pace > 0.0 else 0.0
 
     @property
     def received_rate(self) -> float:
-        """Bytes/s at which its last chunks came; 0 before the first."""
+        """Bytes/s at which the neighbour's last chunks came; 0 before the first."""
         return 1.0 / self.received_pace if self.received_pace > 0.0 else 0.0
 
     def snapshot(self, requested: int, arriving: int) -> dict[str, Any]:
@@ -164,14 +165,14 @@ class Neighbour:
         }
 
     def pause_pushes(self, now: float) -> None:
-        """Push nothing to it for a while, for longer each time in a row."""
+        """Push nothing to the neighbour for a while, for longer each time in a row."""
         calm = now > self.no_push_until_s + PUSH_PAUSE_S * 2**self.pauses
         self.pauses = 0 if calm else min(self.pauses + 1, DOUBLINGS_MAX)
         self.no_push_until_s = now + PUSH_PAUSE_S * 2**self.pauses
 
     def count_sent(self, length_bytes: int, seconds: float, *, pushed: bool) -> None:
-        """Count a chunk that was sent to it. The time of a send depends on how many go out at once,
-        so pushes are compared with pushes only."""
+        """Count a chunk that was sent to the neighbour. The time of a send depends on how many go
+        out at once, so pushes are compared with pushes only."""
         self.sent_bytes += length_bytes
         self.sent_pace = blend(self.sent_pace, max(seconds, 1e-6) / length_bytes)
         if not pushed:
@@ -182,12 +183,13 @@ class Neighbour:
             self.push_pace = min(median, sum(self.recent_pushes) / RECENT_SENDS)
 
     def count_answer(self, requested_s: float, now: float) -> None:
-        """A chunk that it was asked for begins to arrive."""
+        """Count the time that the neighbour took to begin a requested chunk."""
         waited_s = max(0.0, now - max(requested_s, self.stored_s))
         self.answer_s += MEMORY * (waited_s - self.answer_s)
 
     def count_received(self, length_bytes: int, seconds: float) -> None:
-        """Count a verified chunk from it. Earlier stalls and refusals do not count any more."""
+        """Count a verified chunk from the neighbour. Earlier stalls and refusals do not count any
+        more."""
         self.received_bytes += length_bytes
         self.received_pace = blend(self.received_pace, max(seconds, 1e-6) / length_bytes)
         self.stalls = self.refusals = 0

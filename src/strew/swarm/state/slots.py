@@ -34,7 +34,7 @@ class Slot(Enum):
     PUSHING = 1
     SERVING = 2
     DETACHED = 3
-    """None any more: the send is slow and goes on without one."""
+    """No slot any more: the send is slow and goes on without one."""
 
 
 class UploadSlots:

@@ -81,19 +81,20 @@ class SwarmState:
         """The push slots that this swarm occupies."""
         self.rng = rng
         self.origin = origin
-        """It assigns the chunks in its site: it is the origin, or the site's gateway."""
+        """This node assigns the chunks in its site: it is the origin, or the site's gateway."""
         self.publishes = origin
         """The artifact was published here."""
         self.takes_offers = True
         """False for an origin that is filled by its sources alone."""
         self.invites = False
-        """Its Joins are invitations, so a machine that answers with a Leave has declined."""
+        """This node's Joins are invitations, so a machine that answers with a Leave has
+        declined."""
         self.actions: list[Action] = []
 
         # chunks
         self.all = (1 << len(lengths)) - 1
         self.have = have
-        """Verified and stored here."""
+        """The chunks that are verified and stored here."""
         self.was_complete = have.complete
         self.incoming = Incoming()
         self.imports = Incoming()
@@ -103,9 +104,9 @@ class SwarmState:
 
         # neighbours
         self.neighbours: dict[PeerId, Neighbour] = {}
-        """Those in this site."""
+        """The neighbours in this site."""
         self.far: dict[PeerId, Neighbour] = {}
-        """Those in other sites (`border`). They count for none of the following."""
+        """The neighbours in other sites (`border`). They count for none of the following."""
         self.sources: dict[PeerId, Neighbour] = {}
         """The neighbours that fill this origin. They send to no other machine, so what they have
         counts neither as available nor as held."""
@@ -128,7 +129,7 @@ class SwarmState:
         self.frontier = Frontier(len(lengths))
         self.origin_offers = False
         self.served_until_s = 0.0
-        """An origin serves requests, so it pushes nothing meanwhile."""
+        """Until this time an origin serves requests, so it pushes nothing meanwhile."""
         self._pushing_for_s = 0.0
 
         # speeds and totals
@@ -231,14 +232,14 @@ class SwarmState:
         self._count_held()
 
     def add_source(self, neighbour: Neighbour) -> None:
-        """A neighbour is a source from now on."""
+        """Make a neighbour a source of this origin."""
         self.sources[neighbour.id] = neighbour
         neighbour.fit = False
         self.availability.remove(neighbour.have.bits)
         self._count_held()
 
     def set_origin(self, neighbour: Neighbour, origin: bool) -> None:
-        """Whether a neighbour assigns the chunks in this site from now on."""
+        """Set whether a neighbour assigns the chunks in this site from now on."""
         if neighbour.origin == origin:
             return
         if origin:
@@ -268,7 +269,7 @@ class SwarmState:
         return self.availability.held_by(0, self.all ^ (self.have.bits | self.at_sources))
 
     def add_claims(self, neighbour: Neighbour, bits: int) -> None:
-        """The neighbour says that it has these chunks."""
+        """Record that the neighbour says it has these chunks."""
         count = neighbour.have.count
         fresh = neighbour.have.include(bits)
         if fresh:
@@ -278,7 +279,7 @@ class SwarmState:
             self._add_held(neighbour, fresh)
 
     def remove_claim(self, neighbour: Neighbour, index: int) -> None:
-        """The neighbour said that it has the chunk, and sent something else."""
+        """Stop counting a neighbour as a holder of a chunk for which it sent something else."""
         if neighbour.have.discard(index) and not neighbour.is_far:
             self._recount(neighbour, neighbour.have.count + 1)
             if neighbour.id not in self.sources:
@@ -287,7 +288,7 @@ class SwarmState:
             self.unoffered[neighbour.id] = neighbour
 
     def _recount(self, neighbour: Neighbour, before: int) -> None:
-        """A neighbour has more or fewer chunks than before."""
+        """Update `_counts` for a neighbour that has more or fewer chunks than before."""
         if not neighbour.origin:
             del self._counts[bisect_left(self._counts, before)]
             insort(self._counts, neighbour.have.count)
@@ -309,7 +310,8 @@ class SwarmState:
         return len(self.lengths) <= FEW_CHUNKS and self.hop.gap_s <= SLOW_GAP_S
 
     def set_unreliable(self, neighbours: Iterable[Neighbour], unreliable: bool) -> None:
-        """Whether what these say they have keeps this node from asking others."""
+        """Mark neighbours as unreliable or reliable. Only what reliable ones say they have keeps
+        this node from asking others."""
         changed = [neighbour for neighbour in neighbours if neighbour.unreliable != unreliable]
         for neighbour in changed:
             neighbour.unreliable = unreliable
@@ -431,7 +433,8 @@ class SwarmState:
     # --- slow receivers --------------------------------------------------------------------------
 
     def shift_times(self, late_s: float) -> None:
-        """This process did not run for `late_s`: move the start of everything under way."""
+        """Move the start of everything under way by `late_s`, for which this process did not
+        run."""
         self.incoming.shift_times(late_s)
         self.imports.shift_times(late_s)
         for neighbour in self._receivers.values():
@@ -439,7 +442,7 @@ class SwarmState:
                 neighbour.sending[index] += late_s
 
     def pause_slow_receivers(self, now: float) -> None:
-        """Receivers that do not keep up lose their slot and get no pushes for a while. A pause is
+        """Pause the pushes to receivers that do not keep up, and free their slots. A pause is
         renewed as long as its cause lasts: credit would else wait for a machine that is frozen."""
         self.uplink.measure(now, self.sent_bytes)
         slow_pace = SLOW_SHARES * self.uplink.share_pace or math.inf

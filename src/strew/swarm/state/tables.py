@@ -78,7 +78,7 @@ SENDING_STATES: Mapping[str, State] = {
     "to be passed on": State("`Backlog`", "being sent to each receiver of the tree"),
     "being sent": State("`Neighbour.sending`", "`ChunkSent` or `ChunkNotSent`"),
 }
-"""A stored chunk, for each neighbour that is to get it."""
+"""The states of a stored chunk, for each neighbour that is to get it."""
 
 ASSIGNMENT_STATES: Mapping[str, State] = {
     "unassigned": State("`Assignment._queues`", "sent to one machine, its *owner*"),
@@ -90,7 +90,7 @@ ASSIGNMENT_STATES: Mapping[str, State] = {
     ),
     "to be reassigned": State("`Assignment._reassign`", "sent to another machine"),
 }
-"""A chunk at the origin."""
+"""The states of a chunk at the origin."""
 
 PEER_STATES: Mapping[str, State] = {
     "known address": State(
@@ -117,4 +117,4 @@ NEIGHBOUR_STATES: Mapping[str, State] = {
     "unfit owner": State("`Assignment`", "the origin sends it no chunks for a while"),
     "left out": State("`PlanMembers`", "no place in the trees for a while"),
 }
-"""A neighbour may be several of these at once."""
+"""The states of a neighbour, which may be in several at once."""

@@ -47,16 +47,16 @@ cannot replace the uplink's rate here: a queue that takes a chunk at once looks 
 good receivers look slow."""
 
 SLOW_HOPS = 2.0
-"""Those pushes must also have taken the time of this many hops: a receiver that keeps up with the
-chunks is not slow."""
+"""The pushes to a slow receiver must also have taken the time of this many hops: a receiver that
+keeps up with the chunks is not slow."""
 
 REQUEST = Timeout(3.0, 1.5)
 """A chunk that does not come is requested from another peer. Lower: chunks come twice. Higher:
 stalls last longer."""
 
 PASS_ON = Timeout(6.0, 0.0)
-"""The origin sends the chunk to another machine, and none to its owner for a while. Lower: chunks
-are sent twice. Higher: a lost owner delays its chunks for all."""
+"""After this timeout the origin sends an assigned chunk to another machine, and none to its owner
+for a while. Lower: chunks are sent twice. Higher: a lost owner delays its chunks for all."""
 
 PATIENCE = Timeout(4.0, 0.5)
 """Another machine has this long to fetch a chunk of its share for its zone or site, and to announce
@@ -123,7 +123,8 @@ class ChunkTimes:
         self._timed = 0
 
     def add_sample(self, length_bytes: int, seconds: float, at_once: int = 1) -> None:
-        """A chunk took this long from its first byte to its last, with `at_once` under way."""
+        """Count a chunk that took this long from its first byte to its last, with `at_once` under
+        way."""
         self._timed += 1
         weight = max(MEMORY, 1.0 / self._timed)
         self._s_per_byte += weight * (seconds / length_bytes - self._s_per_byte)
@@ -241,11 +242,12 @@ class UplinkRate:
         self._sends = 0
 
     def count_send(self) -> None:
-        """One more chunk was sent."""
+        """Count a chunk that was sent."""
         self._sends += 1
 
     def measure(self, now: float, sent_bytes: int) -> None:
-        """Compare with the total of the last measurement, if enough happened since."""
+        """Update the rate from the bytes sent since the last measurement, if enough has
+        happened."""
         if sent_bytes == 0:
             self._since_s = now  # nothing was sent yet: that says nothing
         seconds = now - self._since_s
