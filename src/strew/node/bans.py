@@ -28,7 +28,7 @@ USUAL: Durations = {
     Ban.STALLED: 60.0,
     Ban.DUPLICATES: 60.0,
 }
-"""While other peers have what this node lacks."""
+"""The durations while other peers have what this node lacks."""
 
 ONLY_SOURCE: Durations = {
     Ban.BAD_CHUNKS: SHORT_S,
@@ -36,10 +36,11 @@ ONLY_SOURCE: Durations = {
     Ban.STALLED: 0.0,
     Ban.DUPLICATES: 0.0,
 }
-"""For the only peer that has a missing chunk."""
+"""The durations for the only peer that has a missing chunk."""
 
 IDLE: Durations = {**ONLY_SOURCE, Ban.DUPLICATES: SHORT_S}
-"""At a node that lacks nothing. It may be the only one that has what the peer lacks."""
+"""The durations at a node that lacks nothing. It may be the only one that has what the peer
+lacks."""
 
 BANS_MAX = 4096
 
@@ -63,7 +64,7 @@ class Bans:
     def __init__(self) -> None:
         self._banned: BoundedMap[PeerId, BannedPeer] = BoundedMap(BANS_MAX)
         self.changes = 0
-        """Grows with each change."""
+        """A counter that grows with each change of the bans."""
 
     def __len__(self) -> int:
         return len(self._banned)
@@ -79,8 +80,8 @@ class Bans:
         return for_s
 
     def shorten(self, now: float) -> bool:
-        """Nothing arrives from any peer, and a banned one may have what is missing: treat each as
-        the only source. Returns whether that ended any ban."""
+        """Shorten each ban to that of an only source, because nothing arrives and a banned peer may
+        have what is missing. Returns whether that ended any ban."""
         before = len(self._banned)
         self.changes += 1
         for peer, banned in list(self._banned.items()):

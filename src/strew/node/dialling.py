@@ -23,7 +23,8 @@ DIALS_MAX = 32
 all machines behind them."""
 
 STRAINED_DIALS_MAX = 1
-"""The same for a swarm on a slow link or a busy machine, once it has a few neighbours."""
+"""Dials under way at once for a swarm on a slow link or a busy machine, once it has a few
+neighbours."""
 
 OTHER_DIALS_S = 0.3
 """Of two nodes named to each other the one with the lower id dials, and the other waits this
@@ -76,7 +77,7 @@ class Dialler:
         """Swarms that lack chunks and have no neighbour."""
 
     def expect(self, key: int) -> None:
-        """This node will take part in a swarm soon: remember its peers."""
+        """Begin to remember the peers of a swarm in which this node will take part soon."""
         self._expected.add(key)
 
     def expects(self, key: int) -> bool:
@@ -84,14 +85,15 @@ class Dialler:
         return key in self._expected
 
     def opened(self, key: int, sources: Sequence[tuple[str, int]], now: float) -> None:
-        """This node takes part in a swarm. `sources` are addresses that its user named."""
+        """Note that this node takes part in a swarm. `sources` are addresses that its user
+        named."""
         self._expected.discard(key)
         self.book.resume(key, now)
         for address in sources:
             self.book.learn(key, address, PeerId(""), "", "user", now, now)
 
     def closed(self, key: int) -> None:
-        """This node left a swarm."""
+        """Forget a swarm that this node has left, and its peers."""
         self._expected.discard(key)
         self._isolated.discard(key)
         self.looking.discard(key)
@@ -105,7 +107,8 @@ class Dialler:
     def named(
         self, key: int, part: Participation | None, peers: Sequence[Peer], source: str, now: float
     ) -> bool:
-        """A source names peers of a swarm; False if this node does not need them."""
+        """Remember the peers that a source names for a swarm; False if this node does not need
+        them."""
         if part.only_sources if part else key not in self._expected:
             return False
         seeding = part is not None and part.swarm.have.complete
@@ -127,14 +130,15 @@ class Dialler:
         return True
 
     def forwarded(self, key: int, peer: Peer, address: tuple[str, int], now: float) -> None:
-        """A peer that was just named may be behind a NAT, which forwards `address` to it."""
+        """Add a second address for a peer that was just named. It may be behind a NAT, which
+        forwards `address` to it."""
         if (peer.host, peer.port) in self.book.known.get(key, ()):
             due_s = now + FORWARDED_AFTER_S
             self.book.learn(key, address, peer.id, peer.zone, "tracker", due_s, now, peer.complete)
 
     def planned(self, key: int, members: Sequence[PlanMember], now: float, *, mutual: bool) -> None:
-        """A plan names machines that this node sends chunks to. `mutual`: they send to it too, so
-        one of the two dials first."""
+        """Schedule dials to the machines that a plan has this node send chunks to. `mutual`: they
+        send to it too, so one of the two dials first."""
         for member in members:
             peer = PeerId(member.id)
             due_s = now + OTHER_DIALS_S if mutual and peer < self._me else now

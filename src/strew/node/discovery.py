@@ -143,8 +143,9 @@ class PlanWith(Action, frozen=True):
 
 
 class Discovery:
-    """One for each node, which passes it the links and swarms that come and go. Its methods return
-    what the node must do. Publications that `admits` rejects are ignored, whatever their source."""
+    """Finds the peers and publications of one node. The node passes it the links and swarms that
+    come and go. Its methods return what the node must do. Publications that `admits` rejects are
+    ignored, whatever their source."""
 
     def __init__(
         self,
@@ -157,7 +158,7 @@ class Discovery:
     ) -> None:
         self.sources = sources
         self.links: dict[PeerId, OpenLink] = {}
-        """To be read only."""
+        """The open links by peer; to be read only."""
         self._me = me
         self._rng = rng
         self._admits = admits
@@ -168,7 +169,7 @@ class Discovery:
         self._parts: dict[int, Participation] = {}
         """The swarms between `on_opened` and `on_closed`, the newest last."""
         self._listed: dict[int, Participation] = {}
-        """Those of them that are reported."""
+        """The swarms of `_parts` that are reported."""
         self._invitations = Invitations()
         self._inactive: dict[int, Holding] = {}
         """Artifacts in no swarm, because their fetch is paused or failed."""
@@ -181,7 +182,7 @@ class Discovery:
         self._reports_progress = False
         """A listed swarm has been fetching since the last look."""
         self._resting: Resting | None = None
-        """None without gossip."""
+        """Decides whether this node rests; None without gossip."""
         if sources.gossip is not None:
             parts, trackers = self._parts.values(), self._tracker_nodes.values()
             self._resting = Resting(sources.gossip, sites, self.links, parts, trackers, rng)
@@ -352,7 +353,7 @@ class Discovery:
         return list(self._inactive.values())
 
     def on_state(self, event: StateChanged, now: float) -> list[Action]:
-        """A fetch has a state. It is reported if it is new."""
+        """Record the state of a fetch, and report it if it is new."""
         key = swarm_key_of(event.artifact)
         part = self._parts.get(key)
         if part is None:
@@ -420,7 +421,7 @@ class Discovery:
         return self._resting is not None and self._resting.spares(peer)
 
     def _keep_rest(self, now: float) -> list[Action]:
-        """If this node has woken or begun to rest, it needs another mesh and another lease."""
+        """Renew the mesh and the lease if this node has woken or begun to rest."""
         gossip = self.sources.gossip
         if gossip is None or self._rests == bool(gossip.me.sponsor):
             return []
@@ -435,7 +436,8 @@ class Discovery:
         return bool(link and member and not link.dialled and member.host != link.host)
 
     def _tell_behind_nat(self, publications: Sequence[Publication]) -> list[Action]:
-        """Gossip would reach these peers only when they ask."""
+        """Send new names over the links to peers behind NAT. Gossip would reach these peers only
+        when they ask."""
         if not 0 < len(publications) <= NEW_NAMES_MAX:
             return []
         hidden = [p for p in self.links if self.is_behind_nat(p) and p not in self.sponsored]
@@ -521,7 +523,7 @@ class Discovery:
         return self.connect_planned(Meet(key, members, mutual=False), now)
 
     def look_for_peers(self, key: int, now: float) -> list[Action]:
-        """A swarm can use another neighbour."""
+        """Look for another neighbour for a swarm."""
         self._dialler.looking.add(key)
         return self._connect(key, now)
 
@@ -683,7 +685,8 @@ class Discovery:
         return actions + self._name_members(publication.artifact, now)
 
     def _on_members(self, members: Sequence[Member], now: float) -> list[Action]:
-        """There are new members. Origins may have something for them."""
+        """Add new members to the mesh, and to the swarms that they follow of which this node is the
+        origin."""
         actions = self._keep_mesh(members, now)
         for key in self._origins:
             part = self._parts[key]

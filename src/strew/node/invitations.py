@@ -57,7 +57,7 @@ class Invitations:
 
     def __init__(self) -> None:
         self._open: dict[int, _Answer] = {}
-        """The oldest first."""
+        """The invitations that wait for an answer, the oldest first."""
         self._declined: BoundedMap[int, _Answer] = BoundedMap(DECLINED_MAX)
 
     def __contains__(self, key: int) -> bool:
@@ -77,7 +77,7 @@ class Invitations:
         return Invited(ArtifactId(join.artifact), (link.host, link.port), join.notice, join.listed)
 
     def accept(self, key: int) -> None:
-        """This node takes part in a swarm, invited or not."""
+        """Forget any invitation to a swarm, because this node now takes part in it."""
         self._open.pop(key, None)
         self._declined.pop(key, None)
 

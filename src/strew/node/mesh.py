@@ -19,11 +19,12 @@ from strew.discovery.gossip.protocol import Member
 from strew.protocol.messages import PeerId
 
 SUCCESSORS = 3
-"""With fewer, one or two machines that take no part in a transfer divide their site."""
+"""The number of successors. With fewer, one or two machines that take no part in a transfer divide
+their site."""
 
 SAMPLED = 4
-"""With fewer, more machines take their site for the main one by chance. With more, each transfer
-has more neighbours to keep informed."""
+"""The size of the sample. With fewer, more machines take their site for the main one by chance.
+With more, each transfer has more neighbours to keep informed."""
 
 
 class Mesh:
@@ -42,7 +43,8 @@ class Mesh:
         return any(member.id == peer for member in self.members)
 
     def consider(self, members: Iterable[Member]) -> bool:
-        """These members are alive. Returns whether the mesh has changed."""
+        """Choose the successors and the sample again, with these living members as further
+        candidates. Returns whether the mesh has changed."""
         own, before = _place(self._me), self.members
         known = {member.id: member for member in (*before, *members)}
         known.pop(self._me.id, None)
@@ -52,7 +54,8 @@ class Mesh:
         return list(map(_place, self.members)) != list(map(_place, before))
 
     def _lot(self, member: Member) -> bytes:
-        """Random, but the same each time, so that the sample rarely changes."""
+        """A sort key for the sample. It is random, but the same each time, so that the sample
+        rarely changes."""
         return blake3(f"{self._me.id} {member.id}".encode()).digest(8)
 
 

@@ -77,8 +77,8 @@ LINKS_MAX = 512
 """Links that other nodes may open."""
 
 DIALLED_MAX = 128
-"""Links that this node may open beyond that. An origin must reach the machines of its plan, however
-many others are connected."""
+"""Links that this node may open beyond `LINKS_MAX`. An origin must reach the machines of its plan,
+however many others are connected."""
 
 IDLE_LINKS_MAX, IDLE_AFTER_S = 64, 10.0
 """Links kept although neither side lacks anything: the next push begins sooner. A new link is not
@@ -127,7 +127,7 @@ class Node:
         self.me = me
         self.zone = zone
         self.sites = Sites(canonical(zone))
-        """To be read only."""
+        """Which peers are in other sites; to be read only."""
         self.participations: dict[int, Participation] = {}
         self._undecided: dict[int, None] = {}
         """Swarms to which an event was passed since the last `decide`."""
@@ -166,8 +166,8 @@ class Node:
     # --- events in, actions out ------------------------------------------------------------------
 
     def handle(self, event: Event, now: float) -> list[Action]:
-        """Something happened. Returns what must be done at once, in order. `decide` must follow,
-        once for all events that came together."""
+        """Apply an event. Returns what must be done at once, in order. `decide` must follow, once
+        for all events that came together."""
         self._out = []
         self._frequent.get(type(event), self._on_other)(event, now)
         return self._take()
@@ -313,7 +313,8 @@ class Node:
     # --- time ------------------------------------------------------------------------------------
 
     def _on_tick(self, event: Tick, now: float) -> None:
-        """Swarms need many ticks a second, everything else a few."""
+        """Pass a tick to the swarms that are due, and to discovery if it is. Swarms need many ticks
+        a second, everything else a few."""
         for key in list(self._ticking):
             due = self.participations[key].swarm.deadline()
             if due is not None and due <= now:
@@ -356,7 +357,7 @@ class Node:
         self._pass_on(key, part.swarm.handle(event, now), now)
 
     def _note_deadline(self, key: int, part: Participation) -> None:
-        """A swarm has decided: it may have a deadline now, or none any more."""
+        """Record whether a swarm has a deadline, after it has decided."""
         if part.swarm.deadline() is None:
             self._ticking.pop(key, None)
         else:
@@ -447,7 +448,8 @@ class Node:
         self._from_discovery(self._discovery.on_changed(part, now), now)
 
     def _become_origin(self, part: Participation, event: BecameOrigin, now: float) -> None:
-        """Peers learn it from a second Join. Sources need not: they would drop what they send."""
+        """Make this node the origin of a swarm, and tell its peers by a second Join. Sources are
+        not told: they would drop what they send."""
         key = part.swarm.key
         part.become_origin(now)
         self._to_swarm(key, event, now)
@@ -601,7 +603,7 @@ class Node:
         )
 
     def _admit(self, key: int, peer: PeerId, join: Join, now: float) -> None:
-        """A linked peer joined a swarm and becomes a neighbour."""
+        """Make a linked peer a neighbour, if it is allowed and its Join fits the artifact."""
         part = self.participations[key]
         if not self._is_allowed(key, peer):
             part.ignored.add(peer)
@@ -639,7 +641,7 @@ class Node:
             self._to_swarm(key, MemberIsFar(peer, zone if is_typical else None), now)
 
     def _plan_with(self, key: int, peer: PeerId, zone: str, now: float) -> None:
-        """A linked peer gets a place in this origin's plans, if others can dial it."""
+        """Give a linked peer a place in this origin's plans, if others can dial it."""
         host, port = self._address_of(peer)
         if port:
             member = (PlanMember(peer, host, port), zone)

@@ -79,7 +79,7 @@ class Participation:
         return self.origin and not self.swarm.have.complete
 
     def is_filled_from(self, address: Address) -> bool:
-        """Whether this node is a filling origin, and that is one of its sources."""
+        """Whether this node is a filling origin, and the address is one of its sources."""
         return self.is_filling and address in self.sources
 
     @property
@@ -93,12 +93,12 @@ class Participation:
         return state, min(count, max(0, self.chunk_count - 1))
 
     def become_origin(self, now: float) -> None:
-        """This node is the origin from now on."""
+        """Make this node the origin of the swarm."""
         self.origin, self.only_sources = True, False
         self._asks_until_s = now + ORIGIN_ASKS_S
 
     def change_notice(self, event: NoticeChanged, now: float) -> bool:
-        """The agent sets or clears the notice; False if that changes nothing."""
+        """Set or clear the notice; False if that changes nothing."""
         if (self.notice, self.reference) == (event.notice, event.reference):
             return False
         self.notice, self.reference = event.notice, event.reference
@@ -107,7 +107,7 @@ class Participation:
         return True
 
     def enter(self, event: StateChanged) -> bool:
-        """The agent reports a new state; False if it is not new."""
+        """Take the state that the agent reports; False if it is not new."""
         if (self.state, self.reason) == (event.state, event.reason):
             return False
         self.state = state_of(event)
@@ -119,8 +119,8 @@ class Participation:
         return now - self._had_s >= max(STARVED_AFTER_S, self.swarm.silence_s)
 
     def check_progress(self, now: float) -> None:
-        """Called regularly for a fetch. If it gets nothing because no peer has what is missing,
-        that becomes its reason."""
+        """Note the progress of a fetch; to be called regularly. If it gets nothing because no peer
+        has what is missing, that becomes its reason."""
         count = self.swarm.have.count
         if count != self._had:
             self._had, self._had_s = count, now

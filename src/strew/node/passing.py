@@ -18,11 +18,11 @@ SLOW_BYTES_PER_S = 4 << 20
 """A faster link does not give way: that would lose more than the small transfer gains."""
 
 JOIN_S, PASS_S = 1.0, 3.0
-"""A small transfer has the first time to find a receiver in another site, and the second to end.
-Higher: the chunks of large transfers seem late, and are requested twice."""
+"""A small transfer has `JOIN_S` to find a receiver in another site, and `PASS_S` to end. Higher:
+the chunks of large transfers seem late, and are requested twice."""
 
 TIME_RATIO, BURST_S = 0.2, 6.0
-"""Large transfers give way for at most this share of the time, after so many seconds."""
+"""Large transfers give way for at most this share of the time, after this many seconds."""
 
 IsAwaited = Callable[[], bool | None]
 """Whether a transfer still has to cross a link between sites; None if no other site takes part."""
@@ -33,11 +33,11 @@ class Passing:
 
     def __init__(self, now: float) -> None:
         self.transfers: dict[Hashable, tuple[float, IsAwaited]] = {}
-        """Each with the time at which it began."""
+        """The small transfers, each with the time at which it began."""
         self._seconds = TokenBucket.full(TIME_RATIO, BURST_S, now)
 
     def begin(self, transfer: Hashable, is_awaited: IsAwaited, now: float) -> None:
-        """A small transfer may be about to cross."""
+        """Add a small transfer that may be about to cross, if enough time is left to give."""
         if not self.transfers:
             self._seconds = self._seconds.spent(now, 0.0)
         if self._seconds.tokens >= JOIN_S:

@@ -30,8 +30,8 @@ INDIRECT = frozenset(("gossip", "dht"))
 """Sources that forward what others said."""
 
 INDIRECT_FAILURES_MAX, IGNORED_S = 2, 30.0
-"""An address that only such sources named is removed after this many failures, and then ignored for
-this time."""
+"""An address that only indirect sources named is removed after this many failures, and then ignored
+for this time."""
 
 RETRY = Backoff(0.5, math.inf)
 """The wait after the first failure is twice this: the node may be starting."""
@@ -66,12 +66,12 @@ class KnownPeer:
     seed: bool = False
     postponed: bool = False
     losses: int = 0
-    """Its links in a row that ended soon, and when the last did."""
+    """The peer's links in a row that ended soon, and when the last did."""
     lost_s: float = -math.inf
 
     @property
     def redial_s(self) -> float:
-        """When it may be dialled after its last link."""
+        """When the peer may be dialled after its last link."""
         return self.lost_s + REDIAL.pause_s(self.losses)
 
 
@@ -111,7 +111,7 @@ class PeerBook:
         now: float,
         seed: bool = False,
     ) -> None:
-        """A source names an address. Its failures are not forgotten by that."""
+        """Remember an address that a source names. Its failures are not forgotten by that."""
         peers = self.known.setdefault(swarm, {})
         entry = peers.get(address)
         if entry is None:
@@ -135,7 +135,7 @@ class PeerBook:
         self._due_by(swarm, entry)
 
     def _due_by(self, swarm: int, entry: KnownPeer) -> None:
-        """An address is new, or due earlier than before."""
+        """Update the cached `next_due_s` for an address that is new, or due earlier than before."""
         found = self._next_due.get(swarm)
         if found is not None:
             due_s = max(entry.due_s, self.banned.until_s(entry.id))
@@ -167,7 +167,7 @@ class PeerBook:
         return ready
 
     def resume(self, swarm: int, now: float) -> None:
-        """More peers are wanted again: those that were postponed are due."""
+        """Make the postponed peers of a swarm due, because more peers are wanted again."""
         self._next_due.pop(swarm, None)
         for peer in self.known.get(swarm, {}).values():
             if peer.postponed:
@@ -175,7 +175,7 @@ class PeerBook:
                 peer.due_s = min(peer.due_s, now)
 
     def retry_all(self, swarm: int, now: float) -> None:
-        """Peers that took no part in a swarm may do so now."""
+        """Make all peers without failures due. Peers that took no part in a swarm may do so now."""
         self._next_due.pop(swarm, None)
         for peer in self.known.get(swarm, {}).values():
             if not peer.failures:
@@ -194,8 +194,8 @@ class PeerBook:
         return found[0]
 
     def failed(self, address: Address, now: float, isolated: Collection[int] = ()) -> None:
-        """A dial failed. Swarms that are `isolated` keep the last address that they know, whose
-        machine may be starting."""
+        """Count a failed dial, and remove the address after too many. Swarms that are `isolated`
+        keep the last address that they know, whose machine may be starting."""
         for swarm, peers in self.known.items():
             entry = peers.get(address)
             if entry is not None:
@@ -211,7 +211,7 @@ class PeerBook:
                         self._ignored_until_s[address] = now + IGNORED_S
 
     def left(self, swarm: int, peer: PeerId, now: float) -> None:
-        """A peer says that it takes no part in this swarm: do not dial it for a while."""
+        """Put off the next dial to a peer that says that it takes no part in this swarm."""
         self._next_due.pop(swarm, None)
         peers = self.known.get(swarm, {})
         for entry in [entry for entry in peers.values() if entry.id == peer]:
@@ -219,7 +219,7 @@ class PeerBook:
             entry.seed = False
 
     def reached(self, address: Address, peer: PeerId) -> None:
-        """A dial connected this node with a peer."""
+        """Record which peer a dial has reached at an address, and forget its failures."""
         for swarm, peers in self.known.items():
             entry = peers.get(address)
             if entry is not None:
@@ -227,7 +227,7 @@ class PeerBook:
                 entry.id, entry.failures = peer, 0
 
     def lost(self, peer: PeerId, now: float) -> None:
-        """A link ended: wait before dialling its address again."""
+        """Put off the next dial to a peer whose link has ended."""
         for swarm, peers in self.known.items():
             for entry in peers.values():
                 if entry.id == peer:

@@ -104,7 +104,7 @@ class PendingPublications:
     def add(
         self, publication: Publication, holder: Address | None = None, due_s: float = math.inf
     ) -> None:
-        """There is a new publication. `holder` has it, as far as gossip says."""
+        """Add a publication that waits for a peer. `holder` has it, as far as gossip says."""
         key = swarm_key_of(publication.artifact)
         known = self._pending.get(key)
         if known is not None:
@@ -114,12 +114,12 @@ class PendingPublications:
         self._pending[key] = Pending(publication, holder, due_s)
 
     def obtain_from(self, key: int, holder: Address) -> list[Action]:
-        """A peer takes part in this swarm: if its publication is pending, fetch it there."""
+        """Fetch a swarm's publication, if it is pending, from a peer that takes part."""
         pending = self._pending.pop(key, None)
         return [] if pending is None else [Obtain(pending.publication, b"", holder)]
 
     def due(self, now: float) -> list[Action]:
-        """Fetch those that waited long enough."""
+        """Fetch the publications that have waited long enough."""
         keys = [key for key, pending in self._pending.items() if pending.due_s <= now]
         late = [self._pending.pop(key) for key in keys]
         return [Obtain(pending.publication, b"", pending.holder) for pending in late]
@@ -136,5 +136,5 @@ class PendingPublications:
         self._pending.retain(lambda pending: admits(pending.publication))
 
     def remove(self, key: int) -> None:
-        """It is being fetched already."""
+        """Drop a publication that is being fetched already."""
         self._pending.pop(key, None)

@@ -51,7 +51,8 @@ SPONSORED_MAX = 256
 """Nodes of one sponsor: half of the links that it accepts. It refers others to its contacts."""
 
 CONTACTS = 3
-"""With fewer, a node more often finds all of them dead together with its sponsor."""
+"""The contacts that a sponsor names. With fewer, a node more often finds all of them dead together
+with its sponsor."""
 
 ASK_AGAIN = Backoff(2.0, 120.0)
 """Pauses between attempts to find a sponsor. Released versions never answer."""
@@ -253,7 +254,8 @@ class Resting:
         return [Send(self.sponsor, _message(RestStep.NEWS, self._gossip, own))] if own else []
 
     def on_link_lost(self, peer: PeerId, now: float) -> list[Action]:
-        """Both ends of a resting link take its loss for the death of the other."""
+        """Wake, or stop sponsoring the peer, if the lost link was a resting one. Both ends of a
+        resting link take its loss for the death of the other."""
         if peer in self.sponsoring.silent_s:
             return self.sponsoring.end(peer, now)
         if peer == self._asked:  # it may come back with a newer version
@@ -266,8 +268,9 @@ class Resting:
         return self._wake(now)
 
     def forget_stale(self, now: float) -> None:
-        """To be called before an exchange, which would bring back the members that died so long ago
-        that the fleet has forgotten them."""
+        """After a long rest, forget all members but linked ones, contacts and trackers. To be
+        called before an exchange, which would otherwise bring back the members that died so long
+        ago that the fleet has forgotten them."""
         if now - self._fresh_s > TOMBSTONE_S / 2:
             self._fresh_s = now
             self._gossip.keep_only({*self._links, *self._contacts, *self._trackers})
@@ -313,7 +316,8 @@ class Resting:
         return actions + self._close_idle(now)
 
     def _may_rest(self, now: float, sample: Collection[PeerId]) -> bool:
-        """A site that has a tracker, or most of a large fleet, keeps gossip going."""
+        """Whether this node may rest. A site that has a tracker, or most of a large fleet, keeps
+        gossip going."""
         if now < self._awake_until_s or self.sponsoring.silent_s or not self._trackers:
             return False
         if not all(self._was_far.get(PeerId(tracker), True) for tracker in self._trackers):
@@ -324,8 +328,9 @@ class Resting:
         return 2 * near <= len(sample) and bool(self._sites.peers(far=True))
 
     def _needs_fleet(self, part: Participation, now: float) -> bool:
-        """An origin must find its followers, and behind NAT later ones can only use its links. A
-        download that has a `reason` lacks a peer with some of its chunks."""
+        """Whether a swarm needs this node to be awake. An origin must find its followers, and
+        behind NAT later ones can only use its links. A download that has a `reason` lacks a peer
+        with some of its chunks."""
         if part.origin:
             is_hidden = part.listed and bool(self._gossip.me.nat)
             return is_hidden or now < part.opened_s + ORIGIN_ASKS_S or part.wants_peers(now)
@@ -361,7 +366,8 @@ class Resting:
         return [Disconnect(peer, "idle") for peer in idle]
 
     def _is_busy(self, peer: PeerId) -> bool:
-        """A released version dials again at once, which costs more than an open link."""
+        """Whether the link to a peer must stay open: either end lacks chunks, or the peer has
+        dialled again at once. A released version does that, which costs more than an open link."""
         link = self._links[peer]
         is_back = link.since_s < self._closed_s.get(peer, -math.inf) + IDLE_S
         if is_back and not link.dialled:

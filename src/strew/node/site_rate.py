@@ -24,8 +24,8 @@ CHANGE_RATIO = 1.2
 
 
 class SiteRate:
-    """One for each node. `limit` is its own setting. `version` must be higher than any of an
-    earlier run of the node."""
+    """Computes one node's share of its site's rate limit. `limit` is the node's own setting.
+    `version` must be higher than any of an earlier run of the node."""
 
     def __init__(self, me: str, limit: int | None, version: int) -> None:
         self._own = Claim(me, version, 0, limit or 0, 0, 0)
@@ -36,7 +36,7 @@ class SiteRate:
         self._is_limit_new = False
         """The own setting has changed, and was not claimed yet."""
         self.limit = limit
-        """The lowest one in the site."""
+        """The lowest limit in the site."""
 
     @property
     def has_news(self) -> bool:

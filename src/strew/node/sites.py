@@ -59,16 +59,16 @@ def seems_far(own_zone: str, zone: str, rtt_s: float) -> bool:
 
 
 class Sites:
-    """One for each node. Its methods return the messages to send, and `DistanceChanged` for each
-    link that has become far or near."""
+    """Decides which links of one node are far. Its methods return the messages to send, and
+    `DistanceChanged` for each link that has become far or near."""
 
     def __init__(self, zone: str) -> None:
         self._zone = zone
         self._links: dict[PeerId, _Link] = {}
         self._parent = parent_of(zone) if zone else None
-        """Of this node's zone, or of the one that it counts as being in."""
+        """The parent of this node's zone, or of the one that it counts as being in."""
         self._parent_within_s = -1.0 if zone else NEAR_S
-        """A peer with a zone that is this close decides that."""
+        """A peer with a zone that is this close decides `_parent`."""
         self._near_s = EVEN_MAX_S
         self._apart_until_s = -math.inf
         self._is_apart = False
@@ -163,28 +163,29 @@ class Sites:
         self._called_far.discard(peer)
 
     def set_apart(self, now: float, for_s: float = APART_S) -> list[Action]:
-        """The link between this zone and others is slow."""
+        """Make this zone a site of its own for a while, because its link to others is slow."""
         if self._is_apart or not self._zone:
             return []
         self._is_apart, self._apart_until_s = True, now + for_s
         return self._judge_all(now)
 
     def review(self, now: float) -> list[Action]:
-        """To be called when a transfer begins: the time for which this zone is apart may be
-        over."""
+        """Stop keeping this zone apart if its time is over. To be called when a transfer begins."""
         if not self._is_apart or now < self._apart_until_s:
             return []
         self._is_apart = False
         return self._judge_all(now)
 
     def _finds_main_site(self) -> bool:
-        """Members of the sample that cannot be reached say nothing, unless most are such."""
+        """Whether the sample and the peers' verdicts show that this node is in the main site.
+        Members of the sample that cannot be reached say nothing, unless most are such."""
         sampled = [rtt_s for rtt_s in self._sample.values() if rtt_s < math.inf]
         is_near = 2 * len(sampled) > len(self._sample) and max(sampled) <= self._near_s
         return is_near and len(self._called_far) < FAR_ZONE_RATIO * len(self._links)
 
     def _judge_again(self, peer: PeerId, link: _Link, now: float) -> list[Action]:
-        """More is known of one link, which may change the verdict on all."""
+        """Judge a link of which more is known, and all links if that changes whether this node is
+        in the main site."""
         if self._finds_main_site() != self._is_in_main_site:
             return self._judge_all(now)
         return self._judge(peer, link, now)

@@ -139,7 +139,7 @@ class PeerSources:
         self._announcer = Announcer(tuple(trackers), rng, now, limited=limited)
         self._announce_due_s = self._announcer.deadline()
         self.gossip: Gossip | None = None
-        """To be read only."""
+        """This node's gossip, if it is a member; to be read only."""
         self._dht: Dht | None = None
         if seeds is not None:
             own_rng = random.Random(rng.getrandbits(64))
@@ -155,7 +155,7 @@ class PeerSources:
                 own_rng = random.Random(rng.getrandbits(64))
                 self.gossip = Gossip(member, own_rng, now, seeds, known, admits)
         self.deployment: Deployment | None = None
-        """Reported to trackers; None in a process that installs nothing."""
+        """The deployment that is reported to trackers; None in a process that installs nothing."""
         self._parts: Collection[Participation] = ()
         self._inactive: Collection[Holding] = ()
         """The arguments of the last `report`: they change with the node."""
@@ -174,7 +174,7 @@ class PeerSources:
     # --- events ----------------------------------------------------------------------------------
 
     def handle(self, event: Event, now: float) -> list[Action]:
-        """A source answered, or time passed."""
+        """Pass an event, such as an answer or a tick, to the sources that it concerns."""
         if isinstance(event, _FOR_TRACKERS):
             late = self._report_all(now) if self._report_due_s is not None else []
             return late + self._to_announcer(event, now)
@@ -203,8 +203,8 @@ class PeerSources:
         return actions
 
     def _to_dht(self, event: DhtEvent, now: float) -> list[Action]:
-        """Members that rest or are behind NAT stay out of the hash table. So it sends them nothing,
-        and does not spread their private addresses."""
+        """Pass an event to the hash table. Members that rest or are behind NAT stay out of it. So
+        it sends them nothing, and does not spread their private addresses."""
         dht, gossip = self._dht, self.gossip
         if dht is None or gossip is None:
             return dht.handle(event, now) if dht is not None else []
@@ -308,7 +308,7 @@ class PeerSources:
         return self.gossip.handle(PublicationAdded(publication, holders), now)
 
     def trust_changed(self, now: float) -> list[Action]:
-        """Other keys are trusted than before: ask for all names again."""
+        """Ask for all names again, because other keys are trusted than before."""
         actions = self._to_announcer(CatalogueForgotten(), now)
         if self.gossip is not None:
             actions += self.gossip.handle(TrustChanged(), now)

@@ -55,8 +55,8 @@ DRAINING_RATIO = 0.1
 """A queue that shrinks by this many seconds in a second needs no further cut."""
 
 PEAK_ROUNDS = 2
-"""What arrives is the most in so many round trips: less arrives while a queue is drained, or a lost
-packet is sent again."""
+"""What arrives is the most in this many round trips: less arrives while a queue is drained, or a
+lost packet is sent again."""
 
 WATCH_ROUNDS, SETTLE_ROUNDS = 8, 4
 """The queue is watched for the round trips in which BBR tries a higher rate once. After a cut it
@@ -74,7 +74,8 @@ TAKEN_RATIO = 0.7
 """The room counts as taken if the link is full again while this share of it is still left free."""
 
 RETURN_RATIO, RETURN_ROUNDS = 1.03, 12
-"""Afterwards the rate rises only to this multiple of what it was, for so many round trips."""
+"""After a cut has ended, the rate rises only to this multiple of what it was, for this many round
+trips."""
 
 REBASE_S = 120.0
 """After this long at the minimum rate, the shortest round trip of that time is the new minimum: the
@@ -127,12 +128,12 @@ class Room:
         self._full_rate = 0.0
         """The rate before that cut."""
         self._steps = math.inf
-        """Since the last cut."""
+        """The steps since the last cut."""
         self._full_rates: deque[float] = deque(maxlen=WATCH_ROUNDS * STEPS)
         """The rate at each of the last steps, or 0 if there was no queue."""
 
     def step(self, bytes_per_s: float, *, is_queued: bool) -> None:
-        """One step has passed at this rate."""
+        """Count one step at this rate, and lower the ceiling if the link has been full."""
         self._steps += 1
         over_rounds = self._steps / STEPS - ROOMS[self._level][1]
         if over_rounds > 0:  # back to the former rate first: a search would overshoot it
@@ -179,7 +180,7 @@ class Yielding:
         return self.bytes_per_s < 2 * RATE_MIN
 
     def add_sample(self, queued_s: float) -> None:
-        """A probe on one of the links has waited this long in queues."""
+        """Record how long a probe on one of the links has waited in queues."""
         self._samples.append(queued_s)
 
     def step(self, arriving_per_s: float, now: float) -> None:
