@@ -81,11 +81,11 @@ class ClientConnections:
         return True
 
     def request_started(self, transport: asyncio.Transport) -> None:
-        """The connection is not idle: it cannot be replaced."""
+        """Mark a connection as busy, so that it cannot be replaced."""
         self._idle.pop(transport, None)
 
     def request_finished(self, transport: asyncio.Transport) -> None:
-        """The connection is idle again."""
+        """Mark a connection as idle again."""
         host = self._hosts.get(transport)
         if host is not None:
             self._idle[transport] = host

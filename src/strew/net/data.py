@@ -53,7 +53,7 @@ class DataOwner(Protocol):
 
 
 class DataConnection:
-    """Public methods are called on the main loop."""
+    """Sends and receives the chunks of one link. Public methods are called on the main loop."""
 
     def __init__(self, owner: DataOwner, loops: PayloadLoops, buckets: Buckets) -> None:
         self._owner = owner
@@ -61,7 +61,7 @@ class DataConnection:
         self._buckets = buckets
         self.data_loop: DataLoop = loops.main
         self._transport: asyncio.Transport | None = None
-        """The one on the main loop."""
+        """The transport on the main loop."""
         self._receiver: ChunkReceiver | None = None
         self._sender: ChunkSender | None = None
         self._window: Window | None = None
@@ -71,10 +71,10 @@ class DataConnection:
         self._after_tls: bytes | None = None
         """Until `start`, if TLS has ended with the handshake: what was received after it."""
         self._may_move = True
-        """It tries to move once."""
+        """Whether the connection may still move to a thread. It tries that once."""
         self._moved_to_receive = False
         self._early: list[Callable[[ChunkSender], object]] | None = None
-        """While it moves: calls that wait until it is on its thread."""
+        """While the connection moves: calls that wait until it is on its thread."""
         self._closed = False
 
     def open(self, transport: asyncio.Transport, rtt_s: float) -> socket.socket:
@@ -137,7 +137,8 @@ class DataConnection:
 
     @property
     def takes_stripes(self) -> bool:
-        """Slices that stay in TLS cannot continue on stripes."""
+        """Whether the connection can use stripes. Slices that stay in TLS cannot continue on
+        stripes."""
         return not isinstance(self._transport, SecuredTransport)
 
     def add_stripe(self, sock: socket.socket, *, dialled: bool) -> None:

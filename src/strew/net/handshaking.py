@@ -21,8 +21,8 @@ HANDSHAKE_S = 10.0
 
 CROSSING_S, CROSSING_ROUND_TRIPS = 1.0, 3
 """When two nodes dial each other at once, only one of the two links is kept. The node whose dial
-wins delays its answer to the other until its own dial has ended, at most for this time and so many
-round trips. Otherwise messages would be sent over a link that is about to be replaced."""
+wins delays its answer to the other until its own dial has ended, at most for this time and this
+many round trips. Otherwise messages would be sent over a link that is about to be replaced."""
 
 Established = Callable[[Hello, asyncio.Transport, bytes, bool], None]
 """Called with the peer's Hello, the transport with reading paused, data that was read after the

@@ -51,7 +51,7 @@ class Interface(NamedTuple):
 
     @property
     def is_internal(self) -> bool:
-        """Whether it is not meant for other machines."""
+        """Whether the address is not meant for other machines."""
         return _INTERNAL.match(self.name) is not None or not is_routable(self.host)
 
 

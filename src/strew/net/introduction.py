@@ -17,7 +17,8 @@ from strew.protocol.messages import PROTOCOL_VERSION
 READ_BYTES = 4096
 
 WITHIN_S = 5.0
-"""Lower: a slow link fails; higher: callers wait longer for an address that does not answer."""
+"""The timeout of an introduction. Lower: a slow link fails; higher: callers wait longer for an
+address that does not answer."""
 
 
 async def introduced(address: Address, key: FleetKey) -> Hello:

@@ -129,7 +129,7 @@ class Buckets:
         down_bytes_per_s: float | None,
         clock: Callable[[], float],
     ) -> Buckets:
-        """With these rates; None is unlimited."""
+        """Make both limits with these rates; None is unlimited."""
         return cls(ByteRate(up_bytes_per_s, clock), ByteRate(down_bytes_per_s, clock))
 
     @property
@@ -171,9 +171,9 @@ def keep_alive(
 
 
 class CongestionControl:
-    """That of one connection. A far link gets BBR, because CUBIC takes every lost packet for
-    congestion: at 60 ms and 0.5 % loss it sends less than 3 Mbit/s. Where the kernel lacks BBR or
-    does not allow it, the default stays."""
+    """The congestion control of one connection. A far link gets BBR, because CUBIC takes every lost
+    packet for congestion: at 60 ms and 0.5 % loss it sends less than 3 Mbit/s. Where the kernel
+    lacks BBR or does not allow it, the default stays."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock

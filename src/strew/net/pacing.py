@@ -105,9 +105,9 @@ class _Flow:
 
     def __init__(self) -> None:
         self.site_rate = math.inf
-        """Its part of the site's limit."""
+        """The flow's part of the site's limit."""
         self.demand: Demand | None = None
-        """None while it is idle."""
+        """The rate that the flow could use; None while it is idle."""
         self._moved_bytes = 0
         self._busy_s = -math.inf
 
@@ -135,11 +135,11 @@ class _Link:
         self.is_background = is_background
         """Whether all its chunks yield, by the setting of one of its ends."""
         self.swarm = 0
-        """That of the last slice that arrived."""
+        """The swarm of the last slice that arrived."""
         self.up, self.down = _Flow(), _Flow()
         self.base_delay = BaseDelay(link.rtt_s)
         self.bottleneck: _Bottleneck | None = None
-        """While background chunks arrive."""
+        """The link's bottleneck, while background chunks arrive."""
         self.arrivals: deque[tuple[float, int]] = deque(maxlen=STEPS + 1)
         self.background_rate = FIRST_RATE
         self.is_greeted = False
@@ -213,7 +213,7 @@ class Pacer:
 
     @property
     def has_site_rate(self) -> bool:
-        """Whether any machine of this site has set that limit."""
+        """Whether any machine of this site has set `site-rate`."""
         return self._site.limit is not None
 
     @property
@@ -228,12 +228,12 @@ class Pacer:
     # --- events ----------------------------------------------------------------------------------
 
     def set_site_rate(self, site_rate: int | None) -> None:
-        """This node's setting has another value now."""
+        """Change this node's setting `site-rate`."""
         self._site.set_limit(site_rate)
         self._divide_soon()
 
     def link_up(self, link: PacedLink) -> None:
-        """To be called after the node has sent its `Distance`."""
+        """Begin to pace a link. To be called after the node has sent its `Distance`."""
         state = self._links[link] = _Link(link, self._is_background)
         link.set_background(self.background)
         link.send(Priority(0, self._is_background))
@@ -246,7 +246,8 @@ class Pacer:
             self._leave_bottleneck(state)
 
     def distance_changed(self, link: PacedLink) -> None:
-        """A link has become far or near, or its round trip is shorter than it seemed."""
+        """Set the rates again for a link that has become far or near, or whose round trip is
+        shorter than it seemed."""
         state, now = self._links.get(link), self._clock()
         if state is None:
             return
@@ -260,17 +261,17 @@ class Pacer:
         self._apply(state)
 
     def chunk_queued(self, link: PacedLink) -> None:
-        """A chunk is about to be sent."""
+        """Count a far link as busy for the site's limit, as a chunk is about to be sent."""
         if self._site.limit is not None and link.is_far and link in self._links:
             self._mark_as_busy(self._links[link], self._links[link].up)
 
     def swarm_crosses(self, swarm: int, is_awaited: IsAwaited) -> None:
-        """This node joins a swarm on a far link."""
+        """Let a small foreground transfer pass when this node joins its swarm on a far link."""
         if self.is_small(swarm) and not (self._is_background or swarm in self.background):
             self._let_pass(swarm, is_awaited)
 
     def slice_arrives(self, link: PacedLink, swarm: int) -> None:
-        """A slice of a chunk begins or ends on a distant link."""
+        """Note that a slice of a chunk begins or ends on a distant link."""
         state = self._links.get(link)
         if state is None:
             return
@@ -279,7 +280,7 @@ class Pacer:
             self._mark_as_busy(state, state.down)
 
     def on_message(self, link: PacedLink, message: Wire) -> None:
-        """One of strew.protocol.pacing; of `Priority` only that for the whole link."""
+        """Handle a message of strew.protocol.pacing; of `Priority` only that for the whole link."""
         state, now = self._links.get(link), self._clock()
         if state is None:
             return
@@ -319,7 +320,8 @@ class Pacer:
     # --- time ------------------------------------------------------------------------------------
 
     def _divide_soon(self) -> None:
-        """News within a short time is passed on together."""
+        """Schedule a division of the site's limit. News within a short time is passed on
+        together."""
         self._divide_at_s = min(self._divide_at_s, self._clock() + BUSY_EVERY_S / 4)
         self._wake_at(self._divide_at_s)
 
@@ -392,7 +394,8 @@ class Pacer:
     # --- small transfers -------------------------------------------------------------------------
 
     def _let_pass(self, transfer: int | _Link, is_awaited: IsAwaited) -> None:
-        """The transfer is a swarm of this node, or the link to a near peer that has asked."""
+        """Make large transfers give way to a small one. `transfer` is a swarm of this node, or the
+        link to a near peer that has asked."""
         now = self._clock()
         self._passing.begin(transfer, is_awaited, now)
         self._wake_at(now + BUSY_EVERY_S if self._gives_way else now)
@@ -420,8 +423,8 @@ class Pacer:
         return state.is_distant and (state.is_background or state.swarm in self.background)
 
     def _bottleneck_of(self, link: PacedLink, now: float) -> _Bottleneck:
-        """Links from one site share a path. Those from different sites have controllers of their
-        own, as the queue may be at the sender's end."""
+        """Find or create the bottleneck of a link. Links from one site share a path. Those from
+        different sites have controllers of their own, as the queue may be at the sender's end."""
         self._bottlenecks = {
             site: kept
             for site, known in self._bottlenecks.items()

@@ -29,19 +29,19 @@ RETRIES_MIN = 3
 """Retransmissions of one segment that are not accidental loss any more: 1.5 s on a fast path."""
 
 PASSED_BYTES = 8 << 10
-"""After so many acknowledged bytes large packets evidently have arrived."""
+"""After this many acknowledged bytes large packets evidently have arrived."""
 
 WITNESSED_RETRIES = 2
-"""On a path that has carried large packets, so many more retransmissions must take place while the
-control connection answers. Lower: the end of an outage looks like a narrow path, because the data
-connection still waits for its next retransmission."""
+"""On a path that has carried large packets, this many more retransmissions must take place while
+the control connection answers. Lower: the end of an outage looks like a narrow path, because the
+data connection still waits for its next retransmission."""
 
 ANSWERING_MS = 2000
 """A control connection that is probed each second works if its last answer is not older."""
 
 QUEUE_MIN_S, QUEUES, QUEUED_MAX_S = 0.25, 16, 40.0
-"""Where packets wait in queues for the first time or longer, a stall must last this many times as
-long, up to the last time. Lower: links are replaced just when the network is fullest."""
+"""Where packets wait in queues for `QUEUE_MIN_S` or longer, a stall must last `QUEUES` times as
+long, up to `QUEUED_MAX_S`. Lower: links are replaced just when the network is fullest."""
 
 REMEMBERED_S = 3600.0
 """How long new connections to such a host use small segments. Lower: each new link first stalls for
@@ -174,7 +174,7 @@ class Paths:
         self._until_s: BoundedMap[str, float] = BoundedMap(HOSTS_MAX)
 
     def note(self, host: str, now: float) -> None:
-        """Large packets to this host are lost."""
+        """Remember that large packets to this host are lost."""
         self._until_s[host] = now + REMEMBERED_S
 
     def are_narrow(self, host: str, now: float) -> bool:

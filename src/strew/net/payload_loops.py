@@ -26,7 +26,7 @@ from strew.store.system.cores import available_cores
 from strew.tasks import Tasks, in_thread, together
 
 LOOPS_MAX = 8
-"""More loops spend their time waiting for the GIL."""
+"""The most payload threads by default. More loops spend their time waiting for the GIL."""
 
 BUFFERS_EACH = 2
 """Buffers for each connection on a thread: one is filled while the other is written. Lower: the
@@ -43,7 +43,8 @@ BUSY_RATIO = 0.75
 gets as much, and threads would only add to the load."""
 
 BUSY_BYTES_PER_S = 128 << 20
-"""Received and sent. A main loop that is busy below this rate is busy with other things."""
+"""The least rate of payload, received and sent, at which threads start. A main loop that is busy
+below this rate is busy with other things."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +57,8 @@ class Threads:
 
 
 def threads_for(wanted: int | None) -> Threads:
-    """By default (`wanted` is None) one for each core on demand, if there are several."""
+    """The threads that a node may use for payload. By default (`wanted` is None) one for each core
+    on demand, if there are several."""
     if wanted is not None:
         return Threads(wanted)
     cores = available_cores()
@@ -180,7 +182,7 @@ class ThreadLoop:
         self._buffers_max = buffers_max
         self.connections = 0
         self.receiving = 0
-        """Those of its connections that came to receive a chunk."""
+        """The number of its connections that came to receive a chunk."""
         self.tasks = Tasks()
         """The tasks on this loop. Only its own thread may start one."""
         self._loops = loops

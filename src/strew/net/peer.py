@@ -172,19 +172,20 @@ class PeerLink:
         self.owner = owner
         self.encryption = hello.encryption
         self.is_secured = self.is_certified = False
-        """Whether it has TLS, and whether the peer showed a certificate of its own."""
+        """Whether the link has TLS, and whether the peer showed a certificate of its own."""
         self.closed = False
         self.is_filling = False
         self.rtt_s = 0.0
         """The shortest round trip, as last reported to the owner; 0 if the kernel tells none."""
         self.tunnel_rtt_s: float | None = None
-        """Set before `attach` if it leads through a tunnel, of which the kernel sees only the
-        beginning."""
+        """The tunnel's round trip, set before `attach` if the link leads through a tunnel, of which
+        the kernel sees only the beginning."""
         self.rate_limit: float | None = None
         """The limit of this link for all chunks that are sent, in bytes/s."""
         self._is_far = False
         self.is_stretched = False
-        """Whether it leaves the site although the peer has the same zone; set by the owner."""
+        """Whether the link leaves the site although the peer has the same zone; set by the
+        owner."""
         self._congestion_control: CongestionControl | None = None
         self._encoder = encoder
         self._on_close = on_close
@@ -240,7 +241,7 @@ class PeerLink:
 
     @property
     def lacks_bbr(self) -> bool:
-        """Whether it is far, and the kernel has refused BBR for it."""
+        """Whether the link is far, and the kernel has refused BBR for it."""
         return self._congestion_control is not None and self._congestion_control.is_refused
 
     @property
@@ -271,7 +272,8 @@ class PeerLink:
         return delivery_rate(self.sockets[1]) if self.sockets and not self.closed else 0
 
     def measure_round_trip(self) -> None:
-        """To be called repeatedly: the first packets of a link may have waited in a queue."""
+        """Tell the owner if the link's round trip has fallen. To be called repeatedly: the first
+        packets of a link may have waited in a queue."""
         is_final = self.rtt_s < RTT_SHORT_S or self.tunnel_rtt_s is not None
         if is_final or self.sockets is None or self.closed:
             return
@@ -360,12 +362,12 @@ class PeerLink:
         return packets_rtt_s(self.sockets[1]) if self.sockets and not self.closed else 0.0
 
     def set_background(self, swarms: Container[int]) -> None:
-        """These are the keys of background swarms, live."""
+        """Set the keys of background swarms, as a live view."""
         if self._data is not None and not self.closed:
             self._data.set_background(swarms)
 
     def interleave(self, *, is_distant: bool) -> None:
-        """The peer accepts the slices of several chunks in turn."""
+        """Send the slices of several chunks in turn, as the peer accepts that."""
         if self._data is not None and not self.closed:
             self._data.interleave(is_distant=is_distant)
 
@@ -376,7 +378,7 @@ class PeerLink:
             self._data.set_rates(rates)
 
     def hold_back(self, until_s: float) -> None:
-        """Until then the peer is slow on purpose, and must not be closed for that."""
+        """Keep the peer from being closed as too slow until this time: it is slow on purpose."""
         if self._data is not None:
             self._data.hold_back(until_s)
 

@@ -76,7 +76,7 @@ the peer has done its part of TLS, the dial gets HANDSHAKE_S more: another one w
 peer that work again."""
 
 DIAL_ROUND_TRIPS = 8
-"""A dial that has reached its peer gets so many round trips more: TCP, TLS and the handshake take
+"""A dial that has reached its peer gets this many round trips more: TCP, TLS and the handshake take
 three, and a lost packet or a crossing dial as many again."""
 
 PEER_CONNECTIONS_MAX = 16
@@ -275,7 +275,7 @@ class Port:
         return protocol
 
     def _set_busy(self, transport: asyncio.Transport, is_busy: bool) -> None:
-        """An HTTP request begins or ends on a connection."""
+        """Mark a connection as busy or idle, when an HTTP request begins or ends."""
         if is_busy:
             self.clients.request_started(_raw(transport))
         else:
@@ -320,7 +320,7 @@ class Port:
         )
 
     def replace_links(self) -> None:
-        """The state of the fleet has changed: replace the links that it does not admit."""
+        """Replace the links that the fleet's new state does not admit."""
         for link in [link for link in self.links.values() if not self._admits_link(link)]:
             link.lose("replaced by a link with better protection")
             if link.port:
@@ -530,7 +530,8 @@ class Port:
     def _established(
         self, hello: Hello, transport: asyncio.Transport, rest: bytes, dialled: bool
     ) -> None:
-        """A connection has finished its handshake. The second one of a dial completes the link."""
+        """Take over a connection that has finished its handshake. The second one of a dial
+        completes the link."""
         is_secured, is_certified = _protection_of(transport)
         if hello.channel == "stripe":
             self._add_stripe(hello, transport, rest, dialled)
@@ -593,7 +594,8 @@ class Port:
     def _add_stripe(
         self, hello: Hello, transport: asyncio.Transport, rest: bytes, dialled: bool
     ) -> None:
-        """A stripe must come from the same dial as its link, and have the same protection."""
+        """Give a stripe to its link, or close it. It must come from the same dial as the link, and
+        have the same protection."""
         link, raw = self.links.get(PeerId(hello.node)), _raw(transport)
         if (
             link is not None
@@ -606,7 +608,7 @@ class Port:
         raw.abort()
 
     def _expire(self, key: tuple[str, str], transport: asyncio.Transport) -> None:
-        """The second connection of a link did not come in time."""
+        """Close the first connection of a link whose second did not come in time."""
         half = self._half_open.get(key)
         if half is not None and half[1] is transport:
             del self._half_open[key]

@@ -57,7 +57,8 @@ class StallCheck:
         """A connection found no free buffer since the last check."""
 
     def set_share(self, fair_bytes_per_s: float | None) -> None:
-        """The download limit has changed. The present interval is judged by the lower one."""
+        """Set a connection's share of a new download limit. The present interval is judged by the
+        lower one."""
         self._next_least_bytes = _least_bytes(fair_bytes_per_s)
         self._least_bytes = min(self._least_bytes, self._next_least_bytes)
 

@@ -179,7 +179,7 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         """Data received with the handshake, while reading is paused."""
         self.received_bytes = 0
         self.held_back_until_s = 0.0
-        """Until then the sender is slow on purpose (strew.net.pacing)."""
+        """Until this time the sender is slow on purpose (strew.net.pacing)."""
         self.before_chunk: Callable[[ChunkHeader], None] | None = None
         """Called before a chunk begins. If it calls `pause`, the chunk begins with `resume`."""
         self.on_ready: Callable[[], None] | None = None
@@ -219,7 +219,7 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         return self.received_bytes + (self._window.unread_bytes if self._window else 0)
 
     def close_as_too_slow(self) -> None:
-        """The peer uses a buffer and sends almost nothing."""
+        """Close the connection of a peer that uses a buffer and sends almost nothing."""
         self._end("peer sends chunks too slowly", PeerFault.TOO_SLOW)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -281,7 +281,8 @@ class ChunkReceiver(asyncio.BufferedProtocol):
             self._window.expect(end - self._filled)
 
     def _slice_complete(self, header: ChunkHeader) -> None:
-        """The buffer may also contain the next header, or the beginning of it."""
+        """Give a complete slice to the sink, if it is wanted. The buffer may also contain the next
+        header, or the beginning of it."""
         end = header.slice_bytes + self._tag_bytes
         beyond = self._filled - end
         self._header = None
@@ -321,7 +322,8 @@ class ChunkReceiver(asyncio.BufferedProtocol):
             self._sink.on_slice(header._replace(slice_bytes=filled), buffer)
 
     def _read_header(self) -> ChunkHeader:
-        """Raises ProtocolError and UnavailableError."""
+        """Parse the received header, after decrypting it if it is sealed. Raises ProtocolError and
+        UnavailableError."""
         if self._opener is None:
             return unpack_chunk_header(self._head)
         header = unpack_chunk_header(self._opener.open_header(bytes(self._head)))

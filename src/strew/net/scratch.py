@@ -9,13 +9,14 @@ import mmap
 import threading
 
 PIECE_BYTES = 256 << 10
-"""Encrypted, or read from the network, at once. Lower: more calls (at 64 KiB a fifth slower).
-Higher: longer iterations of the event loop, and more memory for each connection whose socket is
-full."""
+"""The bytes that are encrypted, or read from the network, at once. Lower: more calls (at 64 KiB a
+fifth slower). Higher: longer iterations of the event loop, and more memory for each connection
+whose socket is full."""
 
 
 class _Scratch(threading.local):
-    """What a buffer holds is valid only until its thread turns to another connection."""
+    """The buffers of one thread. What a buffer holds is valid only until its thread turns to
+    another connection."""
 
     def __init__(self) -> None:
         self.received = _memory(PIECE_BYTES)

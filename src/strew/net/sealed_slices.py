@@ -28,7 +28,7 @@ TAG_BYTES = 16
 KEY_BYTES = 16
 
 BYTES_PER_KEY = 1 << 36
-"""The first header after so many bytes has the next key. RFC 8446, section 5.5, allows 2^38.5."""
+"""The first header after this many bytes has the next key. RFC 8446, section 5.5, allows 2^38.5."""
 
 AT_ONCE = hasattr(AESGCM, "decrypt_into")
 """Whether this version of cryptography takes a whole slice in one call, without a copy. A context
@@ -45,7 +45,8 @@ class Secrets(NamedTuple):
 
     @classmethod
     def of(cls, own_nonce: bytes, peer_nonce: bytes, *, dialled: bool) -> Secrets:
-        """The role is part of each, so the two differ even if a peer repeats a nonce."""
+        """Make the secrets of both directions from the nonces. The role is part of each, so the two
+        differ even if a peer repeats a nonce."""
         both = own_nonce + peer_nonce if dialled else peer_nonce + own_nonce
         pair = b"dialler" + both, b"listener" + both
         return cls(*pair) if dialled else cls(*reversed(pair))
@@ -145,7 +146,8 @@ class SliceOpener(_Records):
             raise _changed() from None
 
     def begin_slice(self, length_bytes: int) -> None:
-        """Must follow each header that has a slice, also one that is not opened."""
+        """Take the nonce of the next slice. Must follow each header that has a slice, also one that
+        is not opened."""
         self._slice_nonce, self._slice = self._nonce(length_bytes), None
 
     def open_part(self, sealed: memoryview, out: memoryview) -> None:

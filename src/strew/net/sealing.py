@@ -42,8 +42,8 @@ frame of 1500 bytes, also through one tunnel. Higher: datagrams are fragmented, 
 fragment; lower: less information for the same headers."""
 
 SENDER_BYTES = 16
-"""With 8 bytes, two senders would be equal with a probability of 2^-32 after 2^16 starts, a number
-that large fleets reach."""
+"""The length of a sender id. With 8 bytes, two senders would be equal with a probability of 2^-32
+after 2^16 starts, a number that large fleets reach."""
 
 _HEADER = struct.Struct(f">B{SENDER_BYTES}sQ")
 _NONCE = struct.Struct(">4xQ")

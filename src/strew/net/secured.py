@@ -254,12 +254,14 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         return filled > 0
 
     def _on_close_notify(self, protocol: asyncio.Protocol | asyncio.BufferedProtocol) -> None:
-        """The peer sent close_notify. A half-closed TLS connection is not kept."""
+        """Close the connection after the peer's close_notify. A half-closed TLS connection is not
+        kept."""
         protocol.eof_received()
         self.close()
 
     def _fail(self, error: StrewError) -> None:
-        """TLS failed: the peer refused this node's certificate, or data was changed on the way."""
+        """Abort the connection because TLS failed: the peer refused this node's certificate, or
+        data was changed on the way."""
         self._refused = error
         self._flush()
         self.abort()

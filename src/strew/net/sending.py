@@ -54,7 +54,7 @@ class RateLimits(NamedTuple):
 
     any_chunk: float | None = None
     background: float | None = None
-    """For the chunks of background swarms, while no other chunk waits behind them."""
+    """The limit for the chunks of background swarms, while no other chunk waits behind them."""
 
 
 class ChunkSender:
@@ -75,7 +75,7 @@ class ChunkSender:
     ) -> None:
         self._loop = loop
         self.socket = socket.socket(fileno=os.dup(sock.fileno()))
-        """Its own descriptor, open until `close`."""
+        """The sender's own descriptor, open until `close`."""
         self.socket.setblocking(False)
         self._fd = self.socket.fileno()
         self._poll = select.poll()
@@ -92,7 +92,7 @@ class ChunkSender:
         self._begun: dict[int, Outgoing] = {}
         """The unfinished chunks, by swarm."""
         self._slicing: Slicing | None = None
-        """None while the peer takes only one chunk at a time."""
+        """Chooses the length of slices; None while the peer takes only one chunk at a time."""
         self._short_slice_bytes: int | None = None
         self._slice_left = 0
         self._pending = b""
@@ -122,12 +122,12 @@ class ChunkSender:
             self._review_pace()
 
     def set_background(self, swarms: Container[int]) -> None:
-        """These are the keys of background swarms, live."""
+        """Set the keys of background swarms, as a live view."""
         self._queue.background = swarms
         self._review_pace()
 
     def interleave(self, *, is_distant: bool) -> None:
-        """The peer accepts the slices of several chunks in turn."""
+        """Send the slices of several chunks in turn, as the peer accepts that."""
         if self._slicing is None:
             self._slicing = Slicing(is_distant=is_distant)
 
@@ -152,7 +152,7 @@ class ChunkSender:
         return self._slicing.bytes_per_s if self._slicing is not None else math.inf
 
     def _review_pace(self) -> None:
-        """Do not sleep on at a rate that no longer applies."""
+        """Wake the sender if it sleeps for a rate that no longer applies."""
         is_asleep = self._timer is not None and not self._pumping
         if is_asleep and self._rate_now() != self._pace.rate_bytes_per_s:
             assert self._timer is not None
@@ -279,8 +279,9 @@ class ChunkSender:
         self._writing = wants
 
     def _use_stripes(self, stripes: Stripes) -> None:
-        """The change comes between two slices, because the receiver may sleep until all of a slice
-        is in its socket (strew.net.window). Raises BlockingIOError."""
+        """Change from the socket to the stripes, once there are several. The change comes between
+        two slices, because the receiver may sleep until all of a slice is in its socket
+        (strew.net.window). Raises BlockingIOError."""
         if self._striped is None and stripes.count > 1:
             self._flush()
             self._watch(False)
@@ -321,7 +322,8 @@ class ChunkSender:
         return None
 
     def _give_up(self, header: ChunkHeader, error: Exception) -> None:
-        """The swarm forgets a chunk that the store has lost, but sends any other again at once."""
+        """Report a chunk that cannot be opened as not sent. The swarm forgets a chunk that the
+        store has lost, but sends any other again at once, so that report is delayed."""
         if isinstance(error, NotFoundError):
             self._loop.call_soon(self._sent, header, False)
             return
@@ -433,9 +435,9 @@ class ChunkSender:
             self.socket.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, unsent_bytes)
 
     def _break_off(self, header: ChunkHeader) -> None:
-        """The file became shorter, or cannot be read: fill the announced slice with zeros, which
-        costs less than a new connection, and send a BREAK. After the last slice there must be none,
-        as the chunk is complete; the receiver sees a wrong digest."""
+        """Break off a chunk whose file became shorter, or cannot be read: fill the announced slice
+        with zeros, which costs less than a new connection, and send a BREAK. After the last slice
+        there must be none, as the chunk is complete; the receiver sees a wrong digest."""
         self._pending += bytes(self._slice_left)
         assert self._current is not None
         if self._current.done_bytes + self._slice_left < header.total:

@@ -61,7 +61,7 @@ class Stripes:
         self._lost = lost
         self._all: tuple[_Stripe, ...] = ()
         self._accepted: deque[_Stripe] = deque()
-        """Those that may carry blocks; the one that was used last is at the end."""
+        """The stripes that may carry blocks; the one that was used last is at the end."""
         self._waiting: dict[int, _Stripe] = {}
         """The stripes that are not being read, by the offset of their next byte."""
         self._due: _Stripe | None = None

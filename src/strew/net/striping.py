@@ -27,7 +27,7 @@ LINKS_MAX = 16
 other traffic."""
 
 SLOWED_CHECKS = 2
-"""A link gets stripes when so many checks in a row have found it slowed down."""
+"""A link gets stripes when this many checks in a row have found it slowed down."""
 
 _log = Logger(__name__)
 
@@ -42,7 +42,8 @@ class _Offer:
 
 
 class Striping:
-    """For all links of a port. `dial` opens one stripe of a link, which then comes to `add`."""
+    """Decides which links of a port get stripes. `dial` opens one stripe of a link, which then
+    comes to `add`."""
 
     def __init__(self, dial: Callable[[PeerLink], object]) -> None:
         self._dial = dial
@@ -50,7 +51,8 @@ class Striping:
         self._offers: dict[PeerLink, _Offer] = {}
 
     def check(self, link: PeerLink) -> None:
-        """To be called repeatedly for each link."""
+        """Offer stripes on a far link that lost packets keep slowing down. To be called repeatedly
+        for each link."""
         checks = self._slowed.pop(link, 0) + 1
         if link.is_far and link.sockets is not None and is_slowed_by_loss(link.sockets[1]):
             self._slowed[link] = checks
@@ -73,8 +75,8 @@ class Striping:
                 self._dial(link)
 
     def add(self, link: PeerLink, transport: asyncio.Transport) -> None:
-        """A stripe has finished its handshake. The link takes a duplicate of its socket, or refuses
-        it; the caller closes the transport."""
+        """Add a stripe that has finished its handshake. The link takes a duplicate of its socket,
+        or refuses it; the caller closes the transport."""
         offer = self._offers.get(link)
         if offer is None or offer.stripes >= STRIPES or transport.get_write_buffer_size():
             return
@@ -97,6 +99,6 @@ class Striping:
             _log.warning("cannot add a connection to a lossy link", host=link.host, reason=reason)
 
     def forget(self, link: PeerLink) -> None:
-        """A link is closed."""
+        """Forget a link that is closed."""
         self._slowed.pop(link, None)
         self._offers.pop(link, None)

@@ -80,7 +80,8 @@ def hosts_on_switch(
 
 
 def _device_of(interface: Interface) -> str:
-    """A further address of a device may have a label, such as eth0:1."""
+    """The name of an interface's device. A further address of a device may have a label, such as
+    eth0:1."""
     return interface.name.partition(":")[0]
 
 

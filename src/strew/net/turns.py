@@ -27,7 +27,7 @@ BACKGROUND_WEIGHT = 1 / 32
 """The share of a background swarm, relative to that of another."""
 
 WHOLE_S, SLICE_S = 0.25, 0.025
-"""A chunk that takes longer than the first is cut into slices that take about the second. Lower:
+"""A chunk that takes longer than `WHOLE_S` is cut into slices that take about `SLICE_S`. Lower:
 more system calls and wake-ups at both ends."""
 
 SLICE_BYTES_MIN = 16 << 10
@@ -37,7 +37,7 @@ NEAR_WHOLE_BYTES = 512 << 10
 short slices in their sockets it idles whenever the process waits for a processor."""
 
 MEASURE_BYTES = 4 << 20
-"""A link's rate is measured over WHOLE_S of sending, or over so many bytes if that is sooner."""
+"""A link's rate is measured over WHOLE_S of sending, or over this many bytes if that is sooner."""
 
 IDLE_SWARMS_MAX = 64
 """Swarms without queued chunks whose position is remembered."""
@@ -51,7 +51,7 @@ class ReadableChunk(Protocol):
         """(file descriptor, offset in bytes, length in bytes), in order."""
 
     def close(self) -> None:
-        """Must be called once, after the last read."""
+        """Release the chunk's files. Must be called once, after the last read."""
 
 
 class Piece(NamedTuple):
@@ -111,7 +111,7 @@ class Slicing:
         self._last: tuple[float, int] | None = None
 
     def measure(self, sent_bytes: int, now: float) -> None:
-        """The socket has taken so many bytes in all, and has room for more."""
+        """Update the rate when the socket has taken `sent_bytes` in all, and has room for more."""
         if self._last is not None:
             self._busy_s += now - self._last[0]
             self._moved_bytes += sent_bytes - self._last[1]
@@ -121,7 +121,7 @@ class Slicing:
             self._busy_s, self._moved_bytes = 0.0, 0
 
     def pause(self) -> None:
-        """Nothing is left to send."""
+        """Stop measuring, because nothing is left to send."""
         self._last = None
 
     def slice_bytes(self, header: ChunkHeader) -> int | None:
@@ -145,11 +145,11 @@ class _Lane:
 
 
 class SendQueue:
-    """The chunks of one swarm leave in the order in which they were put. A chunk stays in the queue
-    until it is sent."""
+    """The chunks that wait on one connection. The chunks of one swarm leave in the order in which
+    they were put. A chunk stays in the queue until it is sent."""
 
     def __init__(self, background: Container[int] = ()) -> None:
-        """`background` has the keys of background swarms, live."""
+        """`background` is a live view of the keys of background swarms."""
         self.background = background
         self._lanes: dict[int, _Lane] = {}
         self._idle: BoundedMap[int, float] = BoundedMap(IDLE_SWARMS_MAX)
@@ -184,7 +184,7 @@ class SendQueue:
         return next(iter(min(lanes, key=lambda lane: lane.position).chunks))
 
     def charge(self, swarm: int, count_bytes: int) -> None:
-        """A swarm with a queued chunk takes a turn of so many bytes."""
+        """Count a turn of this many bytes for a swarm that has a queued chunk."""
         lane = self._lanes[swarm]
         self._position = max(self._position, lane.position)
         total_weight = sum([self._weight_of(other) for other in self._lanes])
@@ -206,7 +206,7 @@ class SendQueue:
         return BACKGROUND_WEIGHT if swarm in self.background else 1.0
 
     def remove(self, outgoing: Outgoing) -> None:
-        """A chunk is sent, or cannot be."""
+        """Remove a chunk that is sent, or cannot be."""
         header = outgoing.header
         lane = self._lanes[header.swarm]
         del lane.chunks[outgoing]

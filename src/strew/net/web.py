@@ -74,7 +74,7 @@ class WebConnection(asyncio.Protocol):
     # --- requests --------------------------------------------------------------------------------
 
     def begun(self) -> None:
-        """A request's headers were read. Its body may follow."""
+        """Note that a request's headers were read. Its body may follow."""
         self._in_request = True
         self.on_reset = None
         self._stop_head_timer()
@@ -82,8 +82,8 @@ class WebConnection(asyncio.Protocol):
             self._occupy(self._transport, True)
 
     def answered(self, *, last: bool = False) -> None:
-        """A response was sent, and the next bytes are headers. After the `last` response they are
-        the rest of an unread body, which the HTTP server discards."""
+        """Note that a response was sent, and the next bytes are headers. After the `last` response
+        they are the rest of an unread body, which the HTTP server discards."""
         if last:
             return
         self._in_request = False

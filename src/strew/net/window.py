@@ -34,12 +34,13 @@ SLACK_S = 0.002
 """Data in flight allowed in addition to two round trips, in seconds at the node's rate."""
 
 FILLING_SLACK_S = 0.008
-"""The same on connections to and from a filling origin. Both of its links are full, so
+"""The slack on connections to and from a filling origin. Both of its links are full, so
 acknowledgements wait behind payload, and no other sender fills a gap."""
 
 FILLING_SENDERS_MAX = 2
-"""Such a connection between two nodes shares its window with at most so many senders. A reader that
-passes on the chunks of other readers has more on their way in than out, and would fall behind."""
+"""A connection between a filling origin and another node shares its window with at most this many
+senders. A reader that passes on the chunks of other readers has more on their way in than out, and
+would fall behind."""
 
 FIT_EVERY_BYTES = 128 << 10
 """How often the window of a connection to a source is set again."""
@@ -132,10 +133,11 @@ class Window:
         segment_bytes = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
         self._minimum = minimum_bytes(max(1, segment_bytes))
         self._is_buffer_locked: bool | None = None
-        """None at first: a connection to a source may have had another Window."""
+        """Whether the receive buffer's size is locked. None at first: a connection to a source may
+        have had another Window."""
         self._is_buffer_fixed = False
         self._rtt_s = math.inf
-        """As given to `fix_buffer`."""
+        """The round trip that was given to `fix_buffer`."""
         self._arrivals = ByteRate(None, buckets.down.clock)
         self._arrived_bytes: int | None = None
         self.is_far = False
@@ -158,8 +160,8 @@ class Window:
         return count
 
     def expect(self, missing_bytes: int) -> None:
-        """At least so many more bytes are sure to come: be woken for no fewer, as far as the buffer
-        allows. Must be called after each read."""
+        """Have the process woken for no fewer than `missing_bytes`, which are sure to come, as far
+        as the buffer allows. Must be called after each read."""
         low_watermark = max(1, min(missing_bytes - self._buffered_bytes, self._low_watermark_max))
         if low_watermark != self._low_watermark:
             self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, low_watermark)
@@ -231,8 +233,9 @@ class SourceWindows:
 
     @contextmanager
     def reading(self, sock: socket.socket | None) -> Iterator[Callable[[int], None]]:
-        """While an answer is read from a socket, which may be closed at any time; None if all of it
-        has arrived. The function takes the length of each piece."""
+        """Fit a socket's window while an answer is read from it. The socket may be closed at any
+        time, and is None if all has arrived. The yielded function takes the length of each
+        piece."""
         window: Window | None = None
         unfitted_bytes = FIT_EVERY_BYTES
 
