@@ -22,7 +22,7 @@ class FleetSites:
 
     def __init__(self) -> None:
         self.map: SiteMap = ONE_SITE
-        """Replaced, never changed."""
+        """The present map. It is replaced, never changed."""
         self._announced: dict[PeerId, SiteMember] = {}
         self._members: dict[PeerId, SiteMember] = {}
         self._has_news = False

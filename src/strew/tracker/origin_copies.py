@@ -15,10 +15,11 @@ from strew.discovery.announce.records import ArtifactFacts, NodeRecord
 from strew.protocol.messages import PeerId
 
 WINDOW_S: Final = 900.0
-"""Longer: an alert lasts longer after its cause. Shorter: a slow transfer looks well."""
+"""The time over which copies are counted. Longer: an alert lasts longer after its cause. Shorter: a
+slow transfer looks well."""
 
 SENT_BYTES_MIN: Final = 10_000_000
-"""Below this it does not matter."""
+"""An origin that has sent fewer bytes than this is not counted."""
 
 
 TAKERS_MIN: Final = 3
@@ -26,7 +27,8 @@ TAKERS_MIN: Final = 3
 
 
 class OriginCopies:
-    """`facts` returns the size of an artifact."""
+    """Counts the copies of each artifact that its origin has sent lately. `facts` returns the size
+    of an artifact."""
 
     def __init__(
         self, facts: Callable[[ArtifactId], ArtifactFacts | None], clock: Callable[[], float]
@@ -37,7 +39,7 @@ class OriginCopies:
         """By origin: when it had sent how many bytes. The first entry is the state at the start of
         the window."""
         self._takers: dict[ArtifactId, set[PeerId]] = {}
-        """The first TAKERS_MIN followers that took most of it from an origin."""
+        """The first TAKERS_MIN followers that took most of each artifact from an origin."""
 
     def on_announce(self, record: NodeRecord) -> None:
         """A node announced what it has sent and received so far."""

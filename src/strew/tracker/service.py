@@ -181,9 +181,10 @@ class NoKeys:
 
 
 class Tracker:
-    """`clock` gives unix seconds and must not jump (strew.tracker.state.clock); `rng` chooses
-    peers. Recordings of transfers are kept in `files`, or in memory. `sync` is for a
-    state that trackers share. The caller closes `state`, after `running` has ended."""
+    """Takes the announces and names of a fleet, and tells nodes of changes. `clock` gives unix
+    seconds and must not jump (strew.tracker.state.clock); `rng` chooses peers. Recordings of
+    transfers are kept in `files`, or in memory. `sync` is for a state that trackers share. The
+    caller closes `state`, after `running` has ended."""
 
     def __init__(
         self,
@@ -263,13 +264,13 @@ class Tracker:
             Gauge(name, about, registry=self.metrics).set_function(read)
 
     def adopt(self, node: PeerId) -> None:
-        """`node` is the one in this process: its announces are not limited."""
+        """Make `node` known as the node of this process, whose announces are not limited."""
         self._registry.own = self.fleet.own = node
         self.tokens_changed()
 
     def handlers(self, clients: Clients | None = None) -> dict[str, Handler]:
-        """By op of strew.security.access.routes. `clients` are for nodes that are known by gossip
-        only, and for other trackers."""
+        """The tracker's HTTP handlers, by op of strew.security.access.routes. `clients` are for
+        nodes that are known by gossip only, and for other trackers."""
         if self._sync is not None and clients is not None:
             sync = self._sync
             self._cut_off = CutOff(
@@ -353,7 +354,8 @@ class Tracker:
                 await asyncio.sleep(0)
 
     def _end_leases_by_gossip(self) -> None:
-        """A node that was restarted meanwhile announces again when its event stream opens."""
+        """End the leases of nodes that have left or died according to gossip. A node that was
+        restarted meanwhile announces again when its event stream opens."""
         for member in self.fleet.gossip.members() if self.fleet.gossip is not None else ():
             record = self.state.node(member.id) if member.state >= GONE else None
             if record is not None:
@@ -376,7 +378,8 @@ class Tracker:
             self.state.apply([PutNode(replace(record, lease_until_s=until_s))])
 
     async def _watch_names(self) -> None:
-        """Apart from the leases, as it may wait for a database."""
+        """Take over names from gossip and prune manifests, until cancelled. This runs apart from
+        the leases, as it may wait for a database."""
         prune_due_s = clocks.monotonic_s() + PRUNE_EVERY_S
         while True:
             await self._take_over_names()
@@ -464,8 +467,9 @@ class Tracker:
         return reply, is_new
 
     def _may_be_near(self, announce: Announce, peer: Peer) -> bool:
-        """Outside NAT, nearby machines may be anywhere if they have no zone, or if only one of them
-        rests. Their link would be dialled after each announce, and closed again as idle."""
+        """Whether a peer may be named to an announcing node as nearby. Outside NAT, nearby machines
+        may be anywhere if they have no zone, or if only one of them rests. Their link would be
+        dialled after each announce, and closed again as idle."""
         if self.fleet.is_behind_nat(peer.id):
             return True
         member = self.fleet.member(peer.id)
@@ -473,8 +477,9 @@ class Tracker:
         return rests == announce.rests and (bool(announce.zone) or not rests)
 
     def _stream_ended(self, node: PeerId, stream: str) -> None:
-        """A node that listened was given a long lease. If it lives, it opens another stream within
-        15 s, and announces itself then; perhaps it has, before the loss of this one was noticed."""
+        """Shorten the lease of a node whose event stream has ended. A node that listened was given
+        a long lease. If it lives, it opens another stream within 15 s, and announces itself then;
+        perhaps it has, before the loss of this one was noticed."""
         record = self.state.node(node)
         if record is not None and not record.is_elsewhere and record.stream == stream:
             self._shorten_lease(record, self.clock() + UNHEARD_LEASE_S)
@@ -548,11 +553,11 @@ class Tracker:
         self.tokens_changed()
 
     async def published_elsewhere(self, publication: Publication) -> None:
-        """Another tracker has published or withdrawn a name."""
+        """Tell nodes that another tracker has published or withdrawn a name."""
         await self._send_publication(publication)
 
     def announced_elsewhere(self, record: NodeRecord) -> None:
-        """A node announced to another tracker."""
+        """Take over the record of a node that announced to another tracker."""
         known = self.state.node(record.peer.id)
         self.state.apply([PutNode(record)])
         for artifact in changed_swarms(known, record):
@@ -560,14 +565,14 @@ class Tracker:
         self._on_record(record)
 
     def left_elsewhere(self, peer: PeerId) -> None:
-        """A node has left that announced to another tracker."""
+        """Drop a node of another tracker that has left."""
         self.state.apply([DropNode(peer)])
         self._resting.discard(peer)
         self.fleet.mark_departed(peer, DEPARTED_ELSEWHERE_S)
         self.observer.on_leave(peer)
 
     def revoked_elsewhere(self, token_id: str) -> None:
-        """Another tracker has revoked a token."""
+        """End the event streams of a token that another tracker has revoked."""
         self.gate.end_streams(token_id)
 
     # --- names -----------------------------------------------------------------------------------

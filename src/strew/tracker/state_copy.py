@@ -58,7 +58,8 @@ class StateLocation(Protocol):
 
 
 def copy_state(source: StateLocation, target: StateLocation) -> Copied:
-    """Raises UsageError if the target has names already."""
+    """Copy a tracker's state from one location to another. Raises UsageError if the target has
+    names already."""
     if target.state.last_version():
         raise UsageError("the target already has names", hint="copy to an empty one")
     files = {name: content for name in FILES if (content := source.file(name)) is not None}
@@ -125,7 +126,8 @@ class FolderPlace:
         return path.read_bytes() if path.is_file() else None
 
     def put_files(self, files: dict[str, bytes]) -> None:
-        """Raises ConfigurationError if a key is there that differs."""
+        """Write the small files into the data folder. Raises ConfigurationError if a key is there
+        that differs."""
         for name, content in files.items():
             present = self.file(name)
             if name in KEY_FILES and present not in (None, content):

@@ -11,10 +11,12 @@ from strew.discovery.gossip.protocol import MemberState
 from strew.telemetry.stragglers import Probe
 
 CONNECT_WITHIN_S = 2.0
-"""For a connection. Lower: one lost SYN, repeated after 1 s, makes a machine look cut off."""
+"""The timeout of a probe's connection. Lower: one lost SYN, repeated after 1 s, makes a machine
+look cut off."""
 
 ANSWER_WITHIN_S = 2.0
-"""For the first byte: a process that lives answers in milliseconds, a busy one within a second."""
+"""The timeout for the first byte of the answer: a process that lives answers in milliseconds, a
+busy one within a second."""
 
 
 def has_ended(record: NodeRecord, state: MemberState) -> bool:
@@ -29,8 +31,8 @@ def has_ended(record: NodeRecord, state: MemberState) -> bool:
 
 
 async def probe(host: str, port: int) -> Probe:
-    """What happens at this address. Any answer shows a running process, also a closed connection:
-    in profile strict a process closes those without TLS."""
+    """Send a request to an address, and return what happened. Any answer shows a running process,
+    also a closed connection: in profile strict a process closes those without TLS."""
     try:
         async with asyncio.timeout(CONNECT_WITHIN_S):
             reader, writer = await asyncio.open_connection(host, port)

@@ -26,12 +26,12 @@ SAMPLE: Final = 1000
 """Nodes that are checked to estimate how many lack the artifact."""
 
 PAUSE_S: Final = 0.005
-"""Between two steps. Lower: as many nodes are done earlier, and others wait; higher: causes of slow
-machines are found later in a large fleet."""
+"""The pause between two steps. Lower: as many nodes are done earlier, and others wait; higher:
+causes of slow machines are found later in a large fleet."""
 
 
 class NewBoards:
-    """`clock` is that of the boards."""
+    """Fills new boards with their nodes, in steps. `clock` is that of the boards."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -47,7 +47,7 @@ class NewBoards:
             self._begun.set()
 
     def drop(self, board: Board) -> None:
-        """The board is not kept any more."""
+        """Stop filling a board that is no longer kept."""
         self._left.pop(board, None)
 
     def has_all(self, board: Board) -> bool:
@@ -102,7 +102,7 @@ class NewBoards:
             board.add_announce(machine, self._clock())
 
     async def keep_finishing(self) -> None:
-        """Until cancelled."""
+        """Put the remaining nodes on their boards, some at a time, until cancelled."""
         while True:
             await self._begun.wait()
             self._begun.clear()

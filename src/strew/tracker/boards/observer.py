@@ -81,7 +81,7 @@ LINGER_S: Final = 12.0
 
 TELEMETRY_PER_S: Final = 4.0
 TELEMETRY_BURST: Final = 8
-"""Telemetry of one node; more of it is answered but not used."""
+"""The rate limit for the telemetry of one node; more of it is answered but not used."""
 
 CELLS_AT_ONCE: Final = 100
 """Rows of the chunk map that are drawn before the event loop may do something else."""
@@ -115,9 +115,10 @@ class _Kept:
 
 
 class Observer:
-    """`clock` gives unix seconds and must not jump. At a tracker nodes send their telemetry, which
-    is recorded. Any other process has `local_telemetry`, and updates only boards that a client
-    watches. `on_change` is called when a board has changed without an announce about it."""
+    """Keeps the boards of one process up to date. `clock` gives unix seconds and must not jump. At
+    a tracker nodes send their telemetry, which is recorded. Any other process has
+    `local_telemetry`, and updates only boards that a client watches. `on_change` is called when a
+    board has changed without an announce about it."""
 
     def __init__(
         self,
@@ -177,7 +178,7 @@ class Observer:
     # --- events at a tracker ---------------------------------------------------------------------
 
     def on_announce(self, record: NodeRecord) -> None:
-        """A node announced: what its record is now."""
+        """Apply a node's new record to the followers, the sites and the boards."""
         now = self._clock()
         self._followers.on_announce(record)
         self._fleet.sites.on_announce(record)
@@ -488,7 +489,7 @@ class Observer:
         )
 
     def _mark_viewed(self, kept: _Kept) -> bool:
-        """A client asks for a board. Returns whether it was out of date until now."""
+        """Note that a client asks for a board. Returns whether it was out of date until now."""
         now = self._clock()
         was_idle = not (self._fleet.is_tracker or self._is_watched(kept, now))
         if was_idle:
@@ -557,6 +558,6 @@ class Observer:
 
 
 def _rename(board: Board, facts: Facts) -> None:
-    """An artifact has other names now; its transfer is the same."""
+    """Give a board the new names of its artifact. Its transfer stays the same."""
     published_s = board.facts.published_unix_s
     board.rename(msgspec.structs.replace(facts, published_unix_s=published_s))

@@ -58,11 +58,12 @@ multiples of the golden ratio, which fill any range evenly (Knuth, TAOCP 3, 6.4,
 
 TOGETHER_S: Final = 0.25
 """Reports are due at multiples of this time: waking up for each one alone costs about as much as
-the report. Lower: that; higher: dashboards change in jerks."""
+the report. Lower: more wake-ups; higher: dashboards change in jerks."""
 
 
 class TelemetryInterval:
-    """`wait_s` is the longest interval that nodes may have at present."""
+    """Chooses the interval at which nodes send telemetry. `wait_s` is the longest interval that
+    nodes may have at present."""
 
     def __init__(self) -> None:
         self.wait_s = self._affordable_s = NEXT_MIN_S
@@ -75,7 +76,7 @@ class TelemetryInterval:
         self._bytes_per_s = 0.0
 
     def note_rate(self, bytes_per_s: float) -> None:
-        """A node reports the rate at which it receives payload."""
+        """Add the rate at which a node receives payload to the average."""
         self._bytes_per_s += RATE_MEMORY * (bytes_per_s - self._bytes_per_s)
 
     def update(self, machines: int, late_s: float) -> None:

@@ -33,8 +33,9 @@ _log = Logger(__name__)
 
 
 class CutOff:
-    """`away_s` returns for how long the database has not answered here, None if it does; `others`
-    where the other trackers were when it last did; `clock` gives seconds."""
+    """Sends nodes to other trackers while only this one lacks the database. `away_s` returns for
+    how long the database has not answered here, None if it does; `others` where the other trackers
+    were when it last did; `clock` gives seconds."""
 
     def __init__(
         self,
@@ -52,7 +53,8 @@ class CutOff:
         self._staying: set[PeerId] = set()
 
     async def watch(self, end_streams: Callable[[], None]) -> None:
-        """Until cancelled. `end_streams` ends those of nodes."""
+        """Check whether this tracker alone has lost the database, until cancelled. `end_streams`
+        ends the event streams of nodes."""
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             was_alone, self._is_alone = self._is_alone, await self._others_have_it()

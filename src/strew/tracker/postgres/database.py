@@ -42,22 +42,23 @@ LOCK: Final = 0x73747277
 
 CONNECT_WITHIN_S: Final = 5
 SILENT_S: Final = 5.0
-"""A server that sends nothing for so long is away, whether it is frozen or waits for a lock. Lower:
-a slow statement fails; higher: callers, who wait for 10 s, do not get the reason."""
+"""A server that sends nothing for this long is away, whether it is frozen or waits for a lock.
+Lower: a slow statement fails; higher: callers, who wait for 10 s, do not get the reason."""
 
 UNACKNOWLEDGED_S: Final = 10
-"""Has the kernel notice a silent server on the connection that only listens."""
+"""The time after which the kernel notices a silent server on the connection that only listens."""
 
 QUIET_S: Final = 2.0
-"""While one thread waits for the server, others wait for that thread only so long. Lower: a slow
+"""While one thread waits for the server, others wait for that thread only this long. Lower: a slow
 statement looks like an outage; higher: more threads are missing when the server freezes."""
 
 IDLE_TRANSACTION_S: Final = 20
-"""The server ends a transaction whose tracker says nothing for so long, as it may have a lock:
+"""The server ends a transaction whose tracker says nothing for this long, as it may have a lock:
 that machine has frozen, or lost its power."""
 
 AWAY_S: Final = 1.0
-"""For so long after a failed attempt no other is made, so that many callers do not wait in turn."""
+"""For this long after a failed attempt no other is made, so that many callers do not wait in
+turn."""
 
 _DEFAULTS: Final = {
     "connect_timeout": CONNECT_WITHIN_S,
@@ -154,12 +155,12 @@ class ConnectionLock:
 
     @contextmanager
     def last(self) -> Iterator[None]:
-        """However long it takes, to close what the lock is for."""
+        """Take the lock however long that takes, in order to close the connection."""
         with self._lock:
             yield
 
     def limited(self, work: Work) -> Work:
-        """What a connection does, until the server is silent for too long."""
+        """Run the work of a connection. Raises SilentError if the server is silent for too long."""
         self.silent_since_s = clocks.monotonic_s()
         try:
             wanted = next(work)
@@ -312,7 +313,7 @@ _REMEDIES: Final = {
     "authentication failed": "check user and password in --state",
     "No space left": "free some space there",
 }
-"""By what the server says."""
+"""The hints for failures, by a part of the server's message."""
 
 
 def _away(reason: str, *, answers: bool = False) -> DatabaseAwayError:

@@ -64,7 +64,7 @@ def stored_file(cursor: Cursor, name: str) -> bytes | None:
 
 
 def store_file(cursor: Cursor, name: str, content: bytes) -> None:
-    """Replace it."""
+    """Create or replace a small file that trackers share."""
     cursor.execute(
         "INSERT INTO strew.files VALUES (%s, %s)"
         " ON CONFLICT (name) DO UPDATE SET content = excluded.content",
@@ -210,7 +210,8 @@ class SharedVault(Vault):
         super().lock()
 
     def _is_own(self, record: Record) -> bool:
-        """A token without an owner may be that of a tracker of an earlier release."""
+        """Whether a token belongs to this tracker. A token without an owner may be that of a
+        tracker of an earlier release."""
         return bool(record.owner) and record.owner == self.owner
 
     def _save_change(self) -> None:
@@ -279,7 +280,8 @@ class SharedHolders(Holders):
             super().drop(nodes)
 
     def claim(self, holder: Holder, *, replaces: bool = False) -> bool:
-        """A tracker that starts `replaces` its own row, and does without the database."""
+        """Record an enrolled machine. False if another key has its id, unless it `replaces` that
+        one. A tracker that starts replaces its own row, and does without the database."""
         name = f"{HOLDERS_FILE}/{holder.node}"
         try:
             with changing_files(self._database) as cursor:

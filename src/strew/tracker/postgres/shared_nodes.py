@@ -29,12 +29,13 @@ NODES: Final = "nodes"
 """The notification to other trackers when rows were written; the id of the tracker follows it."""
 
 LEASE_S: Final = LEASE_INTERVALS * IDLE_INTERVAL_MAX_S
-"""For so long the nodes of a tracker that died are still known: they announce elsewhere by then."""
+"""For this long the nodes of a tracker that died are still known: they announce elsewhere by
+then."""
 
 PROGRESS_PER_NODE_S: Final = 0.001
 """Interval of what is written about one download, for each node of the fleet: at most a thousand
-rows a second in total, which take a tenth of a core at each tracker. Lower: that; higher: progress
-at other trackers is older."""
+rows a second in total, which take a tenth of a core at each tracker. Lower: more processor time;
+higher: progress at other trackers is older."""
 
 ROWS_AT_ONCE: Final = 1000
 
@@ -88,8 +89,9 @@ _decoder = msgspec.msgpack.Decoder(SharedNode)
 
 
 class SharedNodes:
-    """`me` is the id of this tracker, `host` where others reach this machine, `clock` that of all
-    trackers. All but `store`, `read` and `forget` is for the event loop."""
+    """Writes this tracker's nodes to the database, and reads those of the others. `me` is the id of
+    this tracker, `host` where others reach this machine, `clock` that of all trackers. All but
+    `store`, `read` and `forget` is for the event loop."""
 
     def __init__(self, database: Database, me: str, host: str, clock: Callable[[], float]) -> None:
         self.me = me
@@ -149,7 +151,7 @@ class SharedNodes:
         self._outbox[peer] = None
 
     def forget_written(self) -> None:
-        """The database may have lost what was written."""
+        """Forget which nodes were written, because the database may have lost them."""
         self._written.clear()
 
     def take_outbox(self) -> dict[PeerId, bytes | None]:
@@ -158,7 +160,7 @@ class SharedNodes:
         return outbox
 
     def put_back(self, outbox: Mapping[PeerId, bytes | None]) -> None:
-        """What is newer stays."""
+        """Return rows to the outbox after a failed write. Newer rows there stay."""
         self._outbox = {**outbox, **self._outbox}
 
     def store(self, outbox: Mapping[PeerId, bytes | None]) -> None:
@@ -244,7 +246,7 @@ class SharedNodes:
     def taken(
         self, row: NodeRow, known: NodeRecord | None, living: Collection[str], now: float
     ) -> NodeRecord | None:
-        """What is to be known of a node after this row; None if nothing. `known` is what is."""
+        """A node's record after this row; None if it has none. `known` is its present record."""
         if row.node is None:
             if self._trackers.get(row.peer) != row.tracker:
                 return known

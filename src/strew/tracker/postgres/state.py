@@ -40,8 +40,9 @@ def copy_path(folder: Path, database: Database) -> Path:
 
 
 class PostgresState(SqliteState):
-    """`path` is the file of the local copy. Without an answer of the database a tracker starts with
-    its copy; DatabaseAwayError if it has none."""
+    """The state of a tracker in PostgreSQL, with a local copy. `path` is the file of the local
+    copy. Without an answer of the database a tracker starts with its copy; DatabaseAwayError if it
+    has none."""
 
     def __init__(self, database: Database, path: Path) -> None:
         super().__init__(path)

@@ -31,7 +31,7 @@ COPIED = "copied"
 
 
 class DatabasePlace:
-    """`folder` is for the time of the copy."""
+    """A database as a `StateLocation`. `folder` is needed only during the copy."""
 
     def __init__(self, url: str, folder: Path) -> None:
         self._database = Database(parse_database(url))
@@ -47,7 +47,8 @@ class DatabasePlace:
             return stored_file(cursor, name)
 
     def put_files(self, files: dict[str, bytes]) -> None:
-        """Raises ConfigurationError if a tracker of another fleet has used the database."""
+        """Store the small files in the database. Raises ConfigurationError if a tracker of another
+        fleet has used the database."""
         with changing_files(self._database) as cursor:
             key = files.get(FLEET_KEY_FILE)
             if key is not None:

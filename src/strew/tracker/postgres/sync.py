@@ -53,7 +53,7 @@ WRITE_EVERY_S: Final = 0.5
 BEAT_EVERY_S: Final = 5.0
 FIRST_BEAT_S: Final = 0.2
 LOST_S: Final = 20.0
-"""A tracker that did not say for so long that it lives is dead."""
+"""A tracker that did not say for this long that it lives is dead."""
 
 RETRY_S: Final = 1.0
 
@@ -61,7 +61,7 @@ LOGGED_EVERY_S: Final = 60.0
 """Shortest interval at which outages of the database are logged."""
 
 DEAF_S: Final = 12.0
-"""A tracker that did not hear its own word for so long gets no notifications: two beats."""
+"""A tracker that did not hear its own word for this long gets no notifications: two beats."""
 
 ALIVE: Final = "alive"
 """What a tracker says at each beat, with its id behind it."""
@@ -76,8 +76,8 @@ _log = Logger(__name__)
 
 
 def _date_of(database: Database) -> float:
-    """Trackers compare the times at which they heard of a node, and date names: so all have the
-    time of the database. Raises DatabaseAwayError."""
+    """The database's time in unix seconds. Trackers compare the times at which they heard of a
+    node, and date names: so all have the time of the database. Raises DatabaseAwayError."""
     with database.transaction() as cursor:
         sent_s = clocks.monotonic_s()
         cursor.execute("SELECT extract(epoch FROM clock_timestamp())::float8")
@@ -88,7 +88,7 @@ class SyncedTracker(Protocol):
     """The tracker that hears of the others: strew.tracker.service."""
 
     def joined(self, group: str) -> None:
-        """Its names are those of all trackers with the same group."""
+        """Tell the tracker its group. All trackers of a group have the same names."""
 
     async def published_elsewhere(self, publication: Publication) -> None: ...
 
@@ -208,7 +208,8 @@ class DatabaseSync:
             cursor.execute("DELETE FROM strew.trackers WHERE id = %s", (self.nodes.me,))
 
     async def run(self, tracker: SyncedTracker, address: Callable[[], Address | None]) -> None:
-        """Until cancelled. `address` is where the tracker listens, once that is known."""
+        """Keep the tracker in step with the database, until cancelled. `address` is where the
+        tracker listens, once that is known."""
         works: dict[str, Work] = {
             "database notifications": self._listen,
             "reading from the database": partial(self._keep_reading, tracker),

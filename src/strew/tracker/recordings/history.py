@@ -170,7 +170,8 @@ def _joined(on_board: TransferSummary, kept: Summary) -> TransferSummary:
 
 
 def _ratio(kept: Summary) -> float | None:
-    """Recordings of version 0.1.0 have ratios that say nothing."""
+    """The ratio of a recorded transfer's time to its bound, or None. Recordings of version 0.1.0
+    have ratios that say nothing."""
     ratio = ratio_of(kept.seconds_last, kept.bound_seconds)
     return None if kept.ratio_to_bound is None else ratio
 

@@ -34,7 +34,7 @@ FILES_MAX: Final = 64
 """Recordings kept: some weeks of a fleet that is given something new twice a day."""
 
 ALL_BYTES_MAX: Final = 128 << 20
-"""What all of them may take on disk: sixteen of the largest fleet."""
+"""What all recordings may take on disk: sixteen of the largest fleet."""
 
 IN_MEMORY_MAX: Final = 8
 """Recordings kept where there is no folder."""
@@ -67,13 +67,13 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def file_name(self) -> str:
-        """Where it lies."""
+        """The name of the recording's file."""
         digest = self.artifact.partition(":")[2]
         return f"{digest[:_DIGEST_CHARS]}-{round(self.published_unix_s * 1000)}.json"
 
 
 def summary_of(recording: Recording, file_bytes: int) -> Summary:
-    """The line about one."""
+    """Summarise a recording for the index."""
     report = report_of(recording)
     followers = recording.followers
     done_s = [machine.done_s for machine in followers if machine.done_s is not None]
@@ -106,7 +106,8 @@ _log = Logger(__name__)
 
 
 class RecordingFiles:
-    """Every method may be called from any thread, and blocks on the disk."""
+    """The saved recordings of a tracker. Every method may be called from any thread, and blocks on
+    the disk."""
 
     def __init__(self, folder: Path | None) -> None:
         self._folder = self.folder = folder / FOLDER if folder is not None else None
@@ -124,8 +125,8 @@ class RecordingFiles:
         return self._summaries
 
     def keep(self, recording: Recording) -> Summary:
-        """Write one, in place of an earlier one of the same publication. DiskError; a recording
-        that is too large is kept without its machines."""
+        """Write a recording, in place of an earlier one of the same publication. Raises DiskError.
+        A recording that is too large is kept without its machines."""
         body = encode_recording(recording)
         if len(body) > RECORDING_BYTES_MAX:
             recording = msgspec.structs.replace(
@@ -148,7 +149,7 @@ class RecordingFiles:
         return made
 
     def read(self, summary: Summary) -> Recording:
-        """One of them. Raises NotFoundError if it is gone or is none any more; DiskError."""
+        """Read a recording. Raises NotFoundError if it is gone or damaged, and DiskError."""
         gone = NotFoundError(f"the recording of {summary.artifact} is gone")
         with self._lock:
             try:
@@ -197,7 +198,8 @@ class RecordingFiles:
 
 
 def _content(path: Path, limit_bytes: int) -> bytes:
-    """A file's bytes, of which there may not be more than that. Raises OSError; ProtocolError."""
+    """A file's bytes, of which there may not be more than `limit_bytes`. Raises OSError;
+    ProtocolError."""
     with path.open("rb") as file:
         body = file.read(limit_bytes + 1)
     if len(body) > limit_bytes:

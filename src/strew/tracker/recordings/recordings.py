@@ -42,7 +42,7 @@ LINGER_S: Final = 600.0
 """Longest wait for the next machine to finish."""
 
 ACTIVATED_WITHIN_MS: Final = 5000
-"""A version that is activated so soon after its publication was activated by its push."""
+"""A version that is activated this soon after its publication was activated by its push."""
 
 _log = Logger(__name__)
 
@@ -82,7 +82,7 @@ class Recordings:
         self._view = view
         self._files = files
         self.sites = FleetSites()
-        """Those of the tracker, whose view of the fleet keeps them up to date."""
+        """The sites of the tracker, whose view of the fleet keeps them up to date."""
         self._running: dict[ArtifactId, _Running] = {}
         self._closed_unix_s = {
             ArtifactId(summary.artifact): summary.published_unix_s
@@ -91,7 +91,7 @@ class Recordings:
 
     @property
     def folder(self) -> Path | None:
-        """Where they are kept; None in memory."""
+        """The folder of the recordings; None if they are kept in memory."""
         return self._files.folder
 
     def add(self, record: NodeRecord, telemetry: Telemetry, now: float) -> None:
@@ -147,7 +147,8 @@ class Recordings:
         self._files.keep(snapshot.recording())
 
     def _over(self, artifact: ArtifactId, running: _Running, now: float) -> str | None:
-        """None while it goes on; else what is missing in it, empty if nothing is."""
+        """What is missing in the recording of a transfer that is over, empty if nothing is. None
+        while the transfer goes on."""
         silent_s, ended_s = now - running.heard_s, now - running.ended_s
         # negative if the clock was set back
         if not (0.0 <= silent_s < QUIET_S and 0.0 <= ended_s < LINGER_S):
@@ -180,7 +181,7 @@ class Recordings:
         return self._files.summaries()
 
     def is_running(self, artifact: ArtifactId) -> bool:
-        """Whether it is being recorded now."""
+        """Whether the transfer of an artifact is being recorded now."""
         return artifact in self._running
 
     async def recording(self, artifact: ArtifactId) -> Recording:

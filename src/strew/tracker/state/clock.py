@@ -17,7 +17,8 @@ from strew.tasks import next_beat
 from strew.tracker.state.state import StateStore
 
 STEP_S: Final = 2.0
-"""Smaller differences stay: answers of a database are late, and clocks are corrected slowly."""
+"""The least difference from the date at which the clock is set. Smaller differences stay: answers
+of a database are late, and clocks are corrected slowly."""
 
 LOOK_EVERY_S: Final = 1.0
 

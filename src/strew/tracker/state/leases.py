@@ -246,7 +246,7 @@ class Roster:
         self._handed.pop(peer, None)
 
     def listed(self, peers: tuple[PeerId, ...]) -> None:
-        """Count that these were handed out."""
+        """Count that these peers were handed out."""
         for peer in peers:
             if peer in self._zone_of:
                 self._handed[peer] = self._handed.get(peer, 0) + 1

@@ -62,9 +62,10 @@ CREATE TABLE IF NOT EXISTS taken_over (
     message BLOB NOT NULL
 )
 """
-"""Version 0.1, which can open the file, does not look here. It would take names that were taken
-back for names, and expects each place (the column `version`) to be the version of the name, which
-it is not if the name was taken over from another tracker."""
+"""The tables for names that were taken back or taken over. Version 0.1, which can open the file,
+does not look here. It would take names that were taken back for names, and expects each place (the
+column `version`) to be the version of the name, which it is not if the name was taken over from
+another tracker."""
 
 _NAMES = ("publications", "taken_back", "taken_over")
 
@@ -158,7 +159,7 @@ class SqliteState(MemoryState):
         self._write([("DELETE FROM manifests WHERE artifact = ?", (a,)) for a in artifacts])
 
     def _write(self, statements: list[tuple[str, tuple[object, ...]]]) -> None:
-        """All statements in one transaction, or none. Raises DiskError."""
+        """Run all statements in one transaction, or none. Raises DiskError."""
         try:
             self._database.execute("BEGIN IMMEDIATE")
             try:

@@ -47,7 +47,8 @@ class Overtaken(Exception):
 
 
 class StateStore(RegistryView, Protocol):
-    """The port. Reading is RegistryView's; this adds writing and what the API lists."""
+    """The interface to a tracker's state. Reading is RegistryView's; this adds writing and what the
+    API lists."""
 
     names: NameIndex
     """All names, withdrawn ones included, each at its place. Only `apply` changes it."""
@@ -88,7 +89,7 @@ class MemoryState:
         self._lock = threading.RLock()
         """Locks the working copy in memory; never while a disk is written."""
         self._catalogue_lock: AbstractContextManager[object] = threading.RLock()
-        """Locks a change of the catalogue, disk included; taken before the other."""
+        """Locks a change of the catalogue, disk included; taken before `_lock`."""
         self._leases = NodeLeases()
         self._facts: dict[ArtifactId, ArtifactFacts] = {}
         self._raw: dict[ArtifactId, bytes] = {}
@@ -222,7 +223,7 @@ class MemoryState:
     # --- the working copy ---
 
     def _placed(self, publications: list[Publication]) -> list[Placed]:
-        """Each with its place after all others."""
+        """Give each publication a place after all others."""
         placed: list[Placed] = []
         last = self._last_version
         for publication in publications:

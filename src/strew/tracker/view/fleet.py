@@ -132,8 +132,8 @@ class _Departure(NamedTuple):
 
 
 class FleetView:
-    """strew.api.handlers.fleet.Fleet. `clock` gives unix seconds; `state` and `recordings` are
-    those of a tracker."""
+    """What one process knows of its fleet; it implements strew.api.handlers.fleet.Fleet. `clock`
+    gives unix seconds; `state` and `recordings` are those of a tracker."""
 
     def __init__(
         self,
@@ -199,8 +199,8 @@ class FleetView:
         self.followers.drop_forgotten(self.index)
 
     def mark_departed(self, peer: PeerId, for_s: float) -> None:
-        """A node said that it leaves. For `for_s`, gossip that lags behind does not bring it back,
-        unless its process starts again."""
+        """Note that a node has said that it leaves. For `for_s`, gossip that lags behind does not
+        bring it back, unless its process starts again."""
         now = self._clock()
         member = self.gossip.member(peer) if self.gossip is not None else None
         incarnation = member.incarnation if member is not None else int(now * MS_PER_S)
@@ -430,7 +430,8 @@ class FleetView:
         return known or self.resolve(reference)
 
     def _last_incarnation(self, peer: PeerId) -> int:
-        """If a machine is forgotten twice, only the first record may still know it."""
+        """The highest known incarnation of a machine. If a machine is forgotten twice, only the
+        first record may still know it."""
         member = self.gossip.member(peer) if self.gossip is not None else None
         earlier = self.index.find(Forgetting, peer)
         return max(

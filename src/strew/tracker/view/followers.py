@@ -69,8 +69,9 @@ REPLACED_S: Final = 15.0
 that one. Higher: the version is removed later."""
 
 ASKS_AGAIN_S: Final = 150.0
-"""The same if a pod has waited for the version, or the node has just started. A node forgets its
-waiting pods when it restarts, and the kubelet pauses for up to two minutes between its calls."""
+"""How long a version still counts as used if a pod has waited for it, or the node has just started.
+A node forgets its waiting pods when it restarts, and the kubelet pauses for up to two minutes
+between its calls."""
 
 JUST_USED_MAX: Final = 10_000
 """Versions that count for REPLACED_S or ASKS_AGAIN_S: as many as a tracker has artifacts."""
@@ -104,12 +105,13 @@ class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 Saved = dict[PeerId, KnownFollower | tuple[str, ...]]
-"""By peer id. Up to version 0.1 a machine had its patterns only."""
+"""The saved machines, by peer id. Up to version 0.1 a machine had its patterns only."""
 
 
 class Followers:
-    """`clock` gives unix seconds, `steady` measures durations. `folder` is for the file. For
-    `comes_back_s` after the start, machines that were here before are waited for."""
+    """Remembers which followers are here and which are away. `clock` gives unix seconds, `steady`
+    measures durations. `folder` is for the file. For `comes_back_s` after the start, machines that
+    were here before are waited for."""
 
     def __init__(
         self,
@@ -155,7 +157,7 @@ class Followers:
         self.ephemeral: Container[str] = ()
         """The ids of ephemeral machines, which only a tracker with an authority knows."""
         self._counts: dict[tuple[str, ...], int] = {}
-        """How many that follow one of these names are away, since the last change."""
+        """How many machines that follow one of these names are away, since the last change."""
         self._is_first = folder is not None
         """Whether no follower is known yet: all may still come."""
         self._lost = False
@@ -226,14 +228,14 @@ class Followers:
         return follower.name if follower is not None else ""
 
     def set_host_name(self, peer: PeerId, name: str) -> None:
-        """A member was asked for its host name, which gossip does not carry."""
+        """Record a member's host name, which gossip does not carry."""
         follower = self._here.get(peer)
         if follower is not None and name:
             self._set_here(peer, msgspec.structs.replace(follower, name=name))
 
     def set_deployment(self, peer: PeerId, deployment: Deployment | None) -> None:
-        """A member was asked what is installed on it, which gossip does not carry, or a node has
-        reported that as it left."""
+        """Record what is installed on a machine, which gossip does not carry. A member was asked
+        for it, or a node has reported it as it left."""
         follower, member = self._here.get(peer), self._members.get(peer)
         if follower is None and member is not None and not member.follows:
             follower = KnownFollower(member.host, member.port, (), member.zone)
@@ -249,7 +251,7 @@ class Followers:
         return msgspec.structs.replace(node, deployment=_deployment_of(follower), machine=machine)
 
     def forget(self, machine: str) -> None:
-        """A machine was evicted: it is given by its id, host name, HOST or HOST:PORT."""
+        """Forget an evicted machine, which is given by its id, host name, HOST or HOST:PORT."""
         for known in self._known():
             for peer, follower in list(known.items()):
                 address = f"{follower.host}:{follower.port}"
@@ -347,7 +349,7 @@ class Followers:
         self._changed()
 
     def _arrive(self, peer: PeerId, address: tuple[str, int]) -> None:
-        """A machine is new at an address: an earlier id there is not expected back."""
+        """Note that a machine is new at an address: an earlier id there is not expected back."""
         away = self._addresses.get(address)
         if away is not None:
             self._drop_away(away)
@@ -362,13 +364,13 @@ class Followers:
         self._last_at[address] = peer
 
     def _vacate(self, peer: PeerId, follower: KnownFollower) -> None:
-        """A machine is not at its address any more."""
+        """Note that a machine is not at its address any more."""
         self._replaced.discard(peer)
         if self._last_at.get((follower.host, follower.port)) == peer:
             del self._last_at[follower.host, follower.port]
 
     def _depart(self, peer: PeerId, follower: KnownFollower) -> None:
-        """A machine is away now, unless it is back with another id or is ephemeral."""
+        """Count a machine as away, unless it is back with another id or is ephemeral."""
         if peer in self._replaced:
             self.on_replaced(peer)
         elif peer in self.ephemeral:
@@ -380,7 +382,7 @@ class Followers:
         self._changed()
 
     def _check(self, peer: PeerId, heard_s: float) -> None:
-        """A machine may be away now."""
+        """Let a machine depart if it neither announces nor is a living member."""
         if peer in self._announcing or peer in self._members:
             return
         follower = self._here.pop(peer, None)
@@ -552,7 +554,7 @@ def _with_deployment(follower: KnownFollower, deployment: Deployment | None) -> 
 
 
 def _deployment_of(follower: KnownFollower) -> Deployment | None:
-    """Released versions have saved only the layout."""
+    """What is installed on a follower. Released versions have saved only the layout."""
     return follower.deployment or (Deployment(layout=follower.layout) if follower.layout else None)
 
 

@@ -38,7 +38,7 @@ from strew.telemetry.traffic import NO_TRAFFIC, counts_of
 from strew.tracker.recordings.recordings import first_of_transfer
 
 SORTED_AT_ONCE: Final = 5000
-"""Nodes: 5 ms."""
+"""The nodes that are sorted in one step, which takes 5 ms."""
 
 HAVE_NODES_MAX: Final = 5000
 """Largest swarm whose report lists the chunks of each node, 1.3 kB for 8000 of them: so it stays
@@ -136,7 +136,7 @@ class Tally:
         self._origin_sent_bytes = 0
 
     def add(self, node: SwarmNode) -> None:
-        """Count one more."""
+        """Count one more node."""
         if node.origin:
             self._origin_sent_bytes += node.sent_bytes
             if not node.follows:
@@ -362,7 +362,7 @@ def _place(node: SwarmNode) -> tuple[bool, str, int]:
 
 
 def _in_order(nodes: Sequence[SwarmNode]) -> Steps[list[SwarmNode]]:
-    """Origins first, then by address."""
+    """Sort nodes: origins first, then by address."""
     runs = []
     for start in range(0, len(nodes), SORTED_AT_ONCE):
         runs.append(sorted(nodes[start : start + SORTED_AT_ONCE], key=_place))
