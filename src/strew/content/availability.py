@@ -19,7 +19,7 @@ class Availability:
         self._planes: list[int] = []
 
     def add(self, bits: int) -> None:
-        """One holder more for each of these chunks."""
+        """Count one holder more for each of these chunks."""
         planes = self._planes
         for level, plane in enumerate(planes):
             planes[level] = plane ^ bits
@@ -30,7 +30,7 @@ class Availability:
             planes.append(bits)
 
     def remove(self, bits: int) -> None:
-        """One holder fewer for each of these chunks; each must have one."""
+        """Count one holder fewer for each of these chunks; each must have one."""
         planes = self._planes
         for level, plane in enumerate(planes):
             planes[level] = plane ^ bits

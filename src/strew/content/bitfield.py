@@ -15,7 +15,8 @@ _WIRE_ALL = 1
 _WIRE_RAW = 2
 _WIRE_ZLIB = 3
 _ZLIB_LEVEL = 1
-"""A bitfield is a few hundred bytes to 128 KiB and sent once per neighbour: speed over ratio."""
+"""The compression level of bitfields. A bitfield is a few hundred bytes to 128 KiB and sent once
+per neighbour: speed over ratio."""
 
 
 class Bitfield:

@@ -15,10 +15,12 @@ if TYPE_CHECKING:
     from pyfastcdc import FastCDC
 
 AVERAGE_BYTES_MIN = 64 * 1024
-"""Below this a chunk costs little but its frame, its digest and its system calls."""
+"""The smallest average chunk size. Below this a chunk costs little but its frame, its digest and
+its system calls."""
 
 AVERAGE_BYTES_MAX = 4 * 1024 * 1024
-"""Above this one chunk in flight is too much memory and too much to lose; also FastCDC's limit."""
+"""The largest average chunk size. Above this one chunk in flight is too much memory and too much to
+lose; also FastCDC's limit."""
 
 _MIB = 1024 * 1024
 
@@ -30,7 +32,7 @@ AVERAGE_BYTES_BY_SIZE = (
     (8 * 1024 * _MIB, 2 * _MIB),
     (16 * 1024 * _MIB, AVERAGE_BYTES_MAX),
 )
-"""The average for artifacts of so many bytes and more, each a power of two.
+"""The average chunk size for artifacts of this many bytes and more, each a power of two.
 
 A swarm pipelines chunks: the last of 16 machines is 20 chunk times behind the origin, of a thousand
 some 80. Many chunks keep that share of the time small where links are slow. Where they are quick it
@@ -41,10 +43,10 @@ only where there are 4096. Larger averages: slow links end later; smaller ones: 
 links do, and slow ones whose processors are full."""
 
 MAX_OVER_AVERAGE = 1.5
-"""A chunk is passed on when it is whole, and a link without idle time never makes up for the
-longest: the tail of a transfer is that one's time at each machine on the way down. Lower limits cut
-more often where the content does not say so, and then more is new in the next version (1.25: a
-quarter)."""
+"""The longest chunk, as a multiple of the average. A chunk is passed on when it is whole, and a
+link without idle time never makes up for the longest: the tail of a transfer is that one's time at
+each machine on the way down. Lower limits cut more often where the content does not say so, and
+then more is new in the next version (1.25: a quarter)."""
 
 MIN_UNDER_AVERAGE = 4
 NORMALIZATION = 3

@@ -10,10 +10,10 @@ from strew.content.manifest import Manifest
 
 
 class Comparison:
-    """`files`: for each entry of the new version the index in the old one, plus 1, of the file with
-    the same path and all else that is kept of it; 0 if there is none. It is negative if the content
-    may differ. `chunks`: those of the new version whose bytes are in the same places of these
-    files."""
+    """The files and chunks that a new version has in common with an old one. `files`: for each
+    entry of the new version the index in the old one, plus 1, of the file with the same path and
+    all else that is kept of it; 0 if there is none. It is negative if the content may differ.
+    `chunks`: those of the new version whose bytes are in the same places of these files."""
 
     def __init__(self, old: Manifest, new: Manifest) -> None:
         self.files = array("i", bytes(4 * len(new.entries)))

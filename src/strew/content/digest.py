@@ -20,7 +20,7 @@ DIGEST_BYTES = 32
 ARTIFACT_ID_PREFIX = "blake3:"
 _ARTIFACT_ID = re.compile(r"blake3:[0-9a-f]{64}", re.ASCII)
 _ID_TEXT_CHARS_SHOWN = 80
-"""A wrong id is quoted in the error only so far: it may be a whole pasted file."""
+"""A wrong id is quoted in the error only up to this length: it may be a whole pasted file."""
 
 
 def digest_of(buffer: bytes | bytearray | memoryview) -> Digest:

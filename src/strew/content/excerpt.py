@@ -22,7 +22,8 @@ class Excerpt:
     `sources` has, for each chunk of the excerpt, the index of the chunk that it is taken from."""
 
     def __init__(self, whole: Manifest, selection: Selection) -> None:
-        """This takes seconds for the largest. Raises NotFoundError if nothing is selected."""
+        """Find the selected files and their chunks. This takes seconds for the largest artifacts.
+        Raises NotFoundError if nothing is selected."""
         self.whole = whole
         self.sources: list[int] = []
         self._entries: list[Entry] = []

@@ -32,10 +32,10 @@ MANIFEST_TYPES = (
 )
 
 MANIFEST_BYTES_MAX = 4 << 20
-"""As in registries and runtimes."""
+"""The largest manifest of an image, as in registries and runtimes."""
 
 FIELD_CHARS_MAX = 255
-"""Of a media type (RFC 6838, section 4.2), and of each part of a platform."""
+"""The maximum length of a media type (RFC 6838, section 4.2), and of each part of a platform."""
 
 NAMED_BYTES_MAX = 1 << 53
 """The sum of the sizes in one manifest. Larger numbers are not exact in JSON."""
@@ -76,7 +76,7 @@ _DIGEST = re.compile(r"sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128}")
 
 
 class Repository(NamedTuple):
-    """`registry` is HOST or HOST:PORT, as `parse_registry` returns it."""
+    """A repository of images. `registry` is HOST or HOST:PORT, as `parse_registry` returns it."""
 
     registry: str
     name: str
@@ -86,7 +86,7 @@ class Repository(NamedTuple):
 
 
 class Image(NamedTuple):
-    """`reference` is a tag or a digest."""
+    """An image in a repository. `reference` is a tag or a digest."""
 
     repository: Repository
     reference: str
@@ -147,7 +147,8 @@ def parse_manifest(body: bytes) -> ImageManifest:
 
 
 def _check_limits(manifest: ImageManifest) -> None:
-    """Descriptors are kept in memory, and shown in messages."""
+    """Raise ProtocolError if a manifest's texts or sizes are beyond their limits. Descriptors are
+    kept in memory, and shown in messages."""
     named = (*manifest.manifests, *manifest.blobs)
     texts = [manifest.media_type, *(each.media_type for each in named)]
     texts += (text for each in named for text in astuple(each.platform or Platform()))
@@ -293,7 +294,7 @@ def entries_for(entries: Sequence[Descriptor], platforms: Sequence[Platform]) ->
 
 
 def platforms_in(entries: Sequence[Descriptor]) -> list[Platform]:
-    """Those that an index offers."""
+    """The platforms that an index offers."""
     named = (entry.platform for entry in entries if entry.platform is not None)
     return [each for each in named if each.architecture != NO_PLATFORM]
 

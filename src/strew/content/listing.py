@@ -23,13 +23,15 @@ from strew.content import paths
 from strew.errors import IntegrityError, UsageError
 
 Kind = Literal["file", "dir", "link", "hard"]
-"""`hard` is another name of a file that stands before it."""
+"""The kind of an entry. `hard` is another name of a file that stands before it."""
 
 ENTRIES_MAX = 2_000_000
-"""Creating them takes a node minutes; more are better published in parts."""
+"""The most entries of one artifact. Creating them takes a node minutes; more are better published
+in parts."""
 
 BLOCK_ENTRIES = 1024
-"""Reading a block takes about a millisecond. Fewer compress worse."""
+"""The most entries of one block. Reading a block takes about a millisecond. Fewer compress
+worse."""
 
 BLOCK_BYTES_MAX = 8 << 20
 """Size of a decompressed block: 1024 paths of 4095 bytes and as many links."""
@@ -245,8 +247,8 @@ class _Open:
     )
 
     def __init__(self, block: Block, bytes_max: int = BLOCK_BYTES_MAX) -> None:
-        """Raises IntegrityError if it is damaged, or has more than `bytes_max` when it is
-        decompressed."""
+        """Decode a block. Raises IntegrityError if it is damaged, or has more than `bytes_max` when
+        it is decompressed."""
         columns, self.unpacked_bytes = _unpacked(block, bytes_max)
         self._paths = decoded(columns.paths).split("\0")
         self._kinds = columns.kinds

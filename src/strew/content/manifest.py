@@ -48,16 +48,18 @@ READER_KEY_BYTES = 32
 SEAL_BYTES = 96
 
 FOLDER_MODE = 0o755
-"""Of folders that a source does not list."""
+"""The mode of folders that a source does not list."""
 
 MANIFEST_BYTES_MAX = 64 * 1024 * 1024
-"""A node holds and sends manifests whole. 500,000 files with regular names take 3 MB."""
+"""The largest manifest. A node holds and sends manifests whole. 500,000 files with regular names
+take 3 MB."""
 
 FORMAT_1_BYTES_MAX = 16 * 1024 * 1024
-"""Released versions take no more; room for 2 TB in chunks of 4 MiB."""
+"""The largest manifest of format 1. Released versions take no more; room for 2 TB in chunks of 4
+MiB."""
 
 CHUNKS_MAX = 1 << 20
-"""Bounds bitfields to 128 KiB."""
+"""The most chunks of one artifact, which bounds bitfields to 128 KiB."""
 
 FORMAT_1_ENTRIES_MAX = 65_536
 
@@ -146,7 +148,7 @@ class Manifest:
     id: ArtifactId
     format: Format
     name: str
-    """Safe on every system and in every message; `root.path` is the real one."""
+    """A name that is safe on every system and in every message; `root.path` is the real one."""
     is_tree: bool
     root: Entry
     """The published folder or file itself."""
@@ -608,7 +610,8 @@ def _broken_rule_2(raw: bytes, body: _Body2, *, is_checked: bool = False) -> str
 
 
 def _broken_table_rule(raw: bytes, body: _Body1 | _Body2) -> str:
-    """Chunk table: as many digests as lengths, lengths in range and adding up."""
+    """The first rule that the chunk table breaks; empty if none. It needs as many digests as
+    lengths, and the lengths must be in range and add up to the size."""
     if rule := body.params.broken_rule():
         return rule
     if len(body.lengths) % 4 or len(body.digests) % DIGEST_BYTES:
@@ -631,7 +634,8 @@ def _broken_table_rule(raw: bytes, body: _Body1 | _Body2) -> str:
 def _broken_entries_rule(
     name: str, is_tree: bool, mode: int, entries: Sequence[_Entry1], size_bytes: int
 ) -> str:
-    """Entries of format 1: order, parents, unique names, sizes, links; a single file is alone."""
+    """The first rule that the entries of format 1 break; empty if none. The rules cover order,
+    parents, unique names, sizes, links; a single file is alone."""
     if len(entries) > FORMAT_1_ENTRIES_MAX:
         return f"more than {FORMAT_1_ENTRIES_MAX} files"
     if not is_tree:

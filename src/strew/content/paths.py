@@ -13,16 +13,19 @@ COMPONENT_BYTES_MAX = 255
 """NAME_MAX of the file systems in use."""
 
 PATH_BYTES_MAX = 1024
-"""A quarter of Linux's PATH_MAX: leaves room for the folder it is placed in."""
+"""The longest path in format 1. A quarter of Linux's PATH_MAX leaves room for the folder it is
+placed in."""
 
 DEPTH_MAX = 32
-"""Bounds recursion and the number of open directory descriptors."""
+"""The most components of a path in format 1. This bounds recursion and the number of open directory
+descriptors."""
 
 LINUX_PATH_BYTES_MAX = 4096
 """PATH_MAX of Linux, with the NUL at the end."""
 
 LINUX_DEPTH_MAX = 256
-"""Deeper than any tree that was met; a folder is opened from its parent, so depth costs time."""
+"""The most components of a path in format 2. That is deeper than any tree that was met; a folder is
+opened from its parent, so depth costs time."""
 
 # Controls and separators would forge log and terminal lines; bidi marks would show another name.
 _FORBIDDEN_TEXT = r"\\\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069"

@@ -23,5 +23,5 @@ def matches(pattern: str, reference: str) -> bool:
 
 
 def any_matches(patterns: Iterable[str], reference: str) -> bool:
-    """Whether one of the patterns does."""
+    """Whether one of the patterns matches the reference."""
     return any(matches(pattern, reference) for pattern in patterns)

@@ -22,9 +22,9 @@ from strew.errors import UsageError, quoted
 LINK_PREFIX = "strew://"
 
 TICKET_PREFIX = "ticket+"
+"""No name contains a plus sign, so no other reference begins like a ticket of `strew share`."""
 TICKET_START = re.compile(r"[\s\ufeff\"'`<>«‘“„]*ticket(?:\+|%2B)", re.IGNORECASE)
 """The prefix as it arrives from a chat, a mail or a URL."""
-"""No name contains a plus sign, so no other reference begins like a ticket of `strew share`."""
 
 LATEST = "latest"
 """The default tag."""
@@ -54,7 +54,7 @@ _RESERVED = {ARTIFACT_ID_PREFIX[:-1]: "artifact ids", **RECORD_NAMES}
 """Names that nobody can publish or withdraw, and what they are reserved for."""
 
 NAME_MAX_CHARS = 128
-"""Room for `organisation/product-variant`; a longer one breaks tables."""
+"""The longest name. It has room for `organisation/product-variant`; a longer one breaks tables."""
 
 TAG_MAX_CHARS = 128
 """The limit of Docker's tags, which people will copy here."""
@@ -88,7 +88,7 @@ _ALPHABET = "use ASCII letters, digits and . _ -, a letter or digit first"
 
 BUCKET_SCHEMES = ("s3", "gs", "az")
 SOURCE_SCHEMES = ("https", "http", *BUCKET_SCHEMES, "hf")
-"""Of the addresses outside the fleet from which files are read."""
+"""The schemes of the addresses outside the fleet from which files are read."""
 
 
 class Name(NamedTuple):
@@ -122,7 +122,8 @@ class Link(NamedTuple):
 
 
 Reference = Name | ArtifactId | Link
-"""Tell them apart with isinstance: Name, Link, else it is the text of an ArtifactId."""
+"""Any of the three forms of a reference. Tell them apart with isinstance: Name, Link, else it is
+the text of an ArtifactId."""
 
 
 def parse_reference(text: str, tag: str = LATEST) -> Reference:
@@ -229,7 +230,7 @@ def parse_address(
 
 
 def _split_address(text: str, host: str, port_text: str) -> tuple[str, str]:
-    """The two parts as typed; the given ones where they are left out."""
+    """Host and port as typed; the given ones where they are left out."""
     if text.startswith("["):
         typed, bracket, rest = text[1:].partition("]")
         if not bracket or (rest and not rest.startswith(":")):
@@ -273,7 +274,7 @@ def _parse_link(text: str, tag: str) -> Link:
 
 
 def _check_word(text: str, part: str, word: str) -> None:
-    """A part of NAME:TAG; every message names the whole input and the one rule it breaks."""
+    """Check a part of NAME:TAG; every message names the whole input and the one rule it breaks."""
     if not word:
         raise UsageError(f"{quoted(text)}: the {part} is empty or has an empty part", hint=_FORMS)
     if ".." in word:

@@ -61,7 +61,7 @@ class Match(NamedTuple):
     excluded: _Progress
 
     def below(self, name: str, *, is_folder: bool) -> "Match":
-        """The same for a name in this folder."""
+        """The match for a name in this folder."""
         if not (self.included.waiting or self.excluded.waiting):
             return self
         return Match(
@@ -161,7 +161,8 @@ class Unmatched:
         return self
 
     def warnings(self, name: str, *, has_seen_all: bool = True) -> tuple[str, ...]:
-        """One line for each such pattern. `name` is that of the file or folder."""
+        """One line for each pattern that has matched nothing. `name` is that of the file or
+        folder."""
         where = quoted(name) + (
             "" if has_seen_all else ", apart from the folders that are left out"
         )
