@@ -1,1 +1,1 @@
-"""The command line: one small module per command, each imports its room when it runs."""
+"""The command line: one small module per command, imported only when that command runs."""

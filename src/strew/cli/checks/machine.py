@@ -42,16 +42,18 @@ from strew.settings.timetable import rate_now
 Level = Literal["ok", "warning", "failed"]
 
 DESCRIPTORS_NEEDED = 1024
-"""512 inbound connections, neighbours, 64 open files of the store, and those of Python."""
+"""The file descriptors that a node needs: 512 inbound connections, neighbours, 64 open files of the
+store, and those of Python."""
 
 DISK_FREE_SENSIBLE_BYTES = GIB
-"""Most artifacts need more."""
+"""Less free space than this gives a warning, as most artifacts need more."""
 
 DISK_FREE_NEEDED_BYTES = 64 * MIB
-"""The index needs this much."""
+"""Less free space than this fails the check, as the index needs this much."""
 
 CLOCK_SKEW_MAX_S = 30.0
-"""Names and leases contain times; a larger difference makes reports misleading."""
+"""The largest difference between two clocks that passes. Names and leases contain times; a larger
+difference makes reports misleading."""
 
 CLOCK_EARLIEST_S = 1_735_689_600.0
 """2025-01-01, before the first release: an earlier time means that the clock was never set."""
@@ -74,7 +76,7 @@ TIMEX_BYTES = 256
 CONNECT_TIMEOUT_S = 3.0
 
 ANSWER_WITHIN_S = 1.0
-"""For processes on this machine, which answer in milliseconds."""
+"""The timeout for processes on this machine, which answer in milliseconds."""
 
 REASON_BYTES_MAX = 2048
 

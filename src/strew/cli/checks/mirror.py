@@ -41,12 +41,12 @@ from strew.settings.config import Configuration
 CHECK = "images"
 
 ANSWER_WITHIN_S = 15.0
-"""The node gives up on a manifest before that."""
+"""The timeout of a request to the node, which gives up on a manifest before that."""
 
 PULL_WITHIN_S, NAMED_PULL_WITHIN_S = 30.0, 600.0
 
 REGISTRIES_MAX = 16
-"""So many are checked, at the same time."""
+"""The most registries that are checked, all at the same time."""
 
 _AGAIN = "run 'strew mirror install {}' again"
 _BYPASSED = "look for other settings of its mirrors or proxies, and restart it if they have changed"

@@ -216,7 +216,7 @@ async def _hidden(settings: Settings, address: Address, report: ProbeReport) -> 
 
 
 def _reached(address: Address, report: ProbeReport, listener: _Listener) -> Iterator[Finding]:
-    """Whether that machine can connect to this one by TCP and UDP."""
+    """Whether the machine at `address` can connect to this one by TCP and UDP."""
     where = f"{report.host[:64]} port {listener.port}"
     if report.tcp:
         yield Finding("reached", "ok", f"{address} connects to {where}")

@@ -279,9 +279,10 @@ def _is_file(source: str) -> bool:
 
 
 def _check_folder(source: str, file_name: str | None, folder: str, out: Output) -> None:
-    """With scp, the destination can be the path of the copy, and with rsync `dist/` is what is in
-    that folder. Here that takes -T. Raises UsageError if the folder looks like the name of a file.
-    A slash at its end says that it is meant, unless the source has one too."""
+    """Check that the destination is meant as the folder above the copy. With scp, the destination
+    can be the path of the copy, and with rsync `dist/` is what is in that folder. Here that takes
+    -T. Raises UsageError if the folder looks like the name of a file. A slash at its end says that
+    it is meant, unless the source has one too."""
     own = name_in(source) if is_address(source) else os.path.basename(os.path.abspath(source))
     name = file_name or own
     last = (folder.rstrip("/") if source.endswith("/") else folder).rpartition("/")[2]
@@ -300,7 +301,8 @@ def _check_folder(source: str, file_name: str | None, folder: str, out: Output) 
 
 
 def _for_srun(folder: str) -> str:
-    """On a node that lacks the working folder, srun would begin in /tmp."""
+    """Make a folder absolute, unless it begins with `~`. On a node that lacks the working folder,
+    srun would begin in /tmp."""
     return folder if folder.startswith("~") else os.path.join(os.getcwd(), folder)
 
 

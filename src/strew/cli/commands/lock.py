@@ -63,7 +63,8 @@ async def lock(
 
 
 def _tell_of_authority(report: StateReport, out: Output, *, is_dry: bool) -> None:
-    """Raises ConfigurationError if the authority should have been replaced, and was not."""
+    """Print the result of --new-authority. Raises ConfigurationError if the authority should have
+    been replaced, and was not."""
     if report.is_replaced:
         out.line("the fleet has a new authority; certificates of the old one end in a minute")
         out.note("machines that are off follow at their next start, and tokens stay valid")

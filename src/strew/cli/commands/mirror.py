@@ -29,10 +29,10 @@ from strew.store.system.textfile import expanded
 from strew.tasks import in_thread
 
 WATCH_EVERY_S = 2.0
-"""Higher: more pulls begin at a node that hangs."""
+"""How often --watch checks the node. Higher: more pulls begin at a node that hangs."""
 
 REPAIR_EVERY = 30
-"""After so many checks of the node, the files are compared too, as k3s rewrites them."""
+"""After this many checks of the node, the files are compared too, as k3s rewrites them."""
 
 app = command_app(
     "mirror",

@@ -27,7 +27,7 @@ app = command_app(
 )
 
 _KEEP_OWNERS = Parameter(name="--keep-owners", show=False, negative="")
-"""It was released, and has never done anything here."""
+"""A hidden flag that was released, and has never done anything here."""
 
 
 @app.default

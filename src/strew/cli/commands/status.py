@@ -296,7 +296,7 @@ def _lifetimes(fleet: FleetStatus) -> list[str]:
 
 
 def _where(nodes: Sequence[NodeReport]) -> str:
-    """`5 machines (a, b, c and 2 more)`."""
+    """Count and name machines, such as `5 machines (a, b, c and 2 more)`."""
     names = first_few(list(map(_host_name, nodes)), NAMED_MAX)
     return f"{counted(len(nodes), 'machine')} ({one_line(names)})"
 

@@ -250,7 +250,7 @@ def _name_of(path: Path) -> str:
 
 
 def _is_in_release(path: Path) -> bool:
-    """Whether it is in a folder releases/TAG, also by way of the link `current`."""
+    """Whether a path is in a folder releases/TAG, also by way of the link `current`."""
     return path.absolute().parent.resolve().parent.name == "releases"
 
 

@@ -159,7 +159,8 @@ def _keep_anchors(folder: Path, texts: tuple[str, ...]) -> None:
 
 
 async def _welcomed(settings: Settings, token: str) -> Welcome:
-    """Try all addresses: only the process that issued the token accepts it."""
+    """Join with a token. All addresses are tried, because only the process that issued the token
+    accepts it."""
     connect: Callable[[Address], AbstractAsyncContextManager[NodeClient]]
     connect = partial(connected_by_token, settings)
     pin = pin_of(token) if settings.tls_cert is None else b""

@@ -93,8 +93,8 @@ def _needs_token(settings: Settings, holding: Holding) -> bool:
 
 
 def restore_id(settings: Settings) -> None:
-    """In a locked fleet only the id in the certificate works, so take that if the folder has
-    another one. Raises DiskError."""
+    """Restore the node id from the certificate if the data folder of a locked fleet has another
+    one. Only that id works there. Raises DiskError."""
     folder = settings.data_folder
     own = Holding(folder).certified if state_in(folder) == "locked" else None
     if own is not None and own.is_node and own.digits != peer_id_in(folder):
@@ -103,8 +103,8 @@ def restore_id(settings: Settings) -> None:
 
 
 async def _without_key(settings: Settings, holding: Holding, token: str | None) -> Welcome | None:
-    """A machine of a locked fleet that cannot prove who it is needs its join token. Raises
-    ConfigurationError, which names the file, if that does not let it in."""
+    """In a locked fleet, enrol again by join token if the certificate's key or authority is lost.
+    Raises ConfigurationError, which names the file, if that does not let it in."""
     if state_in(settings.data_folder) != "locked":
         return None
     files = holding.files

@@ -40,10 +40,10 @@ from strew.settings.config import Configuration, Precedence
 from strew.settings.settings import Settings
 
 ASK_WITHIN_S = 3.0
-"""A process on this machine answers in milliseconds."""
+"""The timeout for the node's report. A process on this machine answers in milliseconds."""
 
 REGISTRIES_MAX = 1000
-"""In the report of a node. `strew mirror install` creates a folder for each."""
+"""The most registries in the report of a node. `strew mirror install` creates a folder for each."""
 
 
 class NodeAnswer(NamedTuple):

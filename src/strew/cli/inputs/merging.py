@@ -39,7 +39,8 @@ class MergeFlags:
     replace: Annotated[bool, _REPLACE] = False
 
     def rules(self, *, reads_all: bool) -> MergeRules:
-        """Raises UsageError if the flags contradict each other."""
+        """The rules that these flags ask for. Raises UsageError if the flags contradict each
+        other."""
         if self.delete and self.no_delete:
             raise UsageError("--delete does not go with --no-delete", hint="give one of them")
         return MergeRules(

@@ -19,7 +19,8 @@ from collections.abc import Callable
 from typing import TextIO
 
 WAITING_BYTES_MAX = 1 << 20
-"""Some 5,000 lines. Lower: more lines are missing after an outage; higher: memory."""
+"""The most output that may wait: some 5,000 lines. Lower: more lines are missing after an outage;
+higher: memory."""
 
 RETRY_S = 1.0
 """Pause after an error."""
@@ -41,7 +42,7 @@ class BackgroundWriter:
         self._on_lost = on_lost
         self._waiting: deque[bytes] = deque()
         self._waiting_bytes = 0
-        """Including those that are being written."""
+        """The bytes that wait, including those that are being written."""
         self._lost = 0
         self._error = ""
         """Why the last attempt failed; empty if it did not, or has not ended."""

@@ -57,7 +57,7 @@ WIDE_COLUMNS = 100
 """From this width on, machines are listed with what they send and when they were done."""
 
 NAME_COLUMNS = (20, 60)
-"""Least and most for the name of a machine."""
+"""The least and the most columns for the name of a machine."""
 
 WHY_COLUMNS = 20
 

@@ -38,12 +38,12 @@ def token_facts(token: TokenReport) -> dict[str, str | float | None]:
 
 
 def token_label(token: TokenReport) -> str:
-    """`join token image (3fa1…)`, with the whole id."""
+    """Name a token, such as `join token image (3fa1…)`, with the whole id."""
     return f"{token.role} token {_named(_name_of(token), token.id)}"
 
 
 def machine_label(machine: EnrolledMachine) -> str:
-    """`node web4 (9c0d…) at 10.0.0.4`, with the whole id."""
+    """Name a machine, such as `node web4 (9c0d…) at 10.0.0.4`, with the whole id."""
     at = f" at {machine.host}" if machine.host else ""
     return f"{_kind(machine)} {_named(machine.name, machine.id)}{at}"
 
@@ -86,7 +86,8 @@ def _token_row(token: TokenReport, now_s: float) -> tuple[str, ...]:
 
 
 def _name_of(token: TokenReport) -> str:
-    """The token of a data folder is named after its file, and the id of its process."""
+    """The name to show for a token. The token of a data folder is named after its file, and the id
+    of its process."""
     if token.name or token.role != "admin" or token.expires_s is not None:
         return token.name
     return f"admin.token of {token.owner[:12]}" if token.owner else "admin.token"

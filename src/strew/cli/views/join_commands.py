@@ -103,7 +103,7 @@ def _join(address: Address) -> str:
 
 
 def _word(address: Address) -> str:
-    """A shell takes the brackets of IPv6 for a pattern."""
+    """An address quoted for a shell, which takes the brackets of IPv6 for a pattern."""
     return shlex.quote(str(address))
 
 

@@ -20,7 +20,8 @@ _REMEDIES: Final = {
 
 
 def time_left(left_s: float) -> str:
-    """`ends in 12 days`, `ends in 5 hours` or `ended 3 days ago`, rounded down."""
+    """The time left as text: `ends in 12 days`, `ends in 5 hours` or `ended 3 days ago`, rounded
+    down."""
     units = ((2 * DAY_S, DAY_S, "day"), (7200.0, 3600.0, "hour"), (0.0, 60.0, "minute"))
     length_s, word = next(unit[1:] for unit in units if abs(left_s) >= unit[0])
     span = counted(int(abs(left_s) // length_s), word)
@@ -33,7 +34,7 @@ def remedy_for(what: str) -> str:
 
 
 def expiry_text(end: Expiry) -> str:
-    """`token ci ends in 12 days`."""
+    """An expiry as text, such as `token ci ends in 12 days`."""
     if end.what == "token":
         subject = f"token {end.name}"
     elif end.what == "signature":
@@ -44,6 +45,6 @@ def expiry_text(end: Expiry) -> str:
 
 
 def quota_text(quota: Quota) -> str:
-    """`950 of 1,000 tokens are in use`."""
+    """A quota as text, such as `950 of 1,000 tokens are in use`."""
     share = f"{quota.used:,} of {quota.limit:,} {quota.what}"
     return one_line(f"token {quota.name} has had {share}" if quota.name else f"{share} are in use")

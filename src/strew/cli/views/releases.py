@@ -44,7 +44,8 @@ def release_lines(releases: Iterable[ReleaseReport]) -> list[str]:
 
 
 def _is_stuck(release: ReleaseReport) -> bool:
-    """Machines that are only away, or do not report, would bring up every NAME of a fleet."""
+    """Whether a machine has failed or is stuck with a release. Machines that are only away, or do
+    not report, would bring up every NAME of a fleet."""
     return any(
         row.state == "failed" or (row.layout and not row.is_away) for row in release.troubles
     )
@@ -81,7 +82,7 @@ def _waves(releases: Iterable[ReleaseReport]) -> list[str]:
 
 
 def _change(release: ReleaseReport) -> str:
-    """Empty from a released tracker."""
+    """The last change of a release, with its time and author; empty from a released tracker."""
     if not release.changed:
         return ""
     at_s, by = int(release.changed_s), release.changed_by

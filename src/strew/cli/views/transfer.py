@@ -34,7 +34,7 @@ STRAGGLERS_MAX = 8
 PLACES_MAX = 6
 
 NAME_COLUMNS = (14, 24)
-"""Least and most for the name of a site or zone."""
+"""The least and the most columns for the name of a site or zone."""
 
 SPARK_COLUMNS = 12
 
