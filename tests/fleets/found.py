@@ -63,6 +63,12 @@ FOUND: dict[str, list[Plan]] = {
         push(2, SMALL),
         *(1.6, 2.0, 2.4),
     ),
+    "an overtaken push learns that a node does not keep its version": _racing(
+        Shape(trackers=0, layout="releases", settings=_KEEP_ONE),
+        [push(1, SMALL, overlaps=True, at=["node1"])],
+        push(2, EMPTY, at=["node2"]),
+        *(0.0, 0.002, 0.005),
+    ),
     "a push that machines skip before its first report does not succeed": plans(
         Shape(trackers=0, nodes=3, far_nodes=2, has_nat=True),
         push(1, SMALL),

@@ -442,6 +442,10 @@ class Retention:
         await self._versions.update(self._names.index())
         return self._versions.surplus()
 
+    def is_surplus(self, artifact: ArtifactId) -> bool:
+        """Whether the settings no longer keep a version, as of the last check."""
+        return self._named.is_surplus(artifact)
+
     async def _count_versions(
         self, names: NameIndex, listed: Collection[StoredArtifact]
     ) -> list[StoredArtifact]:

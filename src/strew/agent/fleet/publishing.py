@@ -26,11 +26,12 @@ from strew.discovery.announce.naming import (
     withdrawal_of,
 )
 from strew.discovery.announce.records import ArtifactFacts
-from strew.errors import DeniedError, UnavailableError
+from strew.errors import DeniedError, NotFoundError, UnavailableError
 from strew.node import PublishedHere
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.records import FleetRecord
+from strew.protocol.releases import is_pointer
 from strew.tasks import in_thread
 from strew.tracker.view.fleet import FleetView
 
@@ -71,7 +72,7 @@ class GossipPublisher:
             withdrawn = self._spread_record(record, None)
             return await self._save_withdrawal(withdrawn, on_change)
         self._fleet.check_pointer(reference, ArtifactId(request.artifact))
-        manifest = self._complete_manifest(ArtifactId(request.artifact))
+        manifest = self._complete_manifest(reference, ArtifactId(request.artifact))
         if request.draft:
             return self._draft(reference, manifest, clocks.unix_s())
         signatures = request.manifest_signatures
@@ -111,15 +112,22 @@ class GossipPublisher:
             await in_thread(self._saved_names.save)
         return withdrawn
 
-    def _complete_manifest(self, artifact: ArtifactId) -> Manifest:
+    def _complete_manifest(self, reference: str, artifact: ArtifactId) -> Manifest:
+        """The manifest of an artifact that is to get a name. Raises UnavailableError if its chunks
+        may still come, and NotFoundError if a pointer would name a version that is not kept."""
         manifest = self._manifests.get(swarm_key_of(artifact))
         part = self._driver.participation(swarm_key_of(artifact))
         transfer = self._transfers.get(artifact)
         is_unflushed = transfer is not None and (transfer.is_filling or transfer.is_quiet)
         is_whole = part is not None and part.listed and part.swarm.have.complete
-        if manifest is None or is_unflushed or not is_whole:
-            raise UnavailableError(f"{artifact} is not here yet", hint="push it to this node first")
-        return manifest
+        if manifest is not None and is_whole and not is_unflushed:
+            return manifest
+        if is_pointer(reference) and self._retention.is_surplus(artifact):
+            raise NotFoundError(
+                f"this node's copy of {artifact} was removed, so {reference} cannot name it",
+                hint="the node keeps only newer versions: push it again, or raise 'keep'",
+            )
+        raise UnavailableError(f"{artifact} is not here yet", hint="push it to this node first")
 
     def _draft(self, reference: str, manifest: Manifest, now_s: float) -> Publication:
         version = next_version(newest_version(self._fleet.index), now_s)
