@@ -12,7 +12,8 @@ could neither run a script nor send data elsewhere.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from functools import cache
 from importlib.resources import files
 from importlib.resources.abc import Traversable
 from typing import Final, NamedTuple
@@ -70,7 +71,8 @@ class Asset(NamedTuple):
     etag: str
 
 
-def assets() -> dict[str, Asset]:
+@cache
+def assets() -> Mapping[str, Asset]:
     """All served files, by their path below /ui/."""
     return dict(_found(files("strew.dashboard") / "static", ""))
 

@@ -17,9 +17,9 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import asdict
 from typing import Any
 
+import msgspec
 from blake3 import blake3
 
 from strew.content.bitfield import Bitfield
@@ -471,7 +471,7 @@ def _last_of(
 
 def _in_hex(table: DhtSnapshot) -> dict[str, Any]:
     """The snapshot with keys as text: many readers of JSON have no integers of 160 bits."""
-    facts = asdict(table)
+    facts: dict[str, Any] = msgspec.to_builtins(table)
     facts["provided"] = [(f"{key:040x}", kept_by) for key, kept_by in table.provided]
     for record in facts["records"]:
         record["target"] = f"{record['target']:040x}"

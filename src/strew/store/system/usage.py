@@ -76,7 +76,7 @@ class Uses:
             return
         root = _moved(self._folder, within.point, within.root)
         views: dict[bytes, tuple[str, ...]] = {}
-        for process in _processes():
+        for process in filter(_runs_program, _processes()):
             try:
                 with open(f"/proc/{process}/mountinfo", "rb") as file:
                     mountinfo = file.read()
@@ -125,6 +125,16 @@ class Uses:
 def _processes() -> Iterator[str]:
     own = str(os.getpid())
     return (name for name in os.listdir("/proc") if name.isdigit() and name != own)
+
+
+def _runs_program(process: str) -> bool:
+    """False for the kernel's threads, of which there are several for each core, and for a process
+    that has ended. True if this user may not know."""
+    try:
+        os.readlink(f"/proc/{process}/exe")
+    except OSError as error:
+        return error.errno != errno.ENOENT
+    return True
 
 
 def _moved(path: str, folder: str, to: str) -> str:
