@@ -4,15 +4,18 @@ Commands in a new interpreter do without this."""
 
 import copy
 from collections.abc import Callable, Iterable
+from functools import cache
 from typing import Any
 
 from cyclopts import App, Argument, ArgumentCollection
+from docstring_parser.attrdoc import AttributeDocstrings
 
 from strew.cli.call import root_app
 from strew.cli.main import COMMANDS
 
 _assemble = App.assemble_argument_collection
 _derive_negatives = Argument.negatives.fget  # type: ignore[attr-defined]
+_read_attributes = AttributeDocstrings.get_attr_docs
 _collect: Callable[[Iterable[Argument]], ArgumentCollection] = ArgumentCollection
 _derived: dict[object, ArgumentCollection] = {}
 _negatives: dict[tuple[int, int], tuple[str, ...]] = {}
@@ -23,8 +26,15 @@ def derive_arguments_once(*commands: str) -> None:
     """From now on, in this process and its forks. Those of `commands` are derived at once."""
     App.assemble_argument_collection = _assemble_once  # type: ignore[method-assign, assignment]
     Argument.negatives = property(_known_negatives)  # type: ignore[method-assign, assignment]
+    AttributeDocstrings.get_attr_docs = staticmethod(_attributes_of)
     for name in commands:
         root_app([COMMANDS[name]])[name].assemble_argument_collection()
+
+
+@cache
+def _attributes_of(group: type) -> dict[str, Any]:
+    """The docstrings of a group of flags, for which each help text would parse its module again."""
+    return _read_attributes(AttributeDocstrings(), group)
 
 
 def _assemble_once(app: App, **how: Any) -> ArgumentCollection:

@@ -1,10 +1,9 @@
-"""docs/scripting.md has the exit codes, and what each command prints with --json."""
+"""docs/scripting.md has the exit codes, and what each command prints with --json.
+tests/released/test_listing.py compares the page with the output of real commands."""
 
 import re
-from pathlib import Path
 
-from tests.docs.scripting import PAGE, RARE, page
-from tests.released.listing import everything
+from tests.docs.scripting import PAGE, RARE
 
 SOURCE = "".join(
     path.read_text()
@@ -13,13 +12,6 @@ SOURCE = "".join(
 )
 
 SPANS = set(re.findall(r"`([^`]+)`", PAGE.read_text()))
-
-
-def test_the_page_is_current_and_has_every_command(tmp_path: Path) -> None:
-    today = everything(tmp_path)
-    assert PAGE.read_text() == page(today), "run: .venv/bin/python -m tests.docs.scripting"
-    commands = {name.removeprefix("strew ") for name, flags in today.items() if "--json" in flags}
-    assert commands and not commands - SPANS
 
 
 def test_the_page_has_every_type_of_event() -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from strew.settings.keys import ANY_KEYS
+from tests.docs.scripting import page
 from tests.released.listing import EMPTY, Listing, everything, read, write
 
 SCRIPTING = Path(__file__).parents[2] / "docs/scripting.md"
@@ -52,6 +53,13 @@ def test_nothing_that_was_released_is_missing(path: Path, today: Listing) -> Non
             released[name] = released[name] - {old} | {new}
     gone = missing(released, today)
     assert not gone, "\n".join(gone)
+
+
+def test_the_page_on_scripting_is_current_and_has_every_command(today: Listing) -> None:
+    text = SCRIPTING.read_text()
+    assert text == page(today), "run: .venv/bin/python -m tests.docs.scripting"
+    commands = {name.removeprefix("strew ") for name, flags in today.items() if "--json" in flags}
+    assert commands and not commands - set(re.findall(r"`([^`]+)`", text))
 
 
 def test_the_fields_in_the_manual_are_printed(today: Listing) -> None:

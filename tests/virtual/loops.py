@@ -31,12 +31,26 @@ class Child:
         self.pid = process.pid
 
     async def wait(self) -> int:
-        while self._process.returncode is None:
+        if self._process.returncode is None:
             await asyncio.sleep(SHELL_S)
+        if self._process.returncode is None:
+            await self._ending()
         if text := self._process.stdout.read() + self._process.stderr.read():
             self._output.write(text.encode())
             self._output.flush()
         return self._process.returncode
+
+    async def _ending(self) -> None:
+        """Wait in a thread, as asyncio's ThreadedChildWatcher does."""
+        loop, ended = asyncio.get_running_loop(), asyncio.Event()
+
+        def watch() -> None:
+            self._process.wait()
+            if not loop.is_closed():
+                loop.call_soon_threadsafe(ended.set)
+
+        self._process.world.scheduler.current.process.start_thread(watch)
+        await ended.wait()
 
 
 @cache
