@@ -81,10 +81,9 @@ class Hosts:
                 continue  # it has ended
         return found
 
-    def is_clean(self) -> bool:
+    def leftovers(self) -> list[Path | str]:
         files = [path for path in self.folder.glob("home/**/*") if path.is_file()]
-        left = [*self.folder.glob("tmp/*"), *files]
-        return not (left or self.processes())
+        return [*self.folder.glob("tmp/*"), *files, *self.processes()]
 
 
 @pytest.fixture
@@ -108,7 +107,7 @@ def test_hosts_that_fail_are_named_and_the_others_finish(hosts: Hosts) -> None:
     assert "exit code 3; check that this works: " in failed["odd"]
     assert "too old; install the same version" in failed["old"]
     assert {line.split(" ", 1)[1] for line in (hosts.folder / "commands").open()} == {"sh\n"}
-    assert hosts.is_clean()
+    assert hosts.leftovers() == []
 
 
 @pytest.mark.parametrize(
@@ -140,7 +139,7 @@ def test_the_source_is_not_read_to_its_end_if_no_host_is_left(hosts: Hosts) -> N
     with Source({"/w": WEIGHTS}, rate=1000) as source:
         done = hosts.cp(source.url("/w"), "dead[1-2]:", "--json")
     assert (done.code, done.final["artifact"], len(done.final["failed"])) == (8, None, 2)
-    assert hosts.is_clean()
+    assert hosts.leftovers() == []
 
 
 @pytest.mark.long
@@ -170,7 +169,7 @@ def test_a_second_run_sends_only_what_changed(hosts: Hosts) -> None:
     assert all(0 < host["fetched_bytes"] < len(WEIGHTS) / 4 for host in done.final["copied"])
     assert hosts.files("a1/m") == ["mine", "sub", "w.bin"]
     assert (hosts.folder / "hosts/a2/m/w.bin").read_bytes() == changed
-    assert hosts.is_clean()
+    assert hosts.leftovers() == []
 
 
 @pytest.mark.long
@@ -209,7 +208,7 @@ def test_only_the_parts_remain_after_a_signal(hosts: Hosts, number: int) -> None
         until(lambda: not hosts.processes(), "the end of the hosts")
         assert len(os.listdir(hosts.folder / "tmp")) == 1
     else:
-        assert code == 130 and hosts.is_clean()
+        assert code == 130 and hosts.leftovers() == []
     parts = [*hosts.folder.glob("hosts/*/new/folder/*")]
     assert len(parts) == 4 and all(part.name.startswith(".strew-m-") for part in parts)
     if number == signal.SIGINT:
@@ -247,7 +246,7 @@ def test_a_copy_may_bring_the_folders_above_the_data_folder(hosts: Hosts) -> Non
 def test_the_deadline_names_the_hosts_that_lack_it(hosts: Hosts) -> None:
     done = hosts.cp("m", "mute:", "--deadline", "3s", "--json")
     assert done.code == 10 and "it is missing on mute" in done.final["hint"]
-    assert hosts.is_clean()
+    assert hosts.leftovers() == []
 
 
 @pytest.mark.long
@@ -283,7 +282,7 @@ def test_a_thousand_hosts_with_few_descriptors(hosts: Hosts) -> None:
     done = hosts.cp("m", "n[1-1000]:", "--json", wrapped=["prlimit", "--nofile=256"])
     assert done.code == 0 and len(done.final["copied"]) == 1000
     assert max(map(int, (hosts.folder / "counts").read_text().split())) < 10
-    assert hosts.is_clean()
+    assert hosts.leftovers() == []
 
 
 @pytest.mark.long

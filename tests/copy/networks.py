@@ -95,12 +95,26 @@ class Machine:
                 found[pid] = Path(f"/proc/{pid}/cmdline").read_text().replace("\0", " ")
         return found
 
+    def leftovers(self, part: str = "") -> list[str]:
+        """Its temporary files, and its processes with this in their command line, except sshd."""
+        lines = filter(None, self.processes().values())
+        left = {words for words in lines if part in words and "sshd" not in words}
+        for folder, names, _ in os.walk(self.folder):  # `rglob` fails if a folder vanishes
+            left |= {f"{folder}/{name}" for name in names if name.startswith("strew-push-")}
+        return sorted(left | set(map(str, self.folder.glob("tmp/*"))))
+
     def kill(self, part: str = "", number: int = signal.SIGKILL) -> None:
         """Signal the processes that have this in their command line."""
         for pid, words in self.processes().items():
             if part in words:
                 with suppress(ProcessLookupError):
                     os.kill(pid, number)
+
+
+def check_clean(*machines: Machine, part: str = "") -> None:
+    for machine in machines:
+        left = machine.leftovers(part)
+        assert not left, f"left on {machine.name}: {left}"
 
 
 def _opening(scratch: Path) -> Iterator[str]:

@@ -14,6 +14,7 @@ import sys
 import sysconfig
 import tarfile
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +26,7 @@ from strew.client.copy.bundle.making import LEFT_OUT
 from strew.client.copy.bundle.parts import CODE, make_parts
 from strew.client.copy.bundle.script import FUNCTIONS
 from tests.cli.processes import PATIENCE_S, Done, until
-from tests.copy.networks import ONLY_SSH, STREW, Machine, Networks, open_networks
+from tests.copy.networks import ONLY_SSH, STREW, Machine, Networks, check_clean, open_networks
 from tests.copy.slurm_cluster import SUITES, cluster_of
 from tests.programs import program
 from tests.upgrade.released import FOURTH, released
@@ -73,13 +74,10 @@ def events_in(done: Done, kind: str) -> list[dict[str, Any]]:
     return [event for event in done.events if event["type"] == kind]
 
 
-def has_only_the_files(host: Machine) -> bool:
-    return (host.folder / "in/weights").read_bytes() == WEIGHTS and is_clean(host)
-
-
-def is_clean(host: Machine) -> bool:
-    is_idle = all("sshd" in words or not words for words in host.processes().values())
-    return is_idle and not [*host.folder.rglob("strew-push-*"), *host.folder.glob("tmp/*")]
+def check_only_the_files(*hosts: Machine) -> None:
+    check_clean(*hosts)
+    wrong = [host.name for host in hosts if (host.folder / "in/weights").read_bytes() != WEIGHTS]
+    assert not wrong
 
 
 def write_program(path: Path, text: str) -> None:
@@ -100,7 +98,7 @@ def test_each_part_is_sent_once(networks: Networks, sender: Machine) -> None:
     (brought,) = events_in(done, "brought")
     assert brought["hosts"] == 4 and brought["sent_bytes"] == brought["size_bytes"]
     assert sender.traffic().sent_bytes < 1.1 * brought["size_bytes"] + 1.5 * len(WEIGHTS)
-    assert all(map(has_only_the_files, hosts))
+    check_only_the_files(*hosts)
 
 
 @pytest.mark.long
@@ -114,7 +112,7 @@ def test_hosts_that_cannot_share_get_it_through_their_login(
     assert done.code == 0, done.err
     assert len(re.findall(r"strew \(\S+ MiB\) was brought along to 2 hosts", done.err)) == 1
     assert re.search("warning: [ab] could not take strew from another host", done.err)
-    assert all(map(has_only_the_files, hosts))
+    check_only_the_files(*hosts)
 
 
 @pytest.mark.long
@@ -128,7 +126,8 @@ def test_it_passes_through_the_port_that_the_user_has_opened(
     done = cp(sender, "a,b", "--listen", ":7311", "--json")
     assert done.code == 0 and not events_in(done, "warning")
     (brought,) = events_in(done, "brought")
-    assert brought["sent_bytes"] == brought["size_bytes"] and all(map(has_only_the_files, hosts))
+    assert brought["sent_bytes"] == brought["size_bytes"]
+    check_only_the_files(*hosts)
 
 
 @pytest.mark.long
@@ -170,7 +169,8 @@ def test_a_strew_that_is_older_or_broken_is_passed_over(
     write_program(sender.folder / "rsh", f'{other}; exec ssh "$@"')
     done = cp(sender, "old,broken,foreign,own,odd", "--rsh", "./rsh", "--json")
     assert events_in(done, "brought")[0]["hosts"] == 2
-    assert all(map(has_only_the_files, (old, broken, foreign, own))) and is_clean(odd)
+    check_only_the_files(old, broken, foreign, own)
+    check_clean(odd)
     warnings = "\n".join(event["message"] for event in events_in(done, "warning"))
     assert "strew on broken does not start" in warnings
     assert "foreign: strew there is older" in warnings and "old: " not in warnings
@@ -187,7 +187,8 @@ def test_a_host_that_cannot_run_it_gets_the_remedy(networks: Networks, sender: M
     crashing = networks.machine("crashing", setup=f"{NO_STREW}; {hiding(SOCKET)}")
     good = networks.machine("good", setup=NO_STREW)
     done = cp(sender, "locked,crashing,good", "--json")
-    assert has_only_the_files(good) and is_clean(locked) and is_clean(crashing)
+    check_only_the_files(good)
+    check_clean(locked, crashing)
     first, second = done.final["failed"]
     assert "lets programs run" in first["message"] and "set TMPDIR there" in first["hint"]
     assert "does not start there: " in second["message"] and "install strew" in second["hint"]
@@ -206,11 +207,13 @@ def test_nothing_remains(networks: Networks, sender: Machine, end: str) -> None:
         assert folder.stat().st_mode & 0o777 == 0o700
         if end.startswith("Ctrl-C"):
             copy.send_signal(signal.SIGINT)
-            assert copy.wait(PATIENCE_S) == 130 and is_clean(host)
+            assert copy.wait(PATIENCE_S) == 130
         else:
             sender.kill("-oControlMaster=no")
             assert copy.wait(PATIENCE_S) == 8
-            until(lambda: is_clean(host), "the host to clean up")
+            with suppress(AssertionError):  # the check below names what is left
+                until(lambda: not host.leftovers(), "the host to clean up", every_s=0.2)
+        check_clean(host)
 
 
 @pytest.mark.long
@@ -284,7 +287,7 @@ def in_shell(shell: str, calls: str, setup: str = ":", **variables: str) -> str:
         env={"PATH": "/usr/bin:/bin", **variables},
         cwd="/",
     )
-    return done.stdout
+    return done.stdout.removesuffix('{"type":"deleting"}\n')
 
 
 @ROOT_ONLY
@@ -318,6 +321,18 @@ def test_a_folder_that_another_user_has_made_is_not_used(shell: str) -> None:
     setup = "mount -t tmpfs none /tmp; mount -t tmpfs none /mnt; mkdir -m 777 /tmp/own"
     said = in_shell(shell, 'settle own 1; echo "$own"', setup, HOME="/mnt")
     assert said.splitlines()[-1] == "/mnt/own"
+
+
+@SHELLS
+def test_the_folder_is_deleted_if_nobody_reads(shell: str, tmp_path: Path) -> None:
+    name, *options = shell.split()
+    (own := tmp_path / "bundle").mkdir()
+    words = [program(name), *options]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdin is not None and process.stdout is not None
+        process.stdout.close()
+        process.stdin.write(f"{FUNCTIONS}\nown={own}; exit 7\n".encode())
+    assert process.returncode == 7 and not own.exists()
 
 
 @ROOT_ONLY

@@ -1,6 +1,5 @@
 """`strew cp` and tickets in networks where machines cannot connect to each other freely."""
 
-import os
 import random
 import signal
 from collections.abc import Iterator, Sequence
@@ -15,6 +14,7 @@ from tests.copy.networks import (
     STREW,
     Machine,
     Networks,
+    check_clean,
     cp_words,
     open_networks,
 )
@@ -58,11 +58,6 @@ def copies_sent(sender: Machine) -> float:
     return sender.traffic().sent_bytes / len(WEIGHTS)
 
 
-def is_clean(machine: Machine) -> bool:
-    strews = [words for words in machine.processes().values() if " -m strew" in words]
-    return not strews and not os.listdir(machine.folder / "tmp")
-
-
 def test_one_copy_passes_nat_and_a_bastion_and_the_hosts_spread_it(networks: Networks) -> None:
     sender, bastion = sender_in(networks), networks.machine("bastion", forwards=True)
     hosts = [networks.machine(f"gpu{number}") for number in range(3)]
@@ -74,7 +69,7 @@ def test_one_copy_passes_nat_and_a_bastion_and_the_hosts_spread_it(networks: Net
     assert done.err.count("cannot connect to this machine: the copy goes through ssh") == 1
     assert "warning" not in done.err
     assert copies_sent(sender) < 1.2
-    assert all(map(is_clean, networks.machines))
+    check_clean(*networks.machines, part=" -m strew")
 
 
 def test_limits_and_patches_apply_to_the_tunnel(networks: Networks) -> None:
@@ -90,7 +85,7 @@ def test_limits_and_patches_apply_to_the_tunnel(networks: Networks) -> None:
     assert shares[0] < 0.5 and shares[1] < 0.05
     done = cp(sender, [host], "--rate", "1MiB/s", "--deadline", "5s")
     assert done.code == 10 and copies_sent(sender) < 0.5
-    assert is_clean(sender) and is_clean(host)
+    check_clean(sender, host, part=" -m strew")
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from strew.client.copy import shells
+from strew.client.copy.bundle.script import FUNCTIONS
 from strew.client.copy.questions import Questions
 from strew.client.copy.shells import Shell, how_to_install, session_with, shell_for
 from strew.client.copy.ssh import Ssh, is_dropped
@@ -72,6 +74,21 @@ def test_a_folder_that_all_can_write_to_is_named_but_not_tried(
     shell = Shell(Ssh(None))
     assert bytes(tmp_path) not in shell.script()
     assert f"--remote-strew {tmp_path}/strew " in how_to_install()
+
+
+async def test_a_host_that_deletes_the_bundle_slowly_is_waited_for(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The event `slow` follows `deleting`, so the short timeout cannot come too early."""
+    monkeypatch.setattr(shells, "END_WITHIN_S", 0.0)
+    monkeypatch.setattr(shells, "LOOK_EVERY_S", 0.1)
+    (own := tmp_path / "bundle").mkdir()
+    slow = 'rm() { sleep 1; command rm "$@"; }; wait() { say slow; command wait; }'
+    script = f"{FUNCTIONS}\n{slow}; own={own}; exit\n".encode()
+    shell = shell_for(HERE, None, is_job=False)
+    async with session_with(shell, "a", script, Questions()) as session:
+        assert await session.event() == {"type": "slow"}
+    assert not own.exists()
 
 
 async def test_what_is_written_arrives_in_order() -> None:

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.copy.networks import STREW, Machine, Networks
-from tests.copy.test_bundle import NO_STREW, WEIGHTS, is_clean
+from tests.copy.networks import STREW, Machine, Networks, check_clean
+from tests.copy.test_bundle import NO_STREW, WEIGHTS
 from tests.copy.test_bundle import networks as networks
 from tests.copy.test_bundle import sender as sender
 from tests.programs import program
@@ -38,7 +38,7 @@ def test_root_writes_where_the_login_may_not(
     assert "--sudo needs" in failed["hint"]
     copy = free.folder / "closed/weights"
     assert copy.read_bytes() == WEIGHTS and copy.stat().st_uid == OTHER
-    assert is_clean(free) and is_clean(asking)
+    check_clean(free, asking)
     assert sorted(os.listdir(free.folder)) == [".ssh", "closed", "tmp"]
 
 

@@ -39,6 +39,10 @@ keep its output open after that."""
 END_WITHIN_S: Final = 10.0
 """Time for a host to clean up, before its shell is killed."""
 
+DELETE_WITHIN_S: Final = 60.0
+"""Further time for a host that says that it deletes the bundle. That has over a thousand files, and
+the disk may still be busy with the copy."""
+
 END_LOOK_EVERY_S: Final = 0.02
 
 LINE_BYTES_MAX: Final = 1 << 20
@@ -46,6 +50,9 @@ SAID_BYTES_MAX: Final = 4 << 10
 """How much is kept of the output that is no event, to tell why a shell has ended."""
 
 _EVENT: Final = '{"type":'
+
+_DELETING: Final = b'{"type":"deleting"}'
+"""The last line of strew.client.copy.bundle.script."""
 
 _PREPARE: Final = "umask u=rwx; [ ! -t 0 ] || stty raw -echo; "
 """The first commands for `sh`. A remote shell may give `sh` a terminal, which would change and
@@ -202,6 +209,7 @@ class Session:
         self._said = b""
         self._unread: dict[str, Any] | None = None
         self._has_started = False
+        self._is_deleting = False
         self._refused = ""
 
     @property
@@ -315,11 +323,13 @@ class Session:
             await asyncio.sleep(END_LOOK_EVERY_S)
         try:
             async with asyncio.timeout(LOOK_EVERY_S):
-                return (await self._reader.readline()).decode("utf-8", "replace")
+                line = await self._reader.readline()
         except TimeoutError:
             return ""
         except ValueError:
             return "\n"  # too long for a line of strew; it was dropped
+        self._is_deleting |= _DELETING in line
+        return line.replace(_DELETING, b"").decode("utf-8", "replace")
 
     def _failure(self) -> StrewError:
         """The error for a shell that has ended too early."""
@@ -355,14 +365,19 @@ class Session:
         while self._process.poll() is None:
             await asyncio.sleep(END_LOOK_EVERY_S)
 
+    async def _read_until_ended(self, within_s: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(within_s):
+                while self._process.poll() is None:
+                    await self._line()
+
     async def close(self) -> None:
         """End the shell. After the login, its host is given time to clean up."""
         if self._input is not None and not self._input.is_closing():
             self._input.abort()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(END_WITHIN_S if self._has_started else 0):
-                while self._process.poll() is None:
-                    await self._line()
+        await self._read_until_ended(END_WITHIN_S if self._has_started else 0)
+        if self._is_deleting:
+            await self._read_until_ended(DELETE_WITHIN_S)
         for number in (signal.SIGTERM, signal.SIGKILL):
             self._signal(number)
             with suppress(TimeoutError):

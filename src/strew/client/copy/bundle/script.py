@@ -12,8 +12,16 @@ say() { printf '{"type":"%s"%s}\n' "$1" "$2"; }
 has() { command -v "$1" >/dev/null; }
 give_up() { say unfit ",\"reason\":\"$1\""; exit 1; }
 
+# leave: deletes the private folder, also if the sender has gone or does not read.
+leave() {
+  trap '' HUP INT TERM PIPE
+  rm -rf "$own" &
+  say deleting 2>/dev/null
+  wait
+}
+
 own=
-trap '[ -z "$own" ] || rm -rf "$own"' EXIT
+trap '[ -z "$own" ] || leave' EXIT
 trap 'exit 1' HUP INT TERM PIPE
 
 # look NAME PROGRAM: describes the host. A Python fits if it runs PROGRAM.
