@@ -2,7 +2,7 @@
 
 Imports take a second of processor time, more than most tests need for the rest. What depends on the
 start or the end of an interpreter is tested with new ones: commands after a wrapper, with another
-environment, by the manual's words, in `strew demo`.
+environment, by the README's words, in `strew demo`.
 
 The process that forks ends with the test run, however that ends, and the kernel kills its forks.
 """
@@ -14,20 +14,24 @@ import gc
 import importlib.util
 import itertools
 import json
+import marshal
 import os
 import select
+import shlex
+import shutil
 import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
 from typing import NoReturn, Self
 
-READ_ONCE = ("PYTHON", "LANG", "LC_", "LD_", "MALLOC_", "OPENSSL_", "SSL_", "TZ")
+READ_ONCE = ("PYTHON", "FAKE", "LANG", "LC_", "LD_", "MALLOC_", "NO_FAKE", "OPENSSL_", "SSL_", "TZ")
 """Variables that an interpreter and its libraries look at when they start."""
 
 COMMON = ("serve", "node", "push", "get")
@@ -42,6 +46,7 @@ IMPORTED_LATER = (
     "encodings.idna",
     "pyfastcdc",
     "strew.api.client.enrolling",
+    "strew.cli.receiving",
     "strew.store.merge.store",
     "strew.tracker.service",
 )
@@ -53,6 +58,11 @@ PR_SET_PDEATHSIG = 1
 """prctl(2): the signal that a process gets when its parent ends."""
 PR_SET_PTRACER = 0x59616D61
 """prctl(2): which processes may trace this one."""
+
+Variables = frozenset[tuple[str, str]]
+
+_allowed: set[Variables] = set()
+_turns = itertools.cycle(range(2))
 
 
 class Tracer(list[str]):
@@ -133,20 +143,31 @@ class Process:
 
 def start(words: Sequence[str], env: dict[str, str], cwd: Path, wrapped: Sequence[str]) -> Process:
     """Start a command of strew whose variables and wrapper fit a fork."""
+    server = _server_for(env, wrapped).requests
     if isinstance(wrapped, Release):
-        server = _server_of((wrapped.folder / "strew").resolve().parent)
         return Process(server, words, env | {"PYTHONPATH": str(wrapped.folder)}, cwd)
-    return Process(next(_servers()), words, env, cwd, [word for word in wrapped if word != "-D"])
+    return Process(server, words, env, cwd, [word for word in wrapped if word != "-D"])
+
+
+def in_shell(release: Sequence[str] = ()) -> str:
+    """What a shell script runs in place of `strew`, to start a fork. See tests/stand_in.py."""
+    program, server = Path(__file__).with_name("stand_in.py"), _server_for(_environment(), release)
+    return shlex.join([*release, sys.executable, "-IS", str(program), server.path])
+
+
+def allow(env: dict[str, str]) -> None:
+    """Have these variables fit too. That costs one more process that forks."""
+    _allowed.add(_read_once(env))
 
 
 def fits(env: dict[str, str], wrapped: Sequence[str]) -> bool:
     """Whether an interpreter with these variables, after this wrapper, would begin like a fork."""
     needs_interpreter = wrapped and not isinstance(wrapped, Tracer | Release)
-    return not needs_interpreter and _read_once(env) == _read_once(_environment())
+    return not needs_interpreter and _read_once(env) in (_read_once(_environment()), *_allowed)
 
 
-def _read_once(env: dict[str, str]) -> dict[str, str]:
-    return {name: value for name, value in env.items() if name.startswith(READ_ONCE)}
+def _read_once(env: dict[str, str]) -> Variables:
+    return frozenset(pair for pair in env.items() if pair[0].startswith(READ_ONCE))
 
 
 @cache
@@ -156,20 +177,39 @@ def _environment() -> dict[str, str]:
     return environment(Path("/"))
 
 
-@cache
-def _servers() -> Iterator[socket.socket]:
-    """Two processes that fork in turn. Their hashes of strings differ, as on two machines."""
-    return itertools.cycle([start_server(__name__, _environment()) for _ in range(2)])
+class _Server:
+    """A process that forks. Tests ask it through `requests`, and stand-ins at `path`."""
+
+    def __init__(self, env: dict[str, str], *words: str) -> None:
+        folder = tempfile.mkdtemp(dir="/tmp")  # the path of a socket must be short
+        atexit.register(shutil.rmtree, folder, ignore_errors=True)
+        self.path = f"{folder}/forks"
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as stand_ins:
+            stand_ins.bind(self.path)
+            fd = stand_ins.fileno()
+            self.requests = start_server(__name__, env, str(fd), *words, fds=[fd])
+
+
+def _server_for(env: dict[str, str], wrapped: Sequence[str]) -> _Server:
+    """Usually two processes fork in turn. Their hashes of strings differ, as on two machines."""
+    variables = _read_once(env)
+    if isinstance(wrapped, Release):
+        return _server(variables, (wrapped.folder / "strew").resolve().parent, 0)
+    return _server(variables, None, 0 if variables in _allowed else next(_turns))
 
 
 @cache
-def _server_of(release: Path) -> socket.socket:
-    """The process that forks for the released strew in a folder."""
+def _server(variables: Variables, release: Path | None, _turn: int) -> _Server:
+    env = _environment() | dict(variables)
+    if release is None:
+        return _Server(env)
     paths = os.pathsep.join([str(release), str(Path(__file__).parents[1])])
-    return start_server(__name__, _environment() | {"PYTHONPATH": paths}, "released")
+    return _Server(env | {"PYTHONPATH": paths}, "released")
 
 
-def start_server(module: str, env: dict[str, str], *words: str) -> socket.socket:
+def start_server(
+    module: str, env: dict[str, str], *words: str, fds: Sequence[int] = ()
+) -> socket.socket:
     """Run a module that forks on request, until this process ends."""
     near, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with far:
@@ -177,7 +217,7 @@ def start_server(module: str, env: dict[str, str], *words: str) -> socket.socket
             [sys.executable, "-m", module, str(far.fileno()), *words],
             stdin=subprocess.DEVNULL,
             env=env,
-            pass_fds=[far.fileno()],
+            pass_fds=[far.fileno(), *fds],
         )
     return near
 
@@ -185,31 +225,53 @@ def start_server(module: str, env: dict[str, str], *words: str) -> socket.socket
 # --- in the process that forks --------------------------------------------------------------------
 
 
-def forked(requests: socket.socket) -> list[str] | None:
+def forked(requests: socket.socket, *stand_ins: socket.socket) -> list[str] | None:
     """Returns in each new process, with its command; None once nobody asks for more."""
+    asking = {each.fileno(): each for each in (requests, *stand_ins)}
     living: dict[int, tuple[int, int]] = {}
+    tied: dict[int, int] = {}  # the forks of stand-ins, by the socket that ends with the stand-in
     while True:
-        for ready in select.select([requests.fileno(), *living], [], [])[0]:
-            if ready in living:
-                pid, status = living.pop(ready)
-                code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-                _report(status, code)
-                os.close(status)
-                os.close(ready)
-                continue
-            request, fds, _, _ = socket.recv_fds(requests, REQUEST_BYTES_MAX, 3)
-            if not request:
-                return None
-            pid = os.fork()
-            if not pid:
-                ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
-                requests.detach()
-                return _become(*json.loads(request), *fds[:2])
-            out, errors, status = fds
-            os.close(out)
-            os.close(errors)
-            _report(status, pid)
-            living[os.pidfd_open(pid)] = pid, status
+        ready = select.select([*living, *tied, *asking], [], [])[0][0]
+        if ready in living:
+            pid, status = living.pop(ready)
+            tied.pop(status, None)
+            _report(status, os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+            os.close(status)
+            os.close(ready)
+            continue
+        if ready in tied:
+            os.kill(tied.pop(ready), signal.SIGKILL)
+            continue
+        request, fds, _, _ = socket.recv_fds(asking[ready], REQUEST_BYTES_MAX, 4)
+        if not request:
+            return None
+        status, is_stand_in = fds.pop(2), asking[ready] is not requests
+        pid = os.fork()
+        if not pid:
+            ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+            for each in asking.values():
+                each.detach()
+            if not is_stand_in:
+                return _become(*json.loads(request), *fds)
+            words, env, cwd, stand_in = marshal.loads(request)
+            os.dup2(fds.pop(), 0)
+            sys.stdin = os.fdopen(0, closefd=False)
+            _enter_namespaces(stand_in)
+            return _become(words, env, cwd, [], *fds)
+        for fd in fds:
+            os.close(fd)
+        _report(status, pid)
+        living[os.pidfd_open(pid)] = pid, status
+        if is_stand_in:
+            tied[status] = pid
+
+
+def _enter_namespaces(pid: int) -> None:
+    """Join those of another process. That needs root, if they differ."""
+    for kind in ("net", "uts", "mnt"):
+        if not os.path.samefile(path := f"/proc/{pid}/ns/{kind}", f"/proc/self/ns/{kind}"):
+            with open(path) as namespace:
+                assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0, path
 
 
 def _report(status: int, number: int) -> None:
@@ -304,7 +366,9 @@ def _import_release() -> None:
         importlib.import_module(
             f"strew.cli.commands.{name}" if has_package else f"strew.cli.{name}"
         )
-    importlib.import_module("structlog")
+    for name in ("structlog", *IMPORTED_LATER):
+        with contextlib.suppress(ModuleNotFoundError):
+            importlib.import_module(name)
 
 
 if __name__ == "__main__":
@@ -315,6 +379,6 @@ if __name__ == "__main__":
     (_import_release if "released" in sys.argv else _import_present_version)()
     use_libraries()
     gc.freeze()
-    if forked(socket.socket(fileno=int(sys.argv[1]))) is not None:
+    if forked(*(socket.socket(fileno=int(fd)) for fd in sys.argv[1:3])) is not None:
         gc.enable()
         _leave(main())

@@ -7,12 +7,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests import forks
 from tests.cli.processes import PATIENCE_S, environment, run
 from tests.upgrade.released import LAST, released
 
 TEST_RUN = """
 import signal, sys
 from pathlib import Path
+from tests import forks
 from tests.cli.processes import Running, environment
 node = Running("node", "--listen", "127.0.0.1:0", env=environment(Path.cwd()), cwd=Path.cwd())
 node.event("listening")
@@ -50,3 +52,13 @@ def test_the_fork_of_a_release_runs_that_release(tmp_path: Path) -> None:
         for wrapped in (release, [*release], ())
     )
     assert forked == new != present
+    assert subprocess.getoutput(f"{forks.in_shell(release)} --version") == new.strip()
+
+
+def test_a_fork_ends_with_its_stand_in(tmp_path: Path) -> None:
+    words = ["sh", "-c", f"exec {forks.in_shell()} node --listen 127.0.0.1:0 --json"]
+    env = environment(tmp_path)
+    with subprocess.Popen(words, stdout=subprocess.PIPE, env=env, cwd=tmp_path) as stand_in:
+        assert stand_in.stdout is not None and b"listening" in stand_in.stdout.readline()
+        stand_in.kill()
+        stand_in.communicate(timeout=PATIENCE_S)  # the fork holds the pipe while it lives

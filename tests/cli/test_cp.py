@@ -13,6 +13,7 @@ import pytest
 
 from strew.errors import IntegrityError
 from strew.store.chunks.claims import ClaimList
+from tests import forks
 from tests.cli.processes import Done, Running, call, environment, run, until
 from tests.machines import Fleet
 from tests.mirrors.sources import Source
@@ -54,7 +55,7 @@ class Hosts:
         (folder / "m/w.bin").write_bytes(WEIGHTS)
         (folder / "m/sub/notes").write_text("text")
         self.program("rsh", RSH)
-        self.program("strew", f'#!/bin/sh\nexec {sys.executable} -m strew "$@"\n')
+        self.program("strew", f'#!/bin/sh\nexec {forks.in_shell()} "$@"\n')
         path = f"{folder}/bin:/usr/bin:/bin"
         self.env = environment(folder / "home", TMPDIR=str(folder / "tmp"), PATH=path)
         self.flags = ["--rsh", str(folder / "bin/rsh"), "--listen", "127.0.0.1"]
@@ -62,6 +63,10 @@ class Hosts:
     def program(self, name: str, text: str) -> None:
         (self.folder / "bin" / name).write_text(text)
         (self.folder / "bin" / name).chmod(0o755)
+
+    def without_forks(self) -> None:
+        """Give each host a new interpreter, which inherits everything from its shell."""
+        self.program("strew", f'#!/bin/sh\nexec {sys.executable} -m strew "$@"\n')
 
     def cp(self, *words: str, wrapped: Sequence[str] = ()) -> Done:
         return run("cp", *words, *self.flags, env=self.env, cwd=self.folder, wrapped=wrapped)
@@ -92,6 +97,7 @@ def hosts(tmp_path: Path) -> Hosts:
 
 
 def test_hosts_that_fail_are_named_and_the_others_finish(hosts: Hosts) -> None:
+    hosts.without_forks()
     (hosts.folder / "list").write_bytes(b"busy\r\nold\r\n")
     done = hosts.cp("m", "a,dead,locked,odd:~/in here", "--hosts", "list", "--json")
     assert done.code == 8
@@ -196,6 +202,7 @@ def claimed(hosts: Hosts) -> list[int]:
 @pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
 def test_only_the_parts_remain_after_a_signal(hosts: Hosts, number: int) -> None:
+    hosts.without_forks()
     named = "slow[1-2]" if number == signal.SIGKILL else "slow[1-2],mute"
     words = ("cp", "m", f"{named}:new/folder", *hosts.flags)
     running = Running(*words, env=hosts.env, cwd=hosts.folder)
@@ -259,6 +266,7 @@ def test_a_host_without_strew(hosts: Hosts) -> None:
 
 @pytest.mark.long
 def test_hosts_with_an_odd_umask_a_terminal_or_a_wrong_setting(hosts: Hosts) -> None:
+    hosts.without_forks()
     done = hosts.cp("m", "masked,terminal,wrong:", "--json")
     assert [host["host"] for host in done.final["copied"]] == ["masked", "terminal"]
     assert done.final["failed"][0]["message"].startswith("STREW_RATE")
@@ -287,6 +295,7 @@ def test_a_thousand_hosts_with_few_descriptors(hosts: Hosts) -> None:
 
 @pytest.mark.long
 def test_hosts_that_take_turns_all_get_the_files(hosts: Hosts) -> None:
+    hosts.without_forks()
     assert hosts.cp("m", "n[1-5]:", wrapped=["prlimit", "--nofile=138"]).code == 0
     assert [path.read_bytes() for path in hosts.folder.glob("hosts/*/m/w.bin")] == 5 * [WEIGHTS]
 
@@ -353,6 +362,7 @@ def test_folders_that_strew_did_not_install(hosts: Hosts) -> None:
 
 @pytest.mark.long
 def test_a_job_in_the_folder_stays_in_it(hosts: Hosts) -> None:
+    hosts.without_forks()
     assert hosts.cp("m", "busier,idle:").code == 0
     folder, job = hosts.folder / "hosts/busier/m", ["sh", "-c", "read x; cp sub/notes result"]
     with subprocess.Popen(job, cwd=folder, stdin=subprocess.PIPE):

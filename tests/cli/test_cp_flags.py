@@ -163,6 +163,7 @@ def test_a_host_that_may_not_set_owners_fails(hosts: Hosts) -> None:
     """So it is on NFS with root_squash. The file must not become a set-uid program of root."""
     os.chown(hosts.folder / "m/w.bin", OWNER, OWNER)
     os.chmod(hosts.folder / "m/w.bin", 0o4755)
+    hosts.without_forks()
     weak = f"{program('setpriv')} --bounding-set -chown strew"
     done = hosts.cp("m", "a:", "--keep-owners", "--remote-strew", weak)
     assert done.code == 8 and "refuses the owners or attributes of 'w.bin'" in done.err

@@ -1,7 +1,6 @@
 """What commands keep on the sending machine, and `strew gc`, which lists and deletes it."""
 
 import signal
-import sys
 from pathlib import Path
 
 import pytest
@@ -10,6 +9,7 @@ from strew.client.get.download_folder import Turn, place_for
 from strew.client.machine.kept import KEPT, leftovers
 from strew.content.digest import ArtifactId
 from strew.store.disk import DiskStore
+from tests import forks
 from tests.agent.test_fetches import settings_in
 from tests.cli.processes import Running, call, environment, run
 from tests.machines import Fleet
@@ -24,7 +24,7 @@ def env(tmp_path: Path) -> dict[str, str]:
     """Of a machine without a node, which is its own host."""
     (tmp_path / "tmp").mkdir()
     (tmp_path / "secret").write_bytes(SECRET)
-    remote = {"STREW_RSH": "sh -c 'exec sh'", "STREW_REMOTE_STREW": f"{sys.executable} -m strew"}
+    remote = {"STREW_RSH": "sh -c 'exec sh'", "STREW_REMOTE_STREW": forks.in_shell()}
     return environment(tmp_path / "home", TMPDIR=str(tmp_path / "tmp"), **remote)
 
 

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from tests import forks
 from tests.cli.processes import environment
 from tests.docs.pages import Step, lines_missing, steps_in
 from tests.programs import SEARCHED
@@ -69,7 +70,17 @@ COPIED = {
 """What a reader copies from the output of the last command that printed it, and how to find it."""
 
 
-def run_in_own_network(typed: str, tmp_path: Path) -> str:
+def _strew(*, forking: bool) -> str:
+    """The script `strew`. With `forking`, it starts the commands that all guides repeat as forks.
+    Only root can move a fork into the reader's network."""
+    new = f'exec {sys.executable} -m strew "$@"'
+    if not forking or os.geteuid():
+        return new
+    fork = f'exec {forks.in_shell()} "$@"'
+    return f"case $1 in serve|node|push|activate|status|token|cp) {fork};; *) {new};; esac"
+
+
+def run_in_own_network(typed: str, tmp_path: Path, *, forking: bool = False) -> str:
     """Run a script that may use the functions of BEGIN, and return what it printed."""
     apart = ["unshare", "--net", "--uts", "--mount"]
     apart += ["--user", "--map-root-user"] if os.geteuid() else []
@@ -77,8 +88,8 @@ def run_in_own_network(typed: str, tmp_path: Path) -> str:
         pytest.skip("no program may have a network of its own here")
     (tmp_path / "home").mkdir(exist_ok=True)
     (tmp_path / "bin").mkdir(exist_ok=True)
-    for name, words in (("strew", f"{sys.executable} -m strew"), ("sudo", "env")):
-        (tmp_path / "bin" / name).write_text(f'#!/bin/sh\nexec {words} "$@"\n')
+    for name, text in (("strew", _strew(forking=forking)), ("sudo", 'exec env "$@"')):
+        (tmp_path / "bin" / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / "bin" / name).chmod(0o755)
     variables = environment(tmp_path / "home", PATH=f"{tmp_path}/bin{os.pathsep}{SEARCHED}")
     with (
@@ -103,7 +114,14 @@ def run_in_own_network(typed: str, tmp_path: Path) -> str:
     return printed
 
 
-def follow(text: str, tmp_path: Path, before: str = "", others: Sequence[str] = ()) -> None:
+def follow(
+    text: str,
+    tmp_path: Path,
+    before: str = "",
+    others: Sequence[str] = (),
+    *,
+    forking: bool = False,
+) -> None:
     """Type all commands of a text, and compare what they print with what it shows. A command must
     fail if, and only if, the text shows an error. `before` is a script that prepares the machines,
     and `others` are machines that no prompt names."""
@@ -115,7 +133,7 @@ def follow(text: str, tmp_path: Path, before: str = "", others: Sequence[str] = 
     script = [f"machine {number} {name}" for number, name in sorted(names.items())] + [before]
     typed = [(step, name[-1]) for step in steps for name in step.machines or ("1",)]
     script += [_line(step, number, f"out.{index:02}") for index, (step, number) in enumerate(typed)]
-    run_in_own_network("\n".join(script), tmp_path)
+    run_in_own_network("\n".join(script), tmp_path, forking=forking)
     differences = []
     for index, (step, _) in enumerate(typed):
         output = (tmp_path / f"out.{index:02}").read_text()

@@ -42,27 +42,27 @@ outside() {{ run_on outside.log {sys.executable} -m tests.docs.outside $1; }}
 
 
 def test_releases_after_the_readme_and_a_new_start(tmp_path: Path) -> None:
-    follow(section_of("README.md", "Run a fleet"), tmp_path)
+    follow(section_of("README.md", "Run a fleet"), tmp_path, forking=True)
     follow(section_of("docs/troubleshooting.md", "Start over"), tmp_path)
     for folder in ("srv", "build"):
         shutil.rmtree(tmp_path / "machine-1" / folder)
-    follow(PAGES["docs/releases.md"], tmp_path)
+    follow(PAGES["docs/releases.md"], tmp_path, forking=True)
     for machine in ("machine-2", "machine-3"):
         assert (tmp_path / machine / "srv/app/current/index.html").read_text() == "one\n"
 
 
 def test_sites(tmp_path: Path) -> None:
-    follow(PAGES["docs/networks.md"], tmp_path)
+    follow(PAGES["docs/networks.md"], tmp_path, forking=True)
 
 
 def test_fewer_bytes(tmp_path: Path) -> None:
-    follow(PAGES["docs/packing.md"], tmp_path)
+    follow(PAGES["docs/packing.md"], tmp_path, forking=True)
     sent, installed = tmp_path / "machine-1/data", tmp_path / "machine-2/srv/data"
     assert (installed / "table.csv").read_bytes() == (sent / "table.csv").read_bytes()
 
 
 def test_operating(tmp_path: Path) -> None:
-    follow(PAGES["docs/run.md"], tmp_path)
+    follow(PAGES["docs/run.md"], tmp_path, forking=True)
     assert (tmp_path / "machine-3/srv/app.txt").read_text() == "three\n"
 
 
@@ -90,7 +90,7 @@ def test_doctor_with_sudo_finds_the_node_of_the_user(tmp_path: Path) -> None:
 
 
 def test_access(tmp_path: Path) -> None:
-    follow(PAGES["docs/access.md"], tmp_path)
+    follow(PAGES["docs/access.md"], tmp_path, forking=True)
 
 
 @as_root
@@ -104,8 +104,9 @@ def test_urls(tmp_path: Path) -> None:
 
 def test_models(tmp_path: Path) -> None:
     client = tmp_path / "client"
-    subprocess.run([sys.executable, "-m", "venv", client], check=True)
-    if subprocess.run([client / "bin/pip", "install", "-q", "huggingface_hub"]).returncode:
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", client], check=True)
+    pip = [sys.executable, "-m", "pip", "--python", str(client / "bin/python")]
+    if subprocess.run([*pip, "install", "-q", "--no-compile", "huggingface_hub"]).returncode:
         pytest.skip("huggingface_hub cannot be installed")
     hub = f"""
     printf '#!/bin/sh\\nPYTHONPATH= exec {client}/bin/hf "$@"\\n' > bin/hf; chmod +x bin/hf
@@ -168,7 +169,13 @@ done
 @as_root
 def test_copy(tmp_path: Path) -> None:
     program("sshd")
-    follow(PAGES["docs/copy.md"], tmp_path, OWN_SYSTEM + SSHD, others=("gpu2", "gpu3", "gpu4"))
+    follow(
+        PAGES["docs/copy.md"],
+        tmp_path,
+        OWN_SYSTEM + SSHD,
+        others=("gpu2", "gpu3", "gpu4"),
+        forking=True,
+    )
     for number in (2, 3, 4):
         assert (tmp_path / f"machine-{number}/models/model/weights.bin").is_file()
 

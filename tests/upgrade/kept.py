@@ -26,6 +26,7 @@ import pytest
 
 from strew.fleet import FleetKey
 from strew.security.vault import ADMIN_FILE
+from tests import forks
 from tests.cli.processes import Done, run
 from tests.faults.test_clocks import LIBRARIES
 from tests.members import Members
@@ -94,6 +95,7 @@ class DatedFleet(Members):
     def __init__(self, folder: Path, age_days: int = 0) -> None:
         super().__init__(folder)
         self.env |= clock_after(folder / "expected.json", age_days)
+        forks.allow(self.env)
 
     def call(self, *words: str) -> Done:
         """In a process of its own, since the tests keep the real clock."""
@@ -110,6 +112,7 @@ def clock_after(file: Path, days: int = 0) -> dict[str, str]:
         "LD_PRELOAD": str(library),
         "FAKETIME": f"{shift_s:+}",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # with it, threads spin while they wait for the GIL
         "NO_FAKE_STAT": "1",
         "FAKE_UTIME": "0",
     }

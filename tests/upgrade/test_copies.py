@@ -1,12 +1,11 @@
 """Tickets and `strew cp` between releases and this version, in both directions."""
 
-import shlex
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
+from tests import forks
 from tests.cli.processes import Done, Running, environment, run
 from tests.packing.contents import program, rebuilt
 
@@ -15,12 +14,13 @@ pytestmark = pytest.mark.long
 FIRST = program(1_000_000)
 SECOND = rebuilt(FIRST)
 
-TODAY = ("env", f"PYTHONPATH={environment(Path())['PYTHONPATH']}")
+TODAY: tuple[str, ...] = ()
 
 
 @pytest.fixture(params=["fourth", "last"])
 def release(request: pytest.FixtureRequest) -> tuple[str, ...]:
-    return tuple(request.getfixturevalue(request.param))
+    words: tuple[str, ...] = request.getfixturevalue(request.param)
+    return words
 
 
 def cp(folder: Path, sender: Sequence[str], hosts: Sequence[Sequence[str]], *words: str) -> Done:
@@ -28,7 +28,7 @@ def cp(folder: Path, sender: Sequence[str], hosts: Sequence[Sequence[str]], *wor
     for number, version in enumerate(hosts):
         (folder / f"host{number}").mkdir(exist_ok=True)
         strew = folder / f"host{number}/strew"
-        strew.write_text(f'#!/bin/sh\nexec {shlex.join([*version, sys.executable])} -m strew "$@"')
+        strew.write_text(f'#!/bin/sh\nexec {forks.in_shell(version)} "$@"')
         strew.chmod(0o755)
     (folder / "rsh").write_text('cd "$1" && HOME=$PWD exec sh')
     names = ",".join(f"host{number}" for number in range(len(hosts)))

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.push.notice import LARGE_BYTES
 from tests.agent.test_pod_use import take
 from tests.cli.processes import run, until
 from tests.members import Members, Process, make_file
@@ -18,6 +17,7 @@ Mixed = tuple[Members, Process, Process, Process, Process, Process, Process]
 
 TODAY: tuple[str, ...] = ()
 WITHIN_S = 90.0
+LARGE_BYTES = 2 << 20
 
 
 @pytest.fixture(
@@ -66,10 +66,15 @@ def fleet(
 
 
 def push(
-    members: Members, version: Sequence[str], path: Path, reference: str, receiver: Process
+    members: Members,
+    version: Sequence[str],
+    path: Path,
+    reference: str,
+    receiver: Process,
+    *flags: str,
 ) -> None:
     """Publish with the command of a version."""
-    words = ("push", str(path), reference, "--at", receiver.at)
+    words = ("push", str(path), reference, "--at", receiver.at, *flags)
     if version:
         pushed = run(*words, env=members.env, cwd=members.folder, wrapped=version)
     else:
@@ -85,14 +90,17 @@ def test_all_versions_publish_and_follow(
     fourth: tuple[str, ...],
     last: tuple[str, ...],
     tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    """The pushes of today give notice, and take long enough for nodes to act on it."""
+    monkeypatch.setattr("strew.client.push.notice.LARGE_BYTES", LARGE_BYTES)
     members, *nodes = fleet
     before, between, _, _, recent, after = nodes
 
     def arrives(seed: int, reference: str, version: Sequence[str], receiver: Process) -> None:
-        size_bytes = 300_000 if version else LARGE_BYTES  # with a notice
+        size_bytes, flags = (300_000, ()) if version else (LARGE_BYTES, ("--rate-up", "2MB"))
         file = make_file(tmp_path / "pushed/app.bin", size_bytes, seed)
-        push(members, version, file, reference, receiver)
+        push(members, version, file, reference, receiver, *flags)
         until(lambda: all(node.shows(file) for node in nodes), f"{reference} everywhere", WITHIN_S)
 
     arrives(1, "app:1", second, receiver=before)
