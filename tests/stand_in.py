@@ -6,7 +6,7 @@ The fork gets the streams, variables, folder, namespaces and signals of this pro
 when this process ends. It does not get its user, umask, limits, terminal or command line.
 """
 
-import _signal  # `signal`, `socket` and `json` would make the start three times slower
+import _signal  # `signal`, `socket` and `json` are slow to import
 import _socket
 import marshal
 import os
@@ -17,6 +17,7 @@ import sys
 def main(server: str, *words: str) -> int:
     status, status_end = _socket.socketpair()
     request = marshal.dumps([[*words], dict(os.environ), os.getcwd(), os.getpid()])
+    os.chdir("/")  # strew treats a folder differently if another program runs in it
     fds = struct.pack("4i", 1, 2, status_end.fileno(), 0)
     sender = _socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)
     sender.sendmsg([request], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, fds)], 0, server)

@@ -175,7 +175,8 @@ def test_a_wrong_clock_does_not_stop_a_copy(hosts: Hosts) -> None:
     shifts = (
         'case $PWD in */behind) by=-45d;; */ahead) by=+2y;; *) by="@1970-01-02 00:00:00";; esac'
     )
-    late = f'NO_FAKE_STAT=1 exec {program("faketime")} --exclude-monotonic -m -f "$by"'
+    variables = "NO_FAKE_STAT=1 FAKETIME_FORCE_MONOTONIC_FIX=0"
+    late = f'{variables} exec {program("faketime")} --exclude-monotonic -m -f "$by"'
     hosts.program("strew", f'#!/bin/sh\n{shifts}\n{late} {sys.executable} -m strew "$@"\n')
     done = hosts.cp("m", "behind,ahead,unset:", "--json")
     assert done.code == 0 and "brought" not in done.out, done.out

@@ -43,7 +43,9 @@ SSH = """\
 IdentityFile {keys}/user
 UserKnownHostsFile {keys}/known_hosts
 HostKeyAlias all
+KexAlgorithms curve25519-sha256
 """
+"""The default key exchange takes 0.3 s of processor time for each login."""
 
 ONLY_SSH = (
     "-A INPUT -i eth0 -m conntrack --ctstate ESTABLISHED -j ACCEPT",

@@ -148,6 +148,7 @@ cat > /etc/ssh/ssh_config <<END
 IdentityFile $PWD/ssh.key
 UserKnownHostsFile /dev/null
 StrictHostKeyChecking no
+KexAlgorithms curve25519-sha256
 LogLevel error
 END
 for number in 2 3 4; do

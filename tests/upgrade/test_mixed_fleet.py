@@ -98,7 +98,7 @@ def test_all_versions_publish_and_follow(
     before, between, _, _, recent, after = nodes
 
     def arrives(seed: int, reference: str, version: Sequence[str], receiver: Process) -> None:
-        size_bytes, flags = (300_000, ()) if version else (LARGE_BYTES, ("--rate-up", "2MB"))
+        size_bytes, flags = (300_000, ()) if version else (LARGE_BYTES, ("--rate-up", "4MB"))
         file = make_file(tmp_path / "pushed/app.bin", size_bytes, seed)
         push(members, version, file, reference, receiver, *flags)
         until(lambda: all(node.shows(file) for node in nodes), f"{reference} everywhere", WITHIN_S)
