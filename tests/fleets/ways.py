@@ -9,16 +9,16 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import Any
 
 import strew
+from tests.fleets.branches import Branching, failures
 from tests.fleets.contents import Content
 from tests.fleets.plans import LAPTOP, Plan, Shape, Step
-from tests.fleets.running import Run, run_plan
 from tests.virtual.machines import Link, Site
 
 OFFICE, HOME, NEIGHBOUR, NODE = "office", "home", "neighbour", "node1"
@@ -46,22 +46,37 @@ class Download:
 
 
 class Cell:
-    """A fleet in which somebody downloads a large file of a folder by one way."""
+    """A fleet in which somebody downloads a large file of a folder by one way.
 
-    def __init__(self, run: Run, way: str) -> None:
+    All `ways` publish alike. They share what happens until `tool` or `access` is first read.
+    """
+
+    def __init__(self, run: Branching, ways: Sequence[str]) -> None:
         self.run, self.fleet, self._numbers = run, run.fleet, itertools.count(1)
-        self.tool, _, self.access = way.rpartition(" ")
+        self._ways = ways
         self._reference, self._data = "", b""
         far = Site("eu/ams", ROUND_TRIP_S / 2, "", Link(LINK_RATE), Link(LINK_RATE))
         self.fleet.add(OFFICE, "10.2.1.1", far, "")
         self.fleet.add(HOME, "10.3.1.1", Site("eu/home", 0.01, "", Link(2e6), Link(2e6)), "")
         self.fleet.add(NEIGHBOUR, "10.1.1.99", self.fleet.first_site, "")
 
+    @cached_property
+    def _way(self) -> str:
+        return self.run.branch(self._ways)
+
+    @property
+    def tool(self) -> str:
+        return self._way.rpartition(" ")[0]
+
+    @property
+    def access(self) -> str:
+        return self._way.rpartition(" ")[2]
+
     def publish(self, data: bytes, name: str = "app") -> str:
         fleet, number = self.fleet, next(self._numbers)
         self._data, content = data, Content("folder", {"a.bin": data, "b.txt": b"%d" % number})
         self._reference = f"{name}:{number}"
-        if self.access != "ticket":
+        if not _has_ticket(self._ways[0]):
             pushed = self.run.operations.push(version=self._reference, content=content, waits=True)
             assert pushed.code == 0, pushed
             return self._reference
@@ -150,6 +165,10 @@ class Cell:
         timer.start()
         self.download(rate_down=f"{LIMIT}B")
         timer.join()
+
+
+def _has_ticket(way: str) -> bool:
+    return way.endswith("ticket")
 
 
 def _random(size_bytes: int, seed: int = 1) -> bytes:
@@ -326,9 +345,9 @@ RULES = {
 }
 
 
-def _story(rule: Callable[[Cell], None], way: str, run: Run) -> None:
+def _story(rule: Callable[[Cell], None], ways: Sequence[str], run: Branching) -> None:
     try:
-        rule(Cell(run, way))
+        rule(Cell(run, ways))
     except AssertionError as error:
         run.fleet.violated("rule", str(error))
 
@@ -340,8 +359,9 @@ if __name__ == "__main__":
     shape = Shape(nodes=1, has_zones=True, settings=settings)
     plan = Plan(10**6 + list(RULES).index(name), shape, {0: Step("get", {"way": "token"})})
     _table(ROWS.get(RULES[name], 0))
-    failures = []
-    for way in ways or WAYS:
-        if (outcome := run_plan(plan, partial(_story, RULES[name], way))).promise:
-            failures += [*(outcome.log if ways else ()), f"{name}, {way}: {outcome.violation}"]
-    sys.exit("\n".join(failures) or 0)
+    lines = []
+    for _, alike in itertools.groupby(sorted(ways or WAYS, key=_has_ticket), _has_ticket):
+        for way, outcome in failures(plan, partial(_story, RULES[name]), list(alike)):
+            violation = outcome.violation or "it fails only in a fork"
+            lines += [*(outcome.log if ways else ()), f"{name}, {way}: {violation}"]
+    sys.exit("\n".join(lines) or 0)
