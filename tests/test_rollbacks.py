@@ -1,6 +1,8 @@
 """Where rollbacks lead after outages, late hooks and removals, and what the commands say."""
 
-from collections.abc import Iterator
+import os
+import time
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
@@ -10,13 +12,24 @@ from tests.machines import Fleet
 from tests.members import Members
 from tests.test_history import GOOD, history, push, roll_back
 from tests.test_releases import SIDE_BY_SIDE, active, wait_for, write
+from tests.virtual.world import World
 
-SLOW = ("--run", "t=$(cat $STREW_PATH); echo $t | grep slow && sleep 8; echo $t | grep good")
-"""Its tests need the real clock, because a command runs while the hook sleeps."""
+pytestmark = pytest.mark.virtual
+
+SLOW = ("--run", "slow-hook")
+
+
+def slow_hook(_: Sequence[str]) -> int:
+    """A virtual program, because no command could run while a real shell sleeps."""
+    text = Path(os.environ["STREW_PATH"]).read_text()
+    if "slow" in text:
+        time.sleep(8)
+    return int("good" not in text)
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Fleet]:
+def fleet(virtual: World, tmp_path: Path) -> Iterator[Fleet]:
+    virtual.programs["slow-hook"] = slow_hook
     with Fleet(tmp_path, "--keep", "2") as fleet:
         yield fleet
 
@@ -37,7 +50,6 @@ def references(fleet: Fleet) -> set[str]:
     return {record["reference"] for record in fleet.api.json("names")}
 
 
-@pytest.mark.virtual
 def test_an_outage_does_not_condemn_the_good_version(fleet: Fleet, tmp_path: Path) -> None:
     down = tmp_path / "down"
     hook = f"test ! -e {down} && grep good $STREW_PATH"
@@ -52,7 +64,6 @@ def test_an_outage_does_not_condemn_the_good_version(fleet: Fleet, tmp_path: Pat
     assert roll_back(fleet) == "app:1" and active(machine) == "good 1"
 
 
-@pytest.mark.virtual
 def test_a_failed_rollout_returns_to_what_was_active_before_it(tmp_path: Path) -> None:
     with Fleet(tmp_path, "--keep", "1") as fleet:
         machine = fleet.node("one", *SIDE_BY_SIDE, "--keep", "1", *GOOD)
@@ -74,7 +85,6 @@ def test_a_hook_that_fails_after_the_next_push_counts(fleet: Fleet, layout: str)
     assert roll_back(fleet) == "app:1"
 
 
-@pytest.mark.virtual
 def test_a_rollback_keeps_the_staged_version(tmp_path: Path) -> None:
     with Fleet(tmp_path, "--keep", "1") as fleet:
         fleet.node("one", *SIDE_BY_SIDE, "--keep", "1")
@@ -85,7 +95,6 @@ def test_a_rollback_keeps_the_staged_version(tmp_path: Path) -> None:
         assert wait_for(fleet, "activate", "app:3")[0] == 0
 
 
-@pytest.mark.virtual
 def test_a_rollback_to_a_version_that_no_machine_has_changes_nothing(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         one = fleet.member("one", *SIDE_BY_SIDE, "--keep", "2", follow="app:*")
@@ -99,7 +108,6 @@ def test_a_rollback_to_a_version_that_no_machine_has_changes_nothing(tmp_path: P
         assert (one.api.json("names"), history(fleet)) == before
 
 
-@pytest.mark.virtual
 @pytest.mark.parametrize("earlier", ["app.txt", "old.txt"])
 def test_a_rollback_names_the_machines_that_keep_the_newer_file(fleet: Fleet, earlier: str) -> None:
     """With the layout flat, a version replaces only a file of the same name."""
