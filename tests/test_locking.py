@@ -170,12 +170,12 @@ def test_an_upgraded_fleet_encrypts_after_one_command_during_a_push(
     hosts = with_key(virtual, "first"), with_key(virtual, "a"), with_key(virtual, "b")
     for host in hosts:
         host.as_released()
-        host.join("--rate-down=1MB") if host is not hosts[0] else host.start(first)
+        host.join("--rate-down=250kB") if host is not hosts[0] else host.start(first)
     time.sleep(5)
     origin, laptop = hosts[0], with_key(virtual, "laptop")
     assert len(laptop.result("status")["nodes_in_clear"]) == 3
     with ThreadPoolExecutor() as pool:
-        pushed = pool.submit(laptop.push, 1, size=8_000_000)
+        pushed = pool.submit(laptop.push, 1, size=2_000_000)
         time.sleep(3)
         assert not pushed.done() and origin.result("encrypt")["state"] == "encrypted"
         assert pushed.result().code == 0
@@ -239,7 +239,7 @@ def test_a_lock_fails_no_push(virtual: World, pusher: str) -> None:
     builder = with_key(virtual, "builder", STREW_TOKEN=tracker.token("publish"))
     host = tracker if pusher == "operator" else builder
     with ThreadPoolExecutor() as pool:
-        pushed = pool.submit(host.push, 1, "--rate-up=1MB", size=8_000_000)
+        pushed = pool.submit(host.push, 1, "--rate-up=250kB", size=2_000_000)
         time.sleep(3)
         assert not pushed.done() and tracker.result("lock")["state"] == "locked"
         assert pushed.result().code == 0, pushed.result().final
