@@ -57,7 +57,7 @@ COMPILED_TESTS ?= tests/in_compiled_form.py tests/swarm tests/node tests/net \
 # CI runs these only in compiled form, where they are quicker. test_sites.py patches the simulator.
 SIMULATIONS := $(filter-out %/test_sites.py,$(wildcard tests/experiments/sim/test_*.py)) \
 	tests/laws/test_scenario_laws.py tests/laws/test_site_laws.py tests/laws/test_trackerless_laws.py \
-	tests/laws/test_swarm_laws.py
+	tests/laws/test_swarm_laws.py $(wildcard tests/experiments/sim/baselines/test_*.py)
 # What make compiles besides compiled-modules.txt.
 SIMULATOR := $(patsubst %,strew_experiments/sim/%.py,world network peers)
 # Tests use the seeds up to 12, and one seed cannot run twice at a time.
@@ -113,8 +113,8 @@ INDEX_TOOLS := apt-ftparchive createrepo_c gpg gpg-agent
 FLEET_PACKAGES := ansible-core dnf openssh-client systemd-container
 FLEET_TOOLS := ansible-playbook dnf ssh systemd-nspawn
 # What looks at the dashboard, and what scrapes the metrics.
-SIGHT_PACKAGES := chromium fonts-dejavu-core prometheus
-SIGHT_TOOLS := chromium prometheus promtool
+SIGHT_PACKAGES := chromium chromium-headless-shell fonts-dejavu-core prometheus
+SIGHT_TOOLS := chromium chromium-headless-shell prometheus promtool
 # The server that trackers share; the tests start one of their own.
 DATABASE_PACKAGES := postgresql pgbouncer
 DATABASE_TOOLS := pg_createcluster pgbouncer

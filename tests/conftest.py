@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import gc
 import os
+import shutil
 import signal
+import tempfile
 import time
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
@@ -24,6 +26,8 @@ from tests.promises import PROPERTY, Measured
 from tests.sources import sources_stay_as_they_are as sources_stay_as_they_are
 
 IN_CI = os.environ.get("CI", "").lower() in {"1", "true", "yes"}
+
+MEMORY = "/dev/shm"
 
 # Seeded, so that a failure seen once is seen again; no deadline, because the machines that run
 # these tests are shared. `HYPOTHESIS_PROFILE=search` looks for new examples instead.
@@ -69,12 +73,40 @@ def _survivors_frozen() -> Iterator[None]:
     gc.freeze()
 
 
+def _is_virtual(request: pytest.FixtureRequest) -> bool:
+    marks = {mark.name for mark in request.node.iter_markers()}
+    return "virtual" in marks and "real" not in marks
+
+
+def _can_replace_disk(folder: str) -> bool:
+    """In a container /dev/shm is small and runs no programs. It takes the extended attributes of
+    strew's marks since Linux 6.6."""
+    try:
+        with tempfile.TemporaryFile(dir=folder) as file:
+            os.setxattr(file.fileno(), "user.test", b"1")
+    except OSError:
+        return False
+    return shutil.disk_usage(folder).free > 2 << 30 and not os.statvfs(folder).f_flag & os.ST_NOEXEC
+
+
+@pytest.fixture
+def tmp_path(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
+    """A virtual test has its files in memory, so that it does not wait while other tests flush the
+    disk. With `--basetemp` they are on the disk, and stay there."""
+    words = request.config.invocation_params.args
+    keeps_files = any(str(word).startswith("--basetemp") for word in words)
+    if keeps_files or not _is_virtual(request) or not _can_replace_disk(MEMORY):
+        yield tmp_path
+        return
+    with tempfile.TemporaryDirectory(prefix="strew-test-", dir=MEMORY) as folder:
+        yield Path(folder)
+
+
 @pytest.fixture(autouse=True)
 def virtual(request: pytest.FixtureRequest) -> Iterator[Any]:
     """The world of a test with the mark `virtual`. The test, its fixtures and the processes of
     tests.cli.processes run in it."""
-    marks = {mark.name for mark in request.node.iter_markers()}
-    if "virtual" not in marks or "real" in marks:
+    if not _is_virtual(request):
         yield None
         return
     from tests.virtual.world import virtual_world

@@ -45,6 +45,7 @@ IMPORTED_LATER = (
     "cryptography.x509",
     "encodings.idna",
     "pyfastcdc",
+    "strew.agent.trust.enrolment",
     "strew.api.client.enrolling",
     "strew.cli.receiving",
     "strew.store.merge.store",
@@ -348,6 +349,7 @@ def _leave(code: int) -> NoReturn:
 def _import_present_version() -> None:
     from strew.cli.main import COMMANDS
     from strew.client.loading import without_rich
+    from strew.dashboard.assets import assets
     from tests.arguments import derive_arguments_once
 
     for command in COMMANDS.values():
@@ -357,6 +359,7 @@ def _import_present_version() -> None:
     for name in IMPORTED_LATER:
         importlib.import_module(name)
     derive_arguments_once(*FREQUENT)
+    assets()
     compile_routes()
 
 
