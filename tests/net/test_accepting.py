@@ -7,13 +7,16 @@ import gc
 import os
 import resource
 import socket
-from collections.abc import Iterator
+import subprocess
+import sys
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 
 import pytest
 import structlog
 from structlog.testing import capture_logs
 
+from strew.logs import write_with
 from strew.net import accepting
 from strew.net.accepting import Acceptor
 from strew.net.listening import stream_sockets
@@ -22,14 +25,40 @@ from tests.net.ends import LOW, Station, loop_turns, until
 
 VISITORS = 40
 
+Case = Callable[[pytest.MonkeyPatch], Coroutine[None, None, None]]
+CASES: dict[str, Case] = {}
+
+
+def in_own_process(case: Case) -> Callable[[], None]:
+    """Run a test in a new interpreter. These tests count descriptors exactly, and the garbage and
+    threads that other tests leave may open or close one at any time."""
+    CASES[case.__name__] = case
+
+    def test() -> None:
+        words = [sys.executable, "-m", "tests.net.test_accepting", case.__name__]
+        env = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+        done = subprocess.run(words, env=env, capture_output=True, text=True)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+    return test
+
+
+def run_case(name: str) -> None:
+    """Run a test with eight spare descriptors, of which four are for files."""
+    gc.disable()
+    write_with(structlog.get_logger)
+    monkeypatch = pytest.MonkeyPatch()
+    monkeypatch.setattr(accepting, "SPARE_RATIO", 1)
+    monkeypatch.setattr(accepting, "SPARE_MAX", 8)
+    asyncio.run(CASES[name](monkeypatch))
+
 
 @contextmanager
 def descriptors_left(count: int) -> Iterator[None]:
     """As if the limit were so near."""
-    gc.collect()  # or a file of an earlier test may be closed meanwhile, and leave a gap
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     highest = max(map(int, os.listdir("/proc/self/fd")))
-    gaps = [os.open(os.devnull, os.O_RDONLY)]  # which earlier tests of this process have left
+    gaps = [os.open(os.devnull, os.O_RDONLY)]  # which closed connections have left
     while gaps[-1] <= highest:
         gaps.append(os.open(os.devnull, os.O_RDONLY))
     free = gaps.pop()
@@ -89,18 +118,11 @@ async def visited(
     return acceptor, [socket.create_connection(address) for _ in range(count)]
 
 
-@pytest.fixture(autouse=True)
-def spare(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Eight descriptors, of which four are for files."""
-    monkeypatch.setattr(accepting, "SPARE_RATIO", 1)
-    monkeypatch.setattr(accepting, "SPARE_MAX", 8)
-
-
+@in_own_process
 async def test_without_descriptors_connections_wait_and_one_line_says_so(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(accepting, "RETRY_S", 0.0)
-    # other tests of this process may have configured logging
     log = structlog.testing.CapturingLogger()
     monkeypatch.setattr(accepting, "_log", log)
     visits = Visits()
@@ -121,6 +143,7 @@ async def test_without_descriptors_connections_wait_and_one_line_says_so(
         visitor.close()
 
 
+@in_own_process
 async def test_the_last_descriptors_are_not_for_strangers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(accepting, "is_loopback", lambda host: False)
     for knows, inside in ((False, 2), (True, 5)):
@@ -133,8 +156,10 @@ async def test_the_last_descriptors_are_not_for_strangers(monkeypatch: pytest.Mo
         acceptor.close()
         for visitor in visitors:
             visitor.close()
+        await loop_turns()  # the accepted ends close, before the next round counts
 
 
+@in_own_process
 async def test_idle_connections_are_replaced_by_new_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(accepting, "is_loopback", lambda host: False)
     visits = Visits(silent=True)
@@ -155,7 +180,8 @@ async def test_idle_connections_are_replaced_by_new_ones(monkeypatch: pytest.Mon
         visitor.close()
 
 
-async def test_many_idle_connections_leave_descriptors_for_files() -> None:
+@in_own_process
+async def test_many_idle_connections_leave_descriptors_for_files(_: pytest.MonkeyPatch) -> None:
     """All connect to a real port at once."""
     visits = Visits()
     station = await Station(LOW).listen(visits.protocol)
@@ -173,3 +199,7 @@ async def test_many_idle_connections_leave_descriptors_for_files() -> None:
     for visitor in visitors:
         visitor.close()
     await station.port.close()
+
+
+if __name__ == "__main__":
+    run_case(sys.argv[1])
