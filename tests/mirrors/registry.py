@@ -25,14 +25,14 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 from urllib.parse import parse_qs, urlsplit
 
 from strew.security.certificates.pem import TlsFiles
 from tests.cli.processes import PATIENCE_S, until
-from tests.mirrors.sources import PIECE_BYTES
+from tests.mirrors.sources import PIECE_BYTES, Server
 from tests.programs import program
 
 ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
@@ -321,10 +321,8 @@ class Request(NamedTuple):
         return self.headers.get("User-Agent", "").startswith("strew/")
 
 
-class _Listener(ThreadingHTTPServer):
+class _Listener(Server):
     """Serves in threads until `close`, which also ends the open connections."""
-
-    request_queue_size = 128
 
     def __init__(
         self,
@@ -357,11 +355,10 @@ class _Listener(ThreadingHTTPServer):
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.load_cert_chain(tls.certificate, tls.key)
             self.socket = context.wrap_socket(self.socket, True, do_handshake_on_connect=False)
-        threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
+        self.start()
 
     def close(self) -> None:
-        self.shutdown()
-        self.server_close()
+        super().close()
         for connection in list(self._connections):
             with contextlib.suppress(OSError):
                 socket.socket.shutdown(connection, socket.SHUT_RDWR)

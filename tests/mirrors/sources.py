@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import re
+import selectors
+import socket
 import threading
 import time
 from collections.abc import Callable
@@ -13,6 +15,35 @@ from types import TracebackType
 from typing import Any, Self
 
 PIECE_BYTES = 64 << 10
+
+
+class Server(ThreadingHTTPServer):
+    """Serves in threads. `serve_forever` would poll for its end, which costs processor time."""
+
+    request_queue_size = 128  # ranges are requested at once
+    timeout = 0  # of `handle_request`
+    _thread: threading.Thread | None = None
+
+    def start(self) -> None:
+        self._stopping, stopped = socket.socketpair()
+        self._thread = threading.Thread(target=self._serve_until, args=(stopped,), daemon=True)
+        self._thread.start()
+
+    def _serve_until(self, stopped: socket.socket) -> None:
+        with stopped, selectors.DefaultSelector() as selector:
+            for sock in (self.socket, stopped):
+                selector.register(sock, selectors.EVENT_READ)
+            while not any(key.fileobj is stopped for key, _ in selector.select()):
+                self.handle_request()
+
+    def close(self) -> None:
+        """Accept no further connections."""
+        thread, self._thread = self._thread, None
+        if thread is not None:
+            with self._stopping:
+                self._stopping.send(b"x")
+                thread.join()
+        self.server_close()
 
 
 class Source:
@@ -50,6 +81,7 @@ class Source:
         """The ETag of all files, if it is not to depend on their bytes."""
         self.has_ranges = True
         self.has_length = self.has_etag = True
+        self._etags: dict[str, tuple[bytes, str]] = {}
         self._lock = threading.Lock()
         source = self
 
@@ -79,14 +111,11 @@ class Source:
             def log_message(self, *args: Any) -> None:
                 pass
 
-        self._server = ThreadingHTTPServer((host, port), Handler)
-        self._server.daemon_threads = True
-        self._server.socket.listen(128)  # a longer queue: ranges are requested at once
+        self._server = Server((host, port), Handler)
         self.port = self._server.server_address[1]
-        self._thread = threading.Thread(target=self._server.serve_forever, args=(0.01,))
 
     def __enter__(self) -> Self:
-        self._thread.start()
+        self._server.start()
         return self
 
     def __exit__(
@@ -101,10 +130,7 @@ class Source:
         """Go away."""
         for event in self.pauses.values():
             event.set()
-        if self._thread.is_alive():
-            self._server.shutdown()
-            self._thread.join()
-        self._server.server_close()
+        self._server.close()
 
     def url(self, path: str) -> str:
         return f"http://127.0.0.1:{self.port}{path}"
@@ -139,8 +165,7 @@ class Source:
         if content is None:
             self._refuse(request, 404, self.headers_of_missing)
             return
-        etag = f'"{hashlib.sha256(content).hexdigest()[:16]}"'
-        etag = self.etag or etag
+        etag = self.etag or self._etag_of(path, content)
         if self.has_etag and request.headers.get("If-None-Match") == etag:
             request.send_response(304)
             request.send_header("ETag", etag)
@@ -169,6 +194,15 @@ class Source:
         request.end_headers()
         if request.command != "HEAD":
             self._send(request, content, first, end)
+
+    def _etag_of(self, path: str, content: bytes) -> str:
+        """Hash a file once, and not for each of its ranges."""
+        with self._lock:
+            hashed, etag = self._etags.get(path, (None, ""))
+            if hashed is not content:
+                etag = f'"{hashlib.sha256(content).hexdigest()[:16]}"'
+                self._etags[path] = bytes(content), etag
+        return etag
 
     def _refuse(
         self, request: BaseHTTPRequestHandler, status: int, headers: dict[str, str]
