@@ -14,6 +14,7 @@ import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing
 from datetime import UTC, datetime, timedelta
+from functools import cache
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -37,6 +38,9 @@ botocore_session = pytest.importorskip("botocore.session")
 KEYS = {"AWS_ACCESS_KEY_ID": "variable", "AWS_SECRET_ACCESS_KEY": "made-up"}
 NOWHERE = "127.0.0.1:1"
 
+shared_loader = cache(botocore_session.create_loader)
+"""Each session of botocore would parse megabytes that describe the services, and no settings."""
+
 
 @pytest.fixture(autouse=True)
 def own_environment(tmp_path: Path) -> Iterator[None]:
@@ -45,7 +49,10 @@ def own_environment(tmp_path: Path) -> Iterator[None]:
     environ = {"HOME": str(tmp_path), "PATH": str(tmp_path), "AWS_EC2_METADATA_DISABLED": "true"}
     environ |= {"GCE_METADATA_HOST": NOWHERE, "GCE_METADATA_IP": NOWHERE}
     environ |= dict.fromkeys(("AWS_METADATA_ENDPOINT", "AZURE_MSI_ENDPOINT"), f"http://{NOWHERE}")
-    with mock.patch.dict(os.environ, environ, clear=True):
+    with (
+        mock.patch.dict(os.environ, environ, clear=True),
+        mock.patch.object(botocore_session, "create_loader", shared_loader),
+    ):
         yield
 
 
