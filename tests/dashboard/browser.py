@@ -13,10 +13,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Literal
 
-import pytest
 from playwright.sync_api import Browser, Locator, Page, sync_playwright
 
 from tests.cli.processes import until
+from tests.programs import program
 
 WITHIN_MS = 90_000.0
 """Longer than anything here takes on a busy machine."""
@@ -57,23 +57,25 @@ _FILLED = """(canvas) => {
 }"""
 
 
-def _path() -> str | None:
-    return shutil.which("chromium")
+def chromium_path() -> str:
+    """The headless shell, if it is installed: it has the same engine, but builds no toolbars or
+    profile for each page, which take most of the processor time of the whole browser."""
+    return shutil.which("chromium-headless-shell") or program("chromium")
 
 
-def _flags() -> list[str]:
-    """Root may not have the sandbox; what it shows here is our own."""
-    return ["--no-sandbox"] if os.geteuid() == 0 else []
+def flags() -> list[str]:
+    """Root may not have the sandbox; what it shows here is our own. Emulating a GPU is slower than
+    drawing without one."""
+    sandbox = ["--no-sandbox"] if os.geteuid() == 0 else []
+    return [*sandbox, "--disable-gpu", "--disable-software-rasterizer"]
 
 
 @contextmanager
 def browser() -> Iterator[Browser]:
     """Chromium, for as long as this context lasts."""
-    path = _path()
-    if path is None:
-        pytest.skip("no chromium on PATH: 'make test-tools' installs it")
+    path = chromium_path()
     with sync_playwright() as playwright:
-        shown = playwright.chromium.launch(executable_path=path, args=_flags())
+        shown = playwright.chromium.launch(executable_path=path, args=flags())
         try:
             yield shown
         finally:
@@ -82,9 +84,11 @@ def browser() -> Iterator[Browser]:
 
 @contextmanager
 def kept_profile(shown: Browser, folder: Path) -> Iterator[Page]:
-    """A page of a browser that writes its history there, as a person's does."""
+    """A page of the whole browser, which writes its history there, as a person's does."""
     kind = shown.browser_type
-    context = kind.launch_persistent_context(folder, executable_path=_path(), args=_flags())
+    context = kind.launch_persistent_context(
+        folder, executable_path=program("chromium"), args=flags()
+    )
     try:
         yield context.new_page()
     finally:
@@ -161,7 +165,11 @@ def looking(
 ) -> Iterator[Look]:
     """A tab of its own, without anything of other tabs; fails if the browser complained."""
     width, height = size
-    context = shown.new_context(viewport={"width": width, "height": height}, color_scheme=theme)
+    context = shown.new_context(
+        viewport={"width": width, "height": height},
+        color_scheme=theme,
+        reduced_motion="reduce",  # an animation is drawn 60 times a second
+    )
     try:
         look = Look(context.new_page(), root)
         yield look

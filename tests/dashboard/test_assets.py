@@ -1,8 +1,6 @@
 """The dashboard's files: all of them, by the rules of HTTP, and nothing its policy forbids."""
 
-import os
 import re
-import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import PurePosixPath
@@ -16,7 +14,7 @@ from prometheus_client import CollectorRegistry
 from strew.api.server.gate import Gate, RequestMetrics
 from strew.dashboard.assets import PAGE, POLICY, assets, handlers
 from tests.agent.test_fetches import KEY
-from tests.dashboard.browser import WITHIN_MS
+from tests.dashboard.browser import WITHIN_MS, chromium_path, flags
 
 LINES_MAX = 500
 """Of a module of ours, as of Python's."""
@@ -144,12 +142,9 @@ async def test_nothing_else_is_served(path: str) -> None:
 
 
 async def test_an_address_with_a_percent_sign_shows_the_page() -> None:
-    path = shutil.which("chromium")
-    if path is None:
-        pytest.skip("no chromium on PATH: 'make test-tools' installs it")
-    flags = ["--no-sandbox"] if os.geteuid() == 0 else []
+    path = chromium_path()
     async with served() as (_, url), async_playwright() as playwright:
-        browser = await playwright.chromium.launch(executable_path=path, args=flags)
+        browser = await playwright.chromium.launch(executable_path=path, args=flags())
         try:
             page = await browser.new_page()
             page.set_default_timeout(WITHIN_MS)

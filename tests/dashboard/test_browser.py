@@ -120,7 +120,7 @@ def test_a_transfer_is_shown_live(shown: Shown, chromium: Browser) -> None:
 
         victim.reaches(artifact, 0.1, within_s=WITHIN_S)
         victim.kill()
-        until(lambda: look.filled() > first + 0.15, "the map to fill", WITHIN_S)
+        until(lambda: look.filled() > first + 0.15, "the map to fill", WITHIN_S, every_s=0.25)
         seen = look.chunks()
         assert seen["near"] and seen["far"] and seen["origin"]
         look.picture("transfer-running")
@@ -137,7 +137,7 @@ def test_a_transfer_is_shown_live(shown: Shown, chromium: Browser) -> None:
         victim.done(artifact, within_s=WITHIN_S)
         look.has("every machine has it")
         look.picture("transfer-over")
-        until(lambda: look.filled() > 0.97, "the map to be full")
+        until(lambda: look.filled() > 0.97, "the map to be full", every_s=0.25)
         assert curve_at_the_end(look) == "100 %"
         assert look.text(".many").split() == ["4", "of", "4", "machines"]
 
@@ -312,9 +312,11 @@ def test_a_printed_address_leaves_nothing_in_the_history_that_lasts(
 ) -> None:
     link = link_token(done.fleet.key, time.time())
     with kept_profile(chromium, tmp_path) as page:
-        page.goto(f"{done.root}#token={link}&/members")
-        page.get_by_text(MACHINES).first.wait_for()
-        assert page.evaluate("location.hash") == "#/members"
+        look = Look(page, done.root)
+        look.go("/members", link)
+        look.has(MACHINES)
+        assert look.view == "/members"
+        assert not look.complaints  # only the whole browser loads the icon
     history = (tmp_path / "Default" / "History").read_bytes()
     assert link.encode() in history  # the browser keeps what it opened, whatever the page does
     assert done.token.encode() not in history
@@ -328,14 +330,14 @@ def test_a_printed_address_leaves_nothing_in_the_history_that_lasts(
         look.has(MACHINES)
 
 
-@pytest.mark.parametrize("name", ["$(touch${IFS}pwned):1", "a'b\";id\n", "`id`", "", "app:1"])
-def test_a_copied_command_quotes_each_word(done: Shown, chromium: Browser, name: str) -> None:
+def test_a_copied_command_quotes_each_word(done: Shown, chromium: Browser) -> None:
     line = "(name) => import('/ui/parts/copy.js').then((copy) => copy.strew('status', name))"
     with looking(chromium, done.root) as look:
         look.go("/", done.token)
         host = done.root.removeprefix("http://").rstrip("/")
-        words = ["strew", "status", name, "--at", host]
-        assert shlex.split(look.page.evaluate(line, name)) == words
+        for name in ("$(touch${IFS}pwned):1", "a'b\";id\n", "`id`", "", "app:1"):
+            words = ["strew", "status", name, "--at", host]
+            assert shlex.split(look.page.evaluate(line, name)) == words
 
 
 def test_a_new_tab_needs_no_new_token_and_an_address_in_an_open_one_is_taken(

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from playwright.sync_api import Browser
 
 from tests.cli.processes import until
 from tests.dashboard.browser import CUT, PHONE, WIDE, Theme, browser, looking
@@ -28,8 +29,14 @@ def troubled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
         yield fleet
 
 
-def test_failed_and_away_machines_are_on_the_first_page(troubled: Fleet) -> None:
-    with browser() as chromium, looking(chromium, root_of(troubled)) as look:
+@pytest.fixture(scope="module")
+def chromium() -> Iterator[Browser]:
+    with browser() as chromium:
+        yield chromium
+
+
+def test_failed_and_away_machines_are_on_the_first_page(troubled: Fleet, chromium: Browser) -> None:
+    with looking(chromium, root_of(troubled)) as look:
         opened(troubled, look)
         row = look.page.get_by_role("table", name="transfers").locator("tbody tr").first
         row.wait_for()
@@ -58,14 +65,14 @@ def test_failed_and_away_machines_are_on_the_first_page(troubled: Fleet) -> None
 
 
 @pytest.mark.long
-def test_a_packed_transfer_shows_what_travelled(tmp_path: Path) -> None:
+def test_a_packed_transfer_shows_what_travelled(tmp_path: Path, chromium: Browser) -> None:
     with Fleet(tmp_path) as fleet:
         node = fleet.node("one")
         (tmp_path / "app").write_bytes(program(600_000))
         pushed = fleet.result("push", "./app", "app:1", "--expect", "1", "--pack", "always")
         saved = f"packing saved {pushed['saved_bytes_mean'] / 1024:.0f}"
         until(lambda: fleet.run("show", "app:1", "--report").code == 0, "the report")
-        with browser() as chromium, looking(chromium, root_of(fleet)) as look:
+        with looking(chromium, root_of(fleet)) as look:
             opened(fleet, look, "/transfer/app:1")
             look.has(saved)
             look.has("the file, before packing")
@@ -78,12 +85,11 @@ def test_a_packed_transfer_shows_what_travelled(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("size", "theme"), [(WIDE, "light"), (PHONE, "dark")])
-def test_nothing_is_cut_off(troubled: Fleet, size: tuple[int, int], theme: Theme) -> None:
+def test_nothing_is_cut_off(
+    troubled: Fleet, chromium: Browser, size: tuple[int, int], theme: Theme
+) -> None:
     """Neither the page nor a table, which could be moved but is not seen to go on."""
-    with (
-        browser() as chromium,
-        looking(chromium, root_of(troubled), size=size, theme=theme) as look,
-    ):
+    with looking(chromium, root_of(troubled), size=size, theme=theme) as look:
         opened(troubled, look)
         for view, text in {
             "/": "1 machine away",
