@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -26,6 +27,7 @@ def tls(
     return Issuer(tmp_path) if "tls" in request.param else None
 
 
+@cache
 def noise(size: int) -> bytes:
     return random.Random(size).randbytes(size)
 

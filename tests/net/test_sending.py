@@ -10,6 +10,7 @@ import random
 import socket
 import ssl
 from collections.abc import AsyncIterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -151,6 +152,7 @@ async def line(tls: Issuer | None) -> AsyncIterator[Line]:
     one.close()
 
 
+@cache
 def noise(size: int) -> bytes:
     return random.Random(size).randbytes(size)
 
