@@ -94,11 +94,18 @@ def test_alerts_have_the_thresholds_of_doctor() -> None:
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="prometheus is not installed")
 def test_each_alert_fires_when_the_manual_says_and_clears_after_its_cause(tmp_path: Path) -> None:
     """Two scrapes before that time it does not fire, two after it does."""
-    tests = [promtool_case(alert, int(minutes)) for alert, _, minutes in DOCUMENTED]
-    (tmp_path / "alerts.yml").write_text(RULES)
-    rules = {"rule_files": ["alerts.yml"], "evaluation_interval": f"{SCRAPE_S}s", "tests": tests}
-    (tmp_path / "tests.yml").write_text(json.dumps(rules))
-    words = ["promtool", "test", "rules", "tests.yml"]
+    (group,) = yaml.safe_load(RULES)["groups"]
+    words = ["promtool", "test", "rules"]
+    for alert, _, minutes in DOCUMENTED:  # promtool would evaluate all rules in each case
+        own = group | {"rules": [rule for rule in group["rules"] if rule["alert"] == alert]}
+        (tmp_path / f"{alert}.yml").write_text(json.dumps({"groups": [own]}))
+        case = {
+            "rule_files": [f"{alert}.yml"],
+            "evaluation_interval": f"{SCRAPE_S}s",
+            "tests": [promtool_case(alert, int(minutes))],
+        }
+        (tmp_path / f"{alert}.test.yml").write_text(json.dumps(case))
+        words.append(f"{alert}.test.yml")
     done = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 

@@ -15,7 +15,7 @@ import sys
 import threading
 import tomllib
 from collections.abc import Iterator
-from functools import partial
+from functools import cache, partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import combinations
 from pathlib import Path
@@ -115,7 +115,7 @@ def rendered(values: dict[str, Any] | None = None, chart: Path = CHART) -> Manif
     """Every object by kind and name."""
     done = helm("template", "strew", chart, "--namespace", "files", values=values)
     assert done.returncode == 0, done.stderr
-    found = [manifest for manifest in yaml.safe_load_all(done.stdout) if manifest]
+    found = [manifest for manifest in yaml.load_all(done.stdout, yaml.CSafeLoader) if manifest]
     manifests = {(manifest["kind"], manifest["metadata"]["name"]): manifest for manifest in found}
     assert len(manifests) == len(found)
     return manifests
@@ -125,7 +125,13 @@ def rendered(values: dict[str, Any] | None = None, chart: Path = CHART) -> Manif
 @pytest.mark.parametrize(
     "values", [{}, EVERYTHING, {"zones": {"label": ""}}], ids=["plain", "everything", "no zones"]
 )
-def test_manifests_are_valid(values: dict[str, Any], version: str) -> None:
+def test_manifests_are_valid(
+    values: dict[str, Any], version: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The library would parse all definitions again for each manifest.
+    monkeypatch.setattr(
+        validating.utils, "schema_contents", cache(validating.utils.schema_contents)
+    )
     for (kind, _), manifest in rendered(values).items():
         if kind not in FOREIGN:
             validating.validate(manifest, version, strict=True)
