@@ -4,6 +4,7 @@ Started by fuzz.__main__. Only strew's own modules are instrumented, so they mus
 for the first time; all of Python would take most of a minute.
 """
 
+import gc
 import sys
 
 import atheris
@@ -17,8 +18,10 @@ INPUT_S_MAX = 10
 
 def main(name: str, flags: list[str]) -> None:
     """Hand this process over to the fuzzer; does not return."""
+    gc.disable()  # instrumenting makes millions of objects
     with atheris.instrument_imports(include=["strew"]):
         from fuzz.targets import TARGETS
+    gc.enable()
     limits = [f"-max_len={INPUT_BYTES_MAX}", f"-timeout={INPUT_S_MAX}"]
     atheris.Setup([sys.argv[0], *limits, *flags], TARGETS[name])
     atheris.Fuzz()
