@@ -26,7 +26,7 @@ def derive_arguments_once(*commands: str) -> None:
     """From now on, in this process and its forks. Those of `commands` are derived at once."""
     App.assemble_argument_collection = _assemble_once  # type: ignore[method-assign, assignment]
     Argument.negatives = property(_known_negatives)  # type: ignore[method-assign, assignment]
-    AttributeDocstrings.get_attr_docs = staticmethod(_attributes_of)
+    AttributeDocstrings.get_attr_docs = staticmethod(_attributes_of)  # type: ignore[method-assign]
     for name in commands:
         root_app([COMMANDS[name]])[name].assemble_argument_collection()
 
