@@ -5,6 +5,7 @@ is lost, the newest version is in place as far as nobody touched it, and nothing
 """
 
 import contextlib
+import io
 import os
 import shutil
 from collections.abc import Collection, Iterator
@@ -21,9 +22,12 @@ def files_in(folder: Path) -> Files:
     """All files below; what goes while one looks is not there."""
     files: Files = {}
     for parent, _, names in os.walk(folder):
-        for path in (Path(parent, name) for name in names):
-            with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-                files[path.relative_to(folder).as_posix()] = path.read_bytes()
+        for path in (f"{parent}/{name}" for name in names):
+            with (
+                contextlib.suppress(FileNotFoundError, NotADirectoryError),
+                io.FileIO(path) as file,
+            ):
+                files[path.removeprefix(f"{folder}/")] = file.readall()
     return files
 
 

@@ -37,6 +37,8 @@ from tests.faults.followed_folder import PATHS, Files, FollowedFolder, files_in
 from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, noise
 
+pytestmark = pytest.mark.usefixtures("no_flushes", "no_other_processes")
+
 CALLS = (
     "chmod",
     "fsync",

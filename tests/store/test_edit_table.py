@@ -23,6 +23,8 @@ from strew.store.disk import DiskStore
 from strew.store.target.mark import ATTRIBUTE
 from tests.store.makers import KIB, fetch, noise, overwrite
 
+pytestmark = pytest.mark.usefixtures("no_flushes", "no_other_processes")
+
 TABLE = Path(__file__).with_name("edit_table.txt")
 
 MINE = b"mine"
@@ -232,9 +234,8 @@ def versions(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Versions]:
 
 @pytest.mark.parametrize("edit", EDITS, ids=" ".join)
 def test_each_operation_after_an_edit(
-    versions: Versions, tmp_path: Path, edit: tuple[str, str], monkeypatch: pytest.MonkeyPatch
+    versions: Versions, tmp_path: Path, edit: tuple[str, str]
 ) -> None:
-    monkeypatch.setattr(os, "fsync", lambda fd: None)  # takes most of the time
     recorded = {text.partition("\n")[0]: text for text in TABLE.read_text().strip().split("\n\n")}
     assert block(versions, tmp_path / "machine", edit) == recorded[" ".join(edit)]
 

@@ -25,6 +25,8 @@ from tests.store.makers import (
     write_tree,
 )
 
+pytestmark = pytest.mark.usefixtures("no_flushes")
+
 
 def make_site(folder: Path, version: int) -> Path:
     folder.mkdir(parents=True)

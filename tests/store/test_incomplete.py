@@ -17,6 +17,8 @@ from strew.store.system.posix import deallocate, is_in_memory
 from strew.store.target import parts
 from tests.store.makers import KIB, copy_chunks, noise, overwrite, portrait, write_bytes
 
+pytestmark = pytest.mark.usefixtures("no_flushes")
+
 SIZE_BYTES = 3000 * KIB
 
 

@@ -20,6 +20,8 @@ from strew.store.target import shape, swap
 from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, portrait, write_file, write_tree
 
+pytestmark = pytest.mark.usefixtures("no_flushes", "no_other_processes")
+
 CALLS = (
     "pwrite ftruncate fchmod chmod fsync rename replace mkdir symlink unlink rmdir link setxattr"
 )

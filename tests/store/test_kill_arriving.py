@@ -19,6 +19,8 @@ from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, copy_chunks, fetch, noise, portrait, write_bytes
 from tests.store.test_kill import CALLS
 
+pytestmark = pytest.mark.usefixtures("no_flushes", "no_other_processes")
+
 SAME = noise(200 * KIB)
 
 
@@ -74,7 +76,6 @@ def test_a_kill_at_any_call(
     origin: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str, step: int
 ) -> None:
     monkeypatch.setattr(borrowing, "BORROWED_BYTES_MIN", 0)
-    monkeypatch.setattr(os, "fsync", lambda fd: None)  # a kill loses no page
     source = tmp_path / "app"
     if how == "installed":
         source.mkdir()

@@ -15,6 +15,7 @@ from strew.store.disk import DiskStore
 from strew.store.ingest import scanning
 from strew.store.ingest.scanning import PLAIN, KeptAttributes
 from tests.store.makers import fetched
+from tests.trees import same_bytes
 
 TIMES = KeptAttributes(times=True, any_name=True)
 ALL = KeptAttributes(times=True, any_name=True, owners=os.geteuid() == 0)
@@ -135,7 +136,7 @@ def test_of_more_pieces_than_a_manifest_may_have_the_largest_holes_stay(
     assert extents is not None and len(extents) == 8
     left_out = image.stat().st_size - sum(length for _, length in extents)
     assert left_out == holes[0] + sum(sorted(holes[1:])[-7:])
-    assert fetched(tmp_path, image, PLAIN).read_bytes() == image.read_bytes()
+    assert same_bytes(fetched(tmp_path, image, PLAIN), image)
 
 
 def test_links_may_be_followed(tmp_path: Path) -> None:

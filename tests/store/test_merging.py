@@ -19,6 +19,8 @@ from strew.store.merge.rules import MergeRules
 from strew.store.target.changes import mark_at
 from tests.store.merges import merge, picture, texts, write
 
+pytestmark = pytest.mark.usefixtures("no_flushes")
+
 MIB = 1 << 20
 
 
@@ -440,6 +442,7 @@ class Killed(BaseException):
     pass
 
 
+@pytest.mark.usefixtures("no_other_processes")
 def test_a_merge_that_is_killed_at_any_call_loses_nothing(tmp_path: Path, monkeypatch) -> None:
     left = [0]
 

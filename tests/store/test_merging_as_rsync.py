@@ -12,6 +12,8 @@ from strew.content.selection import Selection
 from strew.errors import UsageError
 from tests.store.merges import merge, picture
 
+pytestmark = pytest.mark.usefixtures("no_flushes", "no_other_processes")
+
 NAMES = ("a", "b", "c.log", ".env", "d e", "é")
 SIZES = (0, 1, 1, 20, 20, 70_000, 300_000)
 

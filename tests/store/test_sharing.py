@@ -18,6 +18,8 @@ from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, MIB, copy_chunks, fetch, overwrite, portrait, write_file
 from tests.store.test_kill import check_recovery, fatal_call_at
 
+pytestmark = pytest.mark.usefixtures("no_flushes")
+
 COUNT = 120
 
 
