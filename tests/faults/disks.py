@@ -14,6 +14,8 @@ from tests.machines import Machine
 FRAMES_MAX = 200
 """Looks at an image until two in a row are the same; between a node's writes there is time."""
 
+BLOCK_BYTES = 64 << 10
+
 
 class SmallDisk:
     """A file system in memory that only one process sees, and that ends with it."""
@@ -87,10 +89,22 @@ def cut_power(image: Path, copy: Path) -> None:
     It is read until two readings in a row are the same: then nothing was written to it at the
     instant between them, and both show it as it was then.
     """
-    seen = b""
+    seen = _data_in(image)
     for _ in range(FRAMES_MAX):
-        before, seen = seen, image.read_bytes()
+        before, seen = seen, _data_in(image)
         if before == seen:
-            copy.write_bytes(seen)
+            with copy.open("wb") as file:
+                file.truncate(image.stat().st_size)
+                for offset, block in seen.items():
+                    file.seek(offset)
+                    file.write(block)
             return
     raise AssertionError(f"{image} never stood still")
+
+
+def _data_in(image: Path) -> dict[int, bytes]:
+    """The blocks of an image that are not all zeros, by their offsets."""
+    zeros = bytes(BLOCK_BYTES)
+    with image.open("rb") as file:
+        blocks = enumerate(iter(lambda: file.read(BLOCK_BYTES), b""))
+        return {number * BLOCK_BYTES: block for number, block in blocks if block != zeros}
