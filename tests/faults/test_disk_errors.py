@@ -17,6 +17,7 @@ from strew.store.target.parts import part_path
 from tests.cli.processes import until
 from tests.faults.disks import SmallDisk, fill
 from tests.faults.injection import strace
+from tests.forks import Tracer
 from tests.machines import Fleet, Machine
 from tests.members import make_file
 from tests.promises import Measured
@@ -28,6 +29,9 @@ pytestmark = pytest.mark.faults
 LONG = pytest.mark.long
 
 WITHIN_S = 30.0
+
+POLL_S = 0.2
+"""Between two requests for the stage of a transfer. A pause lasts DISK_RETRY_S."""
 
 THREADS_MAX = 32
 """The most threads that asyncio uses for blocking calls."""
@@ -61,7 +65,7 @@ def stage(machine: Machine, manifest: Manifest) -> str:
 def paused(machine: Machine, manifest: Manifest, *words: str) -> float:
     """Wait until its transfer is paused for a reason with these words; seconds waited."""
     started_s = time.monotonic()
-    until(lambda: stage(machine, manifest) == "paused", f"{machine.name} to pause")
+    until(lambda: stage(machine, manifest) == "paused", f"{machine.name} to pause", every_s=POLL_S)
     took_s = time.monotonic() - started_s
     reason = machine.api.transfer(manifest.id)["reason"]
     assert all(word in reason for word in words), reason
@@ -72,7 +76,7 @@ def paused(machine: Machine, manifest: Manifest, *words: str) -> float:
 def goes_on(machine: Machine, manifest: Manifest) -> float:
     """Wait until its transfer is no longer paused; seconds waited."""
     started_s = time.monotonic()
-    until(lambda: stage(machine, manifest) != "paused", "it to go on", WITHIN_S)
+    until(lambda: stage(machine, manifest) != "paused", "it to go on", WITHIN_S, POLL_S)
     return time.monotonic() - started_s
 
 
@@ -185,9 +189,8 @@ def test_a_disk_that_fails_for_a_while_is_waited_for(
         f"trace={fails}",
         f"inject={fails}:error={error}:when={when}",
         paths=[failing_path],
-        quick=True,
     )
-    machine = fleet.node("one", wrapped=wrapped)
+    machine = fleet.node("one", wrapped=Tracer(wrapped))
     paused(machine, manifest, says)
     resume_s = goes_on(machine, manifest)
     ends_well(machine, manifest, file)
@@ -214,7 +217,7 @@ def test_a_disk_that_fails_for_the_state_alone_costs_no_fetch(
     expressions = (f"trace={calls}", f"inject={calls}:error=EIO:when={when}")
     failing_path = tmp_path / "one.data" / file_name
     DiskStore(failing_path.parent).close()  # so that the writes that fail are not those of a start
-    machine = fleet.node("one", wrapped=strace(log, *expressions, paths=[failing_path], quick=True))
+    machine = fleet.node("one", wrapped=Tracer(strace(log, *expressions, paths=[failing_path])))
     # strace counts the calls of each thread apart, so each thread may cause one pause
     machine.done(manifest.id, within_s=WITHIN_S + THREADS_MAX * DISK_RETRY_S)
     ends_well(machine, manifest, file)
