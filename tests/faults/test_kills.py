@@ -10,9 +10,10 @@ import contextlib
 import os
 import random
 import shutil
+import tempfile
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -42,7 +43,8 @@ from tests.memory_store import MemoryStore
 from tests.promises import Measured
 from tests.store.makers import fetch, portrait, write_file, write_tree
 
-pytestmark = pytest.mark.faults
+# The fixture speeds up Victims.prepare. It does not reach the nodes.
+pytestmark = [pytest.mark.faults, pytest.mark.usefixtures("no_flushes")]
 
 CHUNK_BYTES = 64 << 10
 """About: the average that content-defined cuts of a small file have."""
@@ -56,6 +58,10 @@ WITHIN_S = 60.0
 
 FLEETS = 2
 """Side by side: each point is two lives of a node, most of each on one core."""
+
+POINTS_PER_FLEET = 32
+"""Each point leaves dead nodes behind, which the tracker and all later nodes try to reach. After
+this many points, a new fleet takes less time."""
 
 STRIDES = {"part": 4, "claims": 4, "index": 2, "floors": 2}
 """Between the first and the last few writes to these files, one in so many is a point. The chunks
@@ -132,6 +138,7 @@ class Victims:
         self.manifest = fleet.push(self.source, "app:1")
         self.old_portrait, self.portrait = portrait(self.old), portrait(self.source)
         self._lives = 0
+        self._sent_bytes = fleet.api.metric("strew_chunk_bytes_sent_total")
 
     def prepare(self) -> str:
         """A machine that has an older version in place, put there by strew in an earlier life of
@@ -224,7 +231,6 @@ class Victims:
         name = self.prepare()
         into, data = self.fleet.folder / name, self.fleet.folder / f"{name}.data"
         log = self.fleet.folder / f"{name}.log"
-        before_bytes = self.fleet.api.metric("strew_chunk_bytes_sent_total")
         paths = self.places(name).get(point.place, ())
         node = self.start(name, strace(log, *killing(point.calls, point.number), paths=paths))
         until(lambda: node.process.poll() is not None or is_idle(node, data), "it to die", WITHIN_S)
@@ -250,7 +256,8 @@ class Victims:
         with contextlib.suppress(AssertionError):  # what stays is reported below
             until(lambda: os.listdir(into) == ["app"], "the deletion in the background")
         again.kill()
-        sent_bytes = self.fleet.api.metric("strew_chunk_bytes_sent_total") - before_bytes
+        sent_bytes = self.fleet.api.metric("strew_chunk_bytes_sent_total") - self._sent_bytes
+        self._sent_bytes += sent_bytes
         outcome.sent_again_bytes.append(max(0.0, sent_bytes - self.manifest.size_bytes))
         outcome.refetched.append(len(written - claimed))
         missing = set(range(self.manifest.chunk_count)) - claimed
@@ -268,6 +275,13 @@ class Victims:
         remove(data)
 
 
+@contextlib.contextmanager
+def new_victims(folder: Path, kind: str) -> Iterator[Victims]:
+    """Start a fleet in a new folder below this one."""
+    with Fleet(Path(tempfile.mkdtemp(dir=folder))) as fleet:
+        yield Victims(fleet, kind)
+
+
 def state_files(path: Path) -> list[Path]:
     """An SQLite file, and what lies beside it."""
     return [path.with_name(path.name + end) for end in ("", "-wal", "-shm", "-journal")]
@@ -282,21 +296,19 @@ def is_idle(node: Running, data: Path) -> bool:
 def kill_at_all(folder: Path, kind: str, choose: int | None) -> tuple[Outcome, set[Call], int]:
     """Kill at all points, or some of them; the outcome, what should have been hit, how many."""
     outcome = Outcome()
-    with Fleet(folder / "0") as first:
-        victims = Victims(first, kind)
+    with new_victims(folder, kind) as victims:
         points, calls = victims.points()
-        if choose is not None:
-            points = random.Random(choose).sample(points, choose)
+    if choose is not None:
+        points = random.Random(choose).sample(points, choose)
 
-        def kill_at_some(victims: Victims, number: int) -> None:
-            for point in points[number::FLEETS]:
+    def kill_at_some(first: int) -> None:
+        with new_victims(folder, kind) as victims:
+            for point in points[first : first + POINTS_PER_FLEET]:
                 victims.kill_at(point, outcome)
                 print(point, *outcome.wrong[-1:], flush=True)
 
-        with Fleet(folder / "1") as second, ThreadPoolExecutor(FLEETS) as pool:
-            both = (victims, Victims(second, kind))
-            for done in [pool.submit(kill_at_some, half, n) for n, half in enumerate(both)]:
-                done.result()
+    with ThreadPoolExecutor(FLEETS) as pool:
+        list(pool.map(kill_at_some, range(0, len(points), POINTS_PER_FLEET)))
     ends = {call for call, _ in outcome.died_at}
     # the link to the data folder is named by pid and port, so no point can be set on it beforehand
     calls = {call for call in calls if not call[1].startswith("new-")}
@@ -317,15 +329,8 @@ def tell(measured: Measured, what: str, outcome: Outcome, points: int) -> None:
     )
 
 
-@pytest.fixture
-def folder(tmp_path: Path) -> Path:
-    for number in range(FLEETS):
-        (tmp_path / str(number)).mkdir()
-    return tmp_path
-
-
-def test_a_node_killed_at_a_few_changes_recovers(folder: Path, measured: Measured) -> None:
-    outcome, _, points = kill_at_all(folder, "tree", 4)
+def test_a_node_killed_at_a_few_changes_recovers(tmp_path: Path, measured: Measured) -> None:
+    outcome, _, points = kill_at_all(tmp_path, "tree", 4)
     tell(measured, f"kill at {points} changes of a tree's download", outcome, points)
     assert not outcome.wrong, "\n".join(outcome.wrong)
 
@@ -334,9 +339,9 @@ def test_a_node_killed_at_a_few_changes_recovers(folder: Path, measured: Measure
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("kind", ["file", "tree"])
 def test_a_node_killed_at_every_change_recovers(
-    folder: Path, kind: str, measured: Measured
+    tmp_path: Path, kind: str, measured: Measured
 ) -> None:
-    outcome, missed, points = kill_at_all(folder, kind, None)
+    outcome, missed, points = kill_at_all(tmp_path, kind, None)
     tell(measured, f"kill at every change of a {kind}'s download", outcome, points)
     assert not outcome.wrong, "\n".join(outcome.wrong)
     assert not missed, f"never killed at {sorted(missed)}"
