@@ -48,6 +48,12 @@ FOUND: dict[str, list[Plan]] = {
         *(step("push", how=SECOND), step("rest", for_s=7), step("rollback", how=SECOND)),
         trackers=2,
     ),
+    "an activation waits for an announce that the rate limit holds back": plans(
+        *(PUSH, step("push", how=SECOND | {"fails_once": "node1"}), step("repeat")),
+        step("push", stages=True, how=SECOND),
+        step("activate", how={"at": "tracker1"}, pick=0.0),
+        trackers=2,
+    ),
     "a fleet without a tracker says why a machine lacks a version": plans(
         *(PUSH, step("fill_disk", machine="node3"), step("push", waits=False)), trackers=0
     ),

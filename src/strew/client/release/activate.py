@@ -43,9 +43,10 @@ STAGED_WITHIN_S = 60.0
 """Machines that lack a version for longer after it was published do not fetch it by themselves.
 Lower: a version that is just being staged is published again."""
 
-GOSSIP_WITHIN_S = 5.0
-"""How long gossip may take to say that enough machines have the version. Lower: an activation that
-follows its push at once may be refused; higher: a refusal is late."""
+REPORTED_WITHIN_S = 5.0
+"""How long a machine may take to report that it has the version: by gossip, or by an announce that
+its rate limit holds back after the last one. Lower: an activation that follows its push at once may
+be refused; higher: a refusal is late."""
 
 REFETCH_PAUSE_S = 0.5
 
@@ -202,7 +203,7 @@ class _Waves:
         is_gone = is_old or readiness.has_deleted(published)
         if readiness.lacking and self._refusal(readiness) and is_gone:
             readiness = await self._download(readiness)
-        elif any(not node.lease_s for node in readiness.lacking):
+        elif any(not n.lease_s or n.heard_s < REPORTED_WITHIN_S for n in readiness.lacking):
             readiness = await self._heard_again(readiness)
         if (refusal := self._refusal(readiness)) is not None:
             raise refusal
@@ -214,10 +215,10 @@ class _Waves:
         return readiness
 
     async def _heard_again(self, readiness: Readiness) -> Readiness:
-        """Give gossip the time to say that enough machines have the version. The push may have
-        seen that at another tracker."""
+        """Give machines the time to report that they have the version. The push may have seen
+        that at another tracker."""
         now = asyncio.get_running_loop().time
-        until_s = now() + GOSSIP_WITHIN_S
+        until_s = now() + REPORTED_WITHIN_S
         while self._refusal(readiness) and now() < until_s:
             await asyncio.sleep(REFETCH_PAUSE_S)
             readiness = await self._readiness()
