@@ -99,7 +99,8 @@ def tmp_path(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
         yield tmp_path
         return
     with tempfile.TemporaryDirectory(prefix="strew-test-", dir=MEMORY) as folder:
-        yield Path(folder)
+        (path := Path(folder, "files")).mkdir()  # some tests make folders beside it
+        yield path
 
 
 @pytest.fixture(autouse=True)

@@ -42,6 +42,9 @@ LOOK_EVERY_S = 0.5
 STUCK_S = 120
 """So much processor time without a turn of another thread means a loop that never waits."""
 
+SHORTEN_S = 300
+"""Processor time for finding a shorter history. Higher: CI may end before it shows the failure."""
+
 
 @dataclass
 class Outcome:
@@ -247,14 +250,16 @@ def _watch_processor(world: World) -> None:
 def shortest(
     plan: Plan, outcome: Outcome, story: Story | None = None, run_class: type[Run] = Run
 ) -> tuple[Plan, Outcome]:
-    """Leave out steps for as long as the same promise is broken."""
-    numbers, size = list(plan.steps), max(1, len(plan.steps) // 3)
+    """Leave out steps for as long as the same promise is broken, within SHORTEN_S."""
+    numbers, size, spent_s = list(plan.steps), max(1, len(plan.steps) // 3), 0.0
     while True:
         before = numbers
         for start in reversed(range(0, len(before), size)):
             fewer = [number for number in numbers if number not in before[start : start + size]]
             if (tried := run_plan(plan.only(fewer), story, run_class)).promise == outcome.promise:
                 numbers, outcome = fewer, tried
+            if (spent_s := spent_s + tried.processor_s) > SHORTEN_S:
+                return plan.only(numbers), outcome
         if size == 1 and numbers == before:
             return plan.only(numbers), outcome
         size = 1
