@@ -79,8 +79,8 @@ def _is_virtual(request: pytest.FixtureRequest) -> bool:
 
 
 def _can_replace_disk(folder: str) -> bool:
-    """In a container /dev/shm is small and runs no programs. It takes the extended attributes of
-    strew's marks since Linux 6.6."""
+    """Whether a folder has room, runs programs and takes the extended attributes of strew's marks.
+    /dev/shm lacks the first two in a container, and the last before Linux 6.6."""
     try:
         with tempfile.TemporaryFile(dir=folder) as file:
             os.setxattr(file.fileno(), "user.test", b"1")

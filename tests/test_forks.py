@@ -14,7 +14,6 @@ from tests.upgrade.released import LAST, released
 TEST_RUN = """
 import signal, sys
 from pathlib import Path
-from tests import forks
 from tests.cli.processes import Running, environment
 node = Running("node", "--listen", "127.0.0.1:0", env=environment(Path.cwd()), cwd=Path.cwd())
 node.event("listening")

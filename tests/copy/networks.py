@@ -101,8 +101,8 @@ class Machine:
         """Its temporary files, and its processes with this in their command line, except sshd."""
         lines = filter(None, self.processes().values())
         left = {words for words in lines if part in words and "sshd" not in words}
-        for folder, names, _ in os.walk(self.folder):  # `rglob` fails if a folder vanishes
-            left |= {f"{folder}/{name}" for name in names if name.startswith("strew-push-")}
+        for folder, names, files in os.walk(self.folder):  # `rglob` fails if a folder vanishes
+            left |= {f"{folder}/{name}" for name in names + files if name.startswith("strew-push-")}
         return sorted(left | set(map(str, self.folder.glob("tmp/*"))))
 
     def kill(self, part: str = "", number: int = signal.SIGKILL) -> None:
