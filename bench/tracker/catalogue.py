@@ -17,8 +17,11 @@ from typing import Any, NamedTuple
 import aiohttp
 
 from bench.tracker.announce import KEY
-from strew.agent.data_folder import open_tracker, peer_id_in
-from strew.agent.process import Process, open_process
+from strew.agent.data_folder import open_guard, open_tracker, peer_id_in
+from strew.agent.process import Process
+from strew.agent.roles.node import open_node
+from strew.agent.roles.tracker import TrackerProcess, open_tracker_process
+from strew.agent.trust.custody import Custody
 from strew.agent.trust.trusting import trusting_of
 from strew.api.client.client import NodeClient
 from strew.content.digest import ArtifactId
@@ -32,6 +35,7 @@ from strew.discovery.gossip.protocol import Entries, Held, Member, Rumour
 from strew.node.pending import Remembered
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.publication import Publication
+from strew.security.certificates.holders import Holders
 from strew.settings.config import load
 from strew.store.disk import DiskStore
 
@@ -124,25 +128,22 @@ async def opened(folder: Path, *, is_tracker: bool) -> AsyncIterator[Process]:
     async with AsyncExitStack() as stack:
         store = DiskStore(folder)
         stack.callback(store.close)
-        tracker, trusting = None, trusting_of(settings, KEY)
-        if is_tracker:
-            opened_tracker = open_tracker(folder, KEY, trusting=trusting)
-            tracker = await stack.enter_async_context(opened_tracker)
-        process = open_process(
-            settings,
-            store,
-            KEY,
-            peer=peer_id_in(folder),
-            seeds=(),
-            tracker=tracker,
-            trusting=trusting,
-        )
+        trusting = trusting_of(settings, KEY)
+        guard = await stack.enter_async_context(open_guard(settings))
+        if not is_tracker:
+            node = open_node(settings, store, KEY, trusting, guard, seeds=())
+            yield await stack.enter_async_context(node)
+            return
+        custody = Custody(settings, peer_id_in(folder), Holders(folder))
+        tracker = await stack.enter_async_context(open_tracker(folder, KEY, guard, trusting))
+        process = open_tracker_process(settings, store, KEY, trusting, tracker, custody)
         yield await stack.enter_async_context(process)
 
 
 async def fill(process: Process, catalogue: Catalogue) -> None:
     """Bring names and machines. At a tracker the machines announce, and are members too."""
-    signatory, tracker = process.trusting.signatory, process.tracker
+    signatory = process.trusting.signatory
+    tracker = process.tracker if isinstance(process, TrackerProcess) else None
     names = [signatory.sign(name, name.published_s) for name in catalogue.names()]
     machines = range(catalogue.sizes.machines)
     if tracker is not None:

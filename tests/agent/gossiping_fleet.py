@@ -13,14 +13,15 @@ from typing import Any
 
 import msgspec
 
-from strew.agent.data_folder import open_guard, open_tracker, peer_id_in
-from strew.agent.process import Process, open_process
+from strew.agent.process import Process
+from strew.agent.roles.guest import open_guest
 from strew.agent.trust.trusting import open_trusting
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
 from strew.protocol.publication import Publication
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
+from tests.agent.roles import running_node, running_tracker
 from tests.agent.test_fetches import KEY, settings_in
 
 WITHIN_S = 90.0
@@ -36,21 +37,13 @@ async def member(
 ) -> AsyncIterator[Process]:
     """One life of a node, with its data in `folder`; it follows app:* into `into`."""
     settings.setdefault("follow", ("app:*",) if into is not None else ())
+    settings["into"] = into or folder / "into"
     own: Settings = msgspec.structs.replace(settings_in(folder), **settings)
     disk = store(folder)
     try:
         with open_trusting(own, KEY, folder, publishes=into is None) as trusting:
-            async with (
-                open_guard(own) as guard,
-                open_process(
-                    *(own, disk, KEY),
-                    peer=peer_id_in(folder),
-                    seeds=tuple(Address(*seed.address) for seed in seeds),
-                    into=into,
-                    guard=guard,
-                    trusting=trusting,
-                ) as agent,
-            ):
+            addresses = tuple(Address(*seed.address) for seed in seeds)
+            async with running_node(own, disk, KEY, trusting, addresses) as agent:
                 yield agent
     finally:
         disk.close()
@@ -63,16 +56,7 @@ async def serving(folder: Path, **settings: Any) -> AsyncIterator[Process]:
     disk = DiskStore(folder)
     try:
         with open_trusting(own, KEY, folder, publishes=True) as trusting:
-            async with (
-                open_tracker(folder, KEY, trusting=trusting) as tracker,
-                open_process(
-                    *(own, disk, KEY),
-                    peer=peer_id_in(folder),
-                    seeds=(),
-                    tracker=tracker,
-                    trusting=trusting,
-                ) as agent,
-            ):
+            async with running_tracker(own, disk, KEY, trusting) as agent:
                 yield agent
     finally:
         disk.close()
@@ -83,7 +67,7 @@ async def push(origin: Process, path: Path, reference: str) -> Publication:
     store = DiskStore(path.with_name(f"store of {reference}"))
     manifest = store.ingest(path)
     publisher_settings = settings_in(path.with_name("publisher"))
-    async with open_process(publisher_settings, store, KEY, announces=False) as publisher:
+    async with open_guest(publisher_settings, store, KEY) as publisher:
         await origin.artifacts.receive(manifest, publisher.address).finished
     store.close()
     client = origin.trackers.client(origin.trackers.names[0])

@@ -8,7 +8,8 @@ import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from strew.agent.artifacts.deleting import AT_ONCE, Deleter, NameHolds, abandon_elsewhere
+from strew.agent.artifacts.deleting import AT_ONCE, Deleter, abandon_elsewhere
+from strew.agent.artifacts.name_holds import NameHolds
 from strew.agent.artifacts.retention import Retention
 from strew.agent.artifacts.space import Space
 from strew.agent.artifacts.targets import Followed

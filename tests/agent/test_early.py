@@ -18,8 +18,9 @@ import msgspec
 import pytest
 
 from strew.agent.artifacts import retention
-from strew.agent.process import Process, open_process
+from strew.agent.process import Process
 from strew.agent.requests import notices
+from strew.agent.roles.guest import open_guest
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import NoticeRequest
 from strew.client.naming import publish
@@ -108,7 +109,7 @@ async def uploading(
     manifest = store.ingest(path)
     store.unpin(manifest.id)
     settings = msgspec.structs.replace(settings_in(folder), rate_up_bytes_per_s=rate)
-    async with open_process(settings, store, KEY, announces=False) as publisher:
+    async with open_guest(settings, store, KEY) as publisher:
         publisher.port.exempts_own_machine = rate is not None
         half = Bitfield(manifest.chunk_count, (1 << manifest.chunk_count // 2) - 1)
         peers = tuple(peer.address for peer in (origin, *others))

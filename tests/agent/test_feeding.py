@@ -18,7 +18,8 @@ import pytest
 from strew.agent.artifacts.feeding import long_chunk_bytes
 from strew.agent.artifacts.holds import Wish
 from strew.agent.artifacts.targets import GivenPath
-from strew.agent.process import Process, open_process
+from strew.agent.process import Process
+from strew.agent.roles.guest import open_guest
 from strew.api.formats.values import NoticeRequest
 from strew.client.naming import publish
 from strew.content.digest import ArtifactId
@@ -298,7 +299,7 @@ async def test_a_command_downloads_a_folder_while_it_is_read(tmp_path: Path) -> 
     source, store, target = Source(), DiskStore(tmp_path / "get"), tmp_path / "model"
     async with (
         serving(tmp_path / "origin") as origin,
-        open_process(settings_in(tmp_path / "get"), store, KEY, announces=False) as command,
+        open_guest(settings_in(tmp_path / "get"), store, KEY) as command,
         origin.feeds.begin(Entry("model", "dir", 0o755), entries, cached=False) as feed,
     ):
         filling = asyncio.ensure_future(feed.fill(source.read))

@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 
 from strew.agent.artifacts.holds import Wish
 from strew.agent.artifacts.targets import Followed
-from strew.agent.process import open_process
+from strew.agent.roles.guest import open_guest
 from strew.api.client.connection import REFERRED
 from strew.api.formats.problem import CONTENT_TYPE, Problem
 from strew.api.formats.values import HELD, PORT
@@ -84,8 +84,8 @@ async def test_a_fetch_that_is_abandoned_while_its_disk_is_at_work_leaves_nothin
         for seed in (1, 2)
     ]
     async with (
-        open_process(settings_in(tmp_path / "theirs"), theirs, KEY, announces=False) as publisher,
-        open_process(settings_in(tmp_path / "ours"), ours, KEY, announces=False) as node,
+        open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as publisher,
+        open_guest(settings_in(tmp_path / "ours"), ours, KEY) as node,
     ):
 
         def fetch(manifest: Manifest) -> Wish:
@@ -123,8 +123,8 @@ async def test_who_takes_an_artifact_over_is_an_origin_that_deals_with_everybody
     theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
     manifest = theirs.ingest(tmp_path / "file")
     async with (
-        open_process(settings_in(tmp_path / "theirs"), theirs, KEY, announces=False) as publisher,
-        open_process(settings_in(tmp_path / "ours"), ours, KEY, announces=False) as origin,
+        open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as publisher,
+        open_guest(settings_in(tmp_path / "ours"), ours, KEY) as origin,
     ):
         transfer = origin.artifacts.receive(manifest, publisher.address)
         async with asyncio.timeout(90.0):
@@ -144,19 +144,15 @@ async def test_an_upload_whose_publisher_is_gone_ends_and_the_next_goes_on(tmp_p
     manifest = theirs.ingest(path)
     ours.begin(manifest, None)
     ours.put(manifest.id, 0, theirs.read(manifest.id, 0))
-    async with open_process(settings_in(tmp_path / "ours"), ours, KEY, announces=False) as origin:
-        async with open_process(
-            settings_in(tmp_path / "none"), theirs, KEY, announces=False
-        ) as gone:
+    async with open_guest(settings_in(tmp_path / "ours"), ours, KEY) as origin:
+        async with open_guest(settings_in(tmp_path / "none"), theirs, KEY) as gone:
             nobody = gone.address
         ended = origin.artifacts.receive(manifest, nobody)
         async with asyncio.timeout(90.0):
             with pytest.raises(UnavailableError):
                 await ended.finished
             assert origin.node is not None and not origin.node.participations
-            async with open_process(
-                settings_in(tmp_path / "theirs"), theirs, KEY, announces=False
-            ) as publisher:
+            async with open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as publisher:
                 again = origin.artifacts.receive(manifest, publisher.address)
                 await again.finished
         assert again.transfer.fetched_bytes == manifest.size_bytes - manifest.lengths[0]
@@ -195,8 +191,8 @@ async def test_a_manifest_comes_from_whoever_one_is_referred_to_once_that_one_ha
     theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
     manifest = DiskStore(tmp_path / "made").ingest(_write(tmp_path / "input/file", bytes(300_000)))
     async with (
-        open_process(settings_in(tmp_path / "theirs"), theirs, KEY, announces=False) as first,
-        open_process(settings_in(tmp_path / "ours"), ours, KEY, announces=False) as second,
+        open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as first,
+        open_guest(settings_in(tmp_path / "ours"), ours, KEY) as second,
     ):
         origin = Holder(manifest)
         busy = Holder(manifest, to=Address("127.0.0.1", first.port.port))
@@ -219,8 +215,8 @@ async def test_who_was_referred_in_vain_is_answered(tmp_path: Path) -> None:
     theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
     manifest = DiskStore(tmp_path / "made").ingest(_write(tmp_path / "input/file", bytes(300_000)))
     async with (
-        open_process(settings_in(tmp_path / "theirs"), theirs, KEY, announces=False) as other,
-        open_process(settings_in(tmp_path / "ours"), ours, KEY, announces=False) as node,
+        open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as other,
+        open_guest(settings_in(tmp_path / "ours"), ours, KEY) as node,
     ):
         busy = Holder(manifest, to=Address("127.0.0.1", other.port.port))
         busy.may_answer.set()
@@ -251,7 +247,7 @@ async def test_a_holder_that_calls_the_question_wrong_keeps_nobody_from_asking_o
     odd, good = OddHolder(manifest), Holder(manifest)
     good.may_answer.set()
     async with (
-        open_process(settings_in(tmp_path / "ours"), store, KEY, announces=False) as node,
+        open_guest(settings_in(tmp_path / "ours"), store, KEY) as node,
         odd.listening() as at_odd,
         good.listening() as at_good,
     ):
@@ -267,7 +263,7 @@ async def test_a_holder_that_calls_the_question_wrong_keeps_nobody_from_asking_o
 async def test_only_what_the_user_named_is_asked_where_that_is_wanted(tmp_path: Path) -> None:
     manifest = DiskStore(tmp_path / "made").ingest(_write(tmp_path / "input/file", bytes(300_000)))
     store = DiskStore(tmp_path / "ours")
-    async with open_process(settings_in(tmp_path / "ours"), store, KEY, announces=False) as node:
+    async with open_guest(settings_in(tmp_path / "ours"), store, KEY) as node:
         busy = Holder(manifest, to=Address("127.0.0.1", 9))
         busy.may_answer.set()
         async with busy.listening() as at_busy:
@@ -287,7 +283,7 @@ async def test_published_content_that_nobody_has_is_missed_once(
     store = DiskStore(tmp_path / "store")
     manifest = store.take(_write(tmp_path / "source/file", b"content"))
     (published,) = store.artifacts()
-    async with open_process(settings_in(tmp_path / "node"), store, KEY, announces=False) as node:
+    async with open_guest(settings_in(tmp_path / "node"), store, KEY) as node:
         monkeypatch.setattr(store, "manifest", mock.Mock(side_effect=NotFoundError("gone")))
         node.artifacts.stop_serving(manifest.id)
         with capture_logs() as logs:
@@ -306,7 +302,7 @@ async def test_an_unfinished_installation_is_left_to_who_installs(tmp_path: Path
     store.drop(manifest.id)
     store.begin(manifest, tmp_path / "file")
     store.pin(manifest.id)
-    async with open_process(settings_in(tmp_path / "node"), store, KEY, announces=False) as node:
+    async with open_guest(settings_in(tmp_path / "node"), store, KEY) as node:
         assert not node.artifacts.transfers
 
 
@@ -318,8 +314,8 @@ async def test_a_version_that_is_replaced_before_it_was_reported_is_not(
     theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
     old, new = [theirs.ingest(_write(tmp_path / f"{n}/file", b"%d" % n)) for n in (1, 2)]
     async with (
-        open_process(settings_in(tmp_path / "theirs"), theirs, KEY, announces=False) as publisher,
-        open_process(settings_in(tmp_path / "ours"), ours, KEY, announces=False) as node,
+        open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as publisher,
+        open_guest(settings_in(tmp_path / "ours"), ours, KEY) as node,
     ):
 
         def fetch(manifest: Manifest) -> Wish:

@@ -16,12 +16,12 @@ import msgspec
 import pytest
 from prometheus_client import generate_latest
 
-from strew.agent.data_folder import open_tracker, peer_id_in
 from strew.agent.driver import Driver
 from strew.agent.fleet import gossiping, udp_check
 from strew.agent.fleet.gossiping import Gossiping, next_incarnation
 from strew.agent.fleet.saved_names import NAMES_FILE
-from strew.agent.process import PORT_TRIES, Process, open_process
+from strew.agent.process import PORT_TRIES, Process
+from strew.agent.roles.guest import open_guest
 from strew.api.client.client import NodeClient
 from strew.content.reference import Address, parse_name
 from strew.discovery.gossip import exchange
@@ -35,6 +35,7 @@ from strew.net.sealing import Seal
 from strew.protocol.messages import swarm_key_of
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import until
+from tests.agent.roles import running_node, running_tracker
 from tests.agent.test_fetches import KEY, settings_in
 from tests.discovery.gossip.makers import member
 from tests.net.ends import loop_turns
@@ -54,14 +55,7 @@ async def fleet(
             stack.callback(store.close)
             first = by or (agents[0] if agents else None)
             seeds = (Address(*first.address),) if first else ()
-            opened = open_process(
-                settings_in(folder),
-                store,
-                KEY,
-                peer=peer_id_in(folder),
-                announces=False,
-                seeds=seeds,
-            )
+            opened = running_node(settings_in(folder), store, KEY, seeds=seeds)
             agents.append(await stack.enter_async_context(opened))
         await until(lambda: all(living(agent) == nodes - (by is None) for agent in agents))
         yield agents
@@ -72,7 +66,7 @@ async def fleet_of_one(folder: Path) -> AsyncIterator[Process]:
     """A member alone, with the identity that its folder has."""
     store = DiskStore(folder)
     settings = settings_in(folder)
-    opened = open_process(settings, store, KEY, peer=peer_id_in(folder), announces=False, seeds=())
+    opened = running_node(settings, store, KEY)
     try:
         async with opened as agent:
             yield agent
@@ -170,12 +164,11 @@ async def test_the_number_of_simultaneous_exchanges_is_limited() -> None:
 async def test_a_process_without_gossip_has_no_exchange(tmp_path: Path) -> None:
     store = DiskStore(tmp_path)
     async with (
-        open_process(settings_in(tmp_path), store, KEY, announces=False) as agent,
+        open_guest(settings_in(tmp_path), store, KEY) as agent,
         client_of(agent) as client,
     ):
         with pytest.raises(NotFoundError, match="no part in gossip"):
             await client.exchange(b"")
-        assert await client.names() == []
     store.close()
 
 
@@ -213,8 +206,7 @@ async def test_a_tracker_tells_of_names_that_were_given_at_nodes(tmp_path: Path)
     path.write_bytes(b"strew" * 1000)
     folder, store = tmp_path / "tracker", DiskStore(tmp_path / "tracker")
     async with (
-        open_tracker(folder, KEY) as tracker,
-        open_process(settings_in(folder), store, KEY, tracker=tracker, seeds=()) as served,
+        running_tracker(settings_in(folder), store, KEY) as served,
         fleet(tmp_path, 1, by=served) as [agent],
         client_of(agent) as node,
         client_of(served) as centre,
@@ -385,12 +377,12 @@ async def test_a_seed_is_joined_whose_name_resolves_late_or_gets_a_new_address(
     with closing(DiskStore(folder)) as store:
         async with fleet_of_one(tmp_path / "first") as first:
             seeds = (Address("first.test", first.address[1]),)
-            async with open_process(settings_in(folder), store, KEY, seeds=seeds) as late:
+            async with running_node(settings_in(folder), store, KEY, seeds=seeds) as late:
                 hosts["first.test"] = first.address[0]
                 await until(lambda: living(first) == living(late) == 1, within_s=20.0)
                 moved = Address("127.0.0.2", first.address[1])
                 settings = msgspec.structs.replace(settings_in(tmp_path / "moved"), listen=moved)
                 with closing(DiskStore(tmp_path / "moved")) as other:
-                    async with open_process(settings, other, KEY, seeds=()) as second:
+                    async with running_node(settings, other, KEY) as second:
                         hosts["first.test"] = moved.host
                         await until(lambda: living(second) == 2, within_s=20.0)

@@ -14,7 +14,6 @@ import pytest
 
 import strew
 from strew.agent.artifacts.pod_use import OwnPods
-from strew.agent.artifacts.versions import Versions
 from strew.agent.volumes.calls import Release, Take
 from strew.agent.volumes.keeping import VolumeUse
 from strew.protocol.releases import VOLUMES_MAX, Deployment, Pods
@@ -258,7 +257,7 @@ def test_the_python_api_warns_and_metrics_keep_to_the_scope(
 
 def test_a_report_is_valid_and_bounded_whatever_pods_ask_for() -> None:
     reports: list[tuple[Pods, ...]] = []
-    pods = OwnPods(Versions(None, None, None), reports.append)
+    pods = OwnPods(lambda: None, reports.append)
     mistyped = [VolumeUse(f"a:{number}", "", 0, 1) for number in range(2 * VOLUMES_MAX)]
     invalid = [VolumeUse(text, "", 0, 1) for text in ("x" * 5000, "a b:\n", "strew://h:1/a:1")]
     pods.update([*invalid, *mistyped, VolumeUse("z:1", artifact_id("1"), 100_000, 0)])

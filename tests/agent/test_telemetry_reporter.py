@@ -16,11 +16,11 @@ from unittest.mock import DEFAULT, Mock
 
 import msgspec
 import pytest
+from msgspec import structs
 
-from strew.agent.data_folder import open_tracker
 from strew.agent.observe.telemetry_reporter import TelemetryReporter
-from strew.agent.process import Process, open_process
-from strew.agent.trust.trusting import trusting_of
+from strew.agent.process import Process
+from strew.agent.roles.guest import open_guest
 from strew.api.client.client import NodeClient
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
@@ -37,6 +37,7 @@ from strew.telemetry.causes import CAUSES, LossCause
 from strew.telemetry.protocol import Downlink, Telemetry, TelemetryWanted, Uplink
 from strew.telemetry.recorder import MachineAddress, Recorder
 from strew.telemetry.report import Report, report_of
+from tests.agent.roles import running_node, running_tracker
 from tests.agent.test_fetches import KEY, settings_in
 
 pytestmark = pytest.mark.virtual
@@ -102,26 +103,17 @@ async def small_fleet(
         store = DiskStore(data)
         stack.callback(store.close)
         settings = limited(data, rate)
-        trusting = trusting_of(settings, KEY)
-        tracker = await stack.enter_async_context(open_tracker(data, KEY, trusting=trusting))
-        origin = await stack.enter_async_context(
-            open_process(settings, store, KEY, tracker=tracker, trusting=trusting)
-        )
+        origin = await stack.enter_async_context(running_tracker(settings, store, KEY))
         followers = []
         for number in range(nodes):
             home = folder / f"node{number}"
             its_store = DiskStore(home)
             stack.callback(its_store.close)
             (home / "into").mkdir()
-            followers.append(
-                await stack.enter_async_context(
-                    open_process(
-                        *(limited(home, rate), its_store, KEY),
-                        trackers=(Address(*origin.address),),
-                        into=home / "into",
-                    )
-                )
+            own = structs.replace(
+                limited(home, rate), join=(Address(*origin.address),), into=home / "into"
             )
+            followers.append(await stack.enter_async_context(running_node(own, its_store, KEY)))
         yield Small(origin, store, followers, received)
 
 
@@ -283,8 +275,8 @@ async def test_a_sender_that_is_slow_is_blamed(tmp_path: Path) -> None:
     slow = msgspec.structs.replace(settings_in(tmp_path / "theirs"), rate_up_bytes_per_s=RATE)
     fast = msgspec.structs.replace(settings_in(tmp_path / "ours"), rate_down_bytes_per_s=5 * RATE)
     async with (
-        open_process(slow, theirs, KEY, announces=False) as sender,
-        open_process(fast, ours, KEY, announces=False) as node,
+        open_guest(slow, theirs, KEY) as sender,
+        open_guest(fast, ours, KEY) as node,
     ):
         transfer = node.artifacts.want(
             manifest.id, HoldKind.REQUEST, manifest=manifest.raw, sources=(sender.address,)

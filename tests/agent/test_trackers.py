@@ -8,16 +8,17 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 from aiohttp import web
+from msgspec import structs
 
 from strew.agent.fleet import trackers
 from strew.agent.fleet.trackers import JOINED_FILE
-from strew.agent.process import open_process
 from strew.api.formats.problem import CONTENT_TYPE, Problem
 from strew.discovery.announce.protocol import Announce, Handout
 from strew.protocol.messages import Leaving
 from strew.security.access.signing import REPLAY_NONCE
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import until
+from tests.agent.roles import running_node
 from tests.agent.test_fetches import KEY, settings_in
 from tests.tracker.served import KEY as TRACKER_KEY
 from tests.tracker.served import listening, served
@@ -73,8 +74,8 @@ async def test_only_a_wrong_key_at_the_first_join_ends_a_node(
     strict = Strict(key=key)
     async with (
         listening(strict.application()) as address,
-        open_process(
-            settings_in(tmp_path / "node"), store, KEY, trackers=(address,), seeds=()
+        running_node(
+            structs.replace(settings_in(tmp_path / "node"), join=(address,)), store, KEY
         ) as node,
     ):
         await until(lambda: strict.announces >= (1 if ends else 2))
@@ -113,7 +114,7 @@ async def test_of_trackers_with_the_same_names_a_node_listens_to_the_one_that_an
         monkeypatch.setattr(third.tracker.feed, "subscribed", opened)
         addresses = (first.address, second.address, third.address, alone.address)
         settings = settings_in(tmp_path / "node")
-        async with open_process(settings, store, TRACKER_KEY, trackers=addresses, seeds=()):
+        async with running_node(structs.replace(settings, join=addresses), store, TRACKER_KEY):
             await until(lambda: opened.called and streams() == [1, 0, 0, 1])
             await first_running.aclose()
             await until(lambda: streams()[1:] == [1, 0, 1])
@@ -129,7 +130,7 @@ async def test_a_node_listens_to_others_if_its_tracker_only_takes_announces(tmp_
             tracker.tracker.feed.group = "database"
         addresses = (first.address, other.address)
         settings = settings_in(tmp_path / "node")
-        async with open_process(settings, store, TRACKER_KEY, trackers=addresses, seeds=()):
+        async with running_node(structs.replace(settings, join=addresses), store, TRACKER_KEY):
             await until(lambda: (len(first.tracker.feed), len(other.tracker.feed)) == (1, 0))
             first.tracker.feed.close()
             await until(lambda: (len(first.tracker.feed), len(other.tracker.feed)) == (0, 1))
@@ -153,7 +154,9 @@ async def test_a_node_that_stops_during_its_first_announce_leaves_after_it(
                 return await announce(message, source, reached)
 
             monkeypatch.setattr(on.tracker, "announce", slowly)
-            async with open_process(settings, store, TRACKER_KEY, trackers=(on.address,)) as node:
+            async with running_node(
+                structs.replace(settings, join=(on.address,)), store, TRACKER_KEY
+            ) as node:
                 await until(arrived.is_set)
                 node.tell(Leaving())
                 for _ in range(5):  # time enough for another request to overtake

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from strew.agent.artifacts.deleting import NameHolds
+from strew.agent.artifacts.name_holds import NameHolds
 from strew.agent.artifacts.safe_clock import CONFIRMED_S, SafeClock
 from strew.agent.artifacts.targets import NoFolder
 from strew.agent.artifacts.versions import Versions

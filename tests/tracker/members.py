@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from strew.agent.fleet.gossip_fleet import NodeGossip
-from strew.agent.fleet.known_names import KnownNames
+from strew.agent.fleet.known_names import KnownNames, TrackerNames
 from strew.content.digest import ArtifactId
 from strew.discovery.gossip.gossip import Gossip, PublicationAdded
 from strew.discovery.gossip.protocol import Held, Holder, Member, Ping, Rumour
@@ -32,7 +32,7 @@ class Rumours:
         node = SimpleNamespace(gossip=self.gossip)
         self.driver: Any = SimpleNamespace(node=node, participation=lambda _: None)
         unused: Any = None
-        names = KnownNames(self.driver, tracker)
+        names = KnownNames(self.driver) if tracker is None else TrackerNames(self.driver, tracker)
         self.view = NodeGossip(self.driver, names, unused, {}, unused, unused, unused, unused)
         self._sequence = 0
         if tracker is not None:

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from strew.agent.trust.profile import asks_for_signatures, asks_for_token
 from strew.agent.trust.trusting import Trusting
 from strew.api.server.gate import Guard, host_rule
 from strew.errors import DatabaseAwayError, DiskError
@@ -42,16 +43,6 @@ _PEER_ID = re.compile("[0-9a-f]{32}")
 TRACKER_FILE = "tracker.sqlite"
 
 _log = Logger(__name__)
-
-
-def asks_for_token(settings: Settings) -> bool:
-    """Whether publishing needs a token besides the fleet key, even at the tracker's machine."""
-    return settings.publish_token or settings.tls_cert is not None
-
-
-def asks_for_signatures(settings: Settings) -> bool:
-    """Whether bearer tokens are not enough to change something. Inside TLS nobody can copy them."""
-    return settings.signed_requests and settings.profile == "lab"
 
 
 @asynccontextmanager

@@ -12,7 +12,7 @@ from typing import Any
 from msgspec import structs
 
 from strew.agent.artifacts.transfer import Transfer
-from strew.agent.process import Process
+from strew.agent.member import MemberProcess
 from strew.agent.reloading import Reloader
 from strew.cli.inputs.flags import FlagGroup, own_configuration
 from strew.cli.terminal.logs import configure_logs
@@ -105,7 +105,7 @@ class SettingsSource:
         return found
 
     def reloading(
-        self, agent: Process, prepare: Callable[[Settings], None] | None = None
+        self, agent: MemberProcess, prepare: Callable[[Settings], None] | None = None
     ) -> AbstractAsyncContextManager[None]:
         """A context in which reloads are applied to a process and the log. `prepare` is called in a
         thread before that, and may refuse the settings with a StrewError."""
@@ -133,7 +133,7 @@ class SettingsSource:
 
 
 async def stop_or_failure(
-    stopped: asyncio.Future[signal.Signals], agent: Process
+    stopped: asyncio.Future[signal.Signals], agent: MemberProcess
 ) -> signal.Signals:
     """Wait for a signal to stop. Raises DeniedError if the fleet rejects this machine. Raises
     StrewError if the process is of no use any more, so that a service manager starts another
@@ -150,7 +150,7 @@ async def stop_or_failure(
     )
 
 
-async def hand_over(agent: Process, out: Output) -> None:
+async def hand_over(agent: MemberProcess, out: Output) -> None:
     """Upload the chunks that no other node has, with a time limit, before the process stops. A
     second signal ends the process in the meantime."""
     assert agent.node is not None

@@ -10,6 +10,7 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Never
 from urllib.parse import urlsplit
@@ -17,6 +18,7 @@ from urllib.parse import urlsplit
 from msgspec import structs
 
 from strew.agent.process import Process
+from strew.agent.roles.sharer import open_sharer
 from strew.client.connection import Deadline
 from strew.client.get.get import Get, getting_patiently
 from strew.client.machine.data_folders import from_this_machine
@@ -177,14 +179,15 @@ async def _first_node(
     fleet: TicketFleet, store: DiskStore, vault: Vault, *, reads_addresses: bool
 ) -> AsyncIterator[Process]:
     """The sharer's node."""
+    sharer = partial(open_sharer, fleet.settings, store, fleet.key, fleet.confinement, vault)
     if not reads_addresses:
-        async with fleet.node(store, vault) as process:
+        async with sharer() as process:
             yield process
         return
     from strew.mirrors.service import Mirrors  # takes long to import
 
     mirrors = Mirrors(fleet.settings)
-    async with fleet.node(store, vault, mirrors.handlers()) as process, mirrors.running(process):
+    async with sharer(mirrors.handlers()) as process, mirrors.running(process):
         yield process
 
 

@@ -1,4 +1,4 @@
-"""What the mirrors need from the process that they run in. No other module here knows `Process`.
+"""What the mirrors need from the process that they run in. No other module here uses it.
 
 An artifact is kept by *holds*. Whoever finds an artifact takes a hold first, and then checks that
 the store has it. A `Download` is a hold too: it goes on while anybody holds it, and what a
@@ -18,7 +18,7 @@ from strew.agent.artifacts.holds import HoldHandle, Wish
 from strew.agent.artifacts.streaming import PIECE_BYTES
 from strew.agent.install.images import FetchImage, ImageAttempt
 from strew.agent.observe.image_pulls import ImagePulls
-from strew.agent.process import Process
+from strew.agent.origin import OriginProcess
 from strew.api.client.client import NodeClient
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
@@ -48,14 +48,14 @@ __all__ = [
     "Host",
     "ImageAttempt",
     "ImagePulls",
-    "Process",
+    "OriginProcess",
 ]
 
 
 class Hold:
     """Keeps an artifact from being deleted until `release`, or until the end of `with`."""
 
-    def __init__(self, process: Process, handle: HoldHandle) -> None:
+    def __init__(self, process: OriginProcess, handle: HoldHandle) -> None:
         self.artifact = handle.artifact
         self._process = process
         self._handle = handle
@@ -79,7 +79,7 @@ class Hold:
 class Download(Hold):
     """A hold on an artifact whose chunks are still arriving, from peers or from a feed."""
 
-    def __init__(self, process: Process, wish: Wish) -> None:
+    def __init__(self, process: OriginProcess, wish: Wish) -> None:
         super().__init__(process, wish)
         self._wish = wish
 
@@ -205,7 +205,7 @@ class Feeding:
 class Host:
     """The process, as its mirrors see it."""
 
-    def __init__(self, process: Process) -> None:
+    def __init__(self, process: OriginProcess) -> None:
         self._process = process
         self.settings = process.settings
         self.store = process.store
@@ -333,8 +333,7 @@ class Host:
 
     def on_departure(self, departed: Callable[[PeerId], None]) -> None:
         """Have a function called with each node that tells this tracker that it leaves."""
-        if self._process.tracker is not None:
-            self._process.tracker.fleet.on_departed = departed
+        self._process.fleet.on_departed = departed
 
     @property
     def limits_downloads(self) -> bool:
@@ -393,8 +392,7 @@ class Host:
 
     async def transfers(self) -> list[TransferSummary]:
         """The transfers of published artifacts that this process knows of."""
-        progress = self._process.progress
-        return list(await progress.listed()) if progress is not None else []
+        return list(await self._process.progress.listed())
 
     # --- traffic ---------------------------------------------------------------------------------
 

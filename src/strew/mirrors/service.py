@@ -31,7 +31,7 @@ from strew.mirrors.coordination.leases import Leases
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import AtLocation
 from strew.mirrors.engine.reports import Reports
-from strew.mirrors.host import Host, Process
+from strew.mirrors.host import Host, OriginProcess
 from strew.mirrors.hub import Hub, reasons_for_clients
 from strew.mirrors.imports.imports import ImportHandlers, Imports
 from strew.mirrors.imports.stored_files import find_file
@@ -88,7 +88,7 @@ class Mirrors:
         }
 
     @asynccontextmanager
-    async def running(self, process: Process) -> AsyncIterator[None]:
+    async def running(self, process: OriginProcess) -> AsyncIterator[None]:
         """Serve while the process runs."""
         host = Host(process)
         self._running = running = _Running(host, self._settings, self._leases)

@@ -54,7 +54,7 @@ class Setting(msgspec.Struct, frozen=True):
     the effect of a change. `many`: maximum number of values, given as repeated flags, separated by
     commas, or as a list in the file. `earlier_keys` are its keys in released versions: they still
     work as flags, as variables and in the file, but no help shows them. `reloads`: a running
-    process takes a new value over (strew.agent.process.Process.apply)."""
+    process takes a new value over (strew.agent.member.MemberProcess.apply)."""
 
     key: str
     parse: Callable[[str], Any]

@@ -230,7 +230,7 @@ class Tracker:
         """The nodes that rested at their last announce, and have a long lease."""
         self._copies = OriginCopies(state.facts, clock)
         self.metrics = CollectorRegistry()
-        self.gate = Gate(key, RequestMetrics(self.metrics), guard)
+        self.gate = Gate(key, RequestMetrics(self.metrics), guard, fleet=self.fleet)
         self.gate.lacking = self._lacking
         self.gate.tokens_changed = self.tokens_changed
         self._salt = salt_of(key)

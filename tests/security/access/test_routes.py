@@ -16,8 +16,6 @@ import msgspec
 import pytest
 from aiohttp.compression_utils import ZLibDecompressor
 
-from strew.agent.data_folder import open_guard, open_tracker, peer_id_in
-from strew.agent.process import open_process
 from strew.api.server import gate
 from strew.api.server.gate import Guard
 from strew.content.reference import Address
@@ -34,6 +32,7 @@ from strew.security.trust.keys import member_key
 from strew.security.trust.policy import Anchor
 from strew.settings.settings import Profile
 from strew.store.disk import DiskStore
+from tests.agent.roles import running_node, running_tracker
 from tests.agent.test_fetches import KEY, settings_in
 from tests.discovery.announce.makers import artifact_id
 from tests.security.certificates.issued import Issuer, utc
@@ -156,20 +155,10 @@ async def process(
     async with AsyncExitStack() as stack:
         store = DiskStore(folder)
         stack.callback(store.close)
-        guard = await stack.enter_async_context(open_guard(settings))
-        tracker = None
-        if is_tracker:
-            tracker = await stack.enter_async_context(open_tracker(folder, KEY, guard))
-        agent = await stack.enter_async_context(
-            open_process(
-                *(settings, store, KEY),
-                peer=peer_id_in(folder),
-                tracker=tracker,
-                seeds=(),
-                guard=guard,
-                pages={**assets.handlers(KEY), **Mirrors(settings).handlers()},
-            )
-        )
+        role = running_tracker if is_tracker else running_node
+        pages = {**assets.handlers(KEY), **Mirrors(settings).handlers()}
+        agent = await stack.enter_async_context(role(settings, store, KEY, pages=pages))
+        guard = agent.gate.guard
         session = await stack.enter_async_context(aiohttp.ClientSession(connector=connector))
         yield Process(Address(*agent.address), guard, session, is_tracker, scheme)
 

@@ -13,16 +13,13 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from itertools import islice
 from pathlib import Path
 
 from strew.agent.artifacts.runner import Artifacts, Deletion, Owned
 from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.targets import FollowedFolder
 from strew.agent.artifacts.transfer import Transfer
-from strew.agent.artifacts.versions import Versions
-from strew.agent.fleet.known_names import KnownNames
 from strew.agent.install.places import has_own_folder, remove_empty_folder, remove_unused_folders
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -47,35 +44,6 @@ _DOWNLOADERS = (HoldKind.PEER, HoldKind.PROGRAM)
 _log = Logger(__name__)
 
 
-class NameHolds:
-    """Says which artifacts are held by a published name."""
-
-    def __init__(self, names: KnownNames, versions: Versions, folder: FollowedFolder) -> None:
-        self._names = names
-        self._versions = versions
-        self._folder = folder
-
-    def __contains__(self, stored: StoredArtifact) -> bool:
-        """Whether a name holds an artifact. An incomplete artifact in the folder of followed names
-        must also belong there, because an early download may get a name that this machine does not
-        install."""
-        if stored.replaced:
-            return False
-        is_for_folder = stored.state == "partial" and stored.kind == "installed"
-        if is_for_folder and not self._folder.wants(stored.artifact):
-            return False
-        is_named = self._names.index().has_artifact(stored.artifact)
-        if is_only_installed(stored):
-            return is_named and not self._folder.why_unwanted(stored)
-        return is_named and not self.is_surplus(stored.artifact)
-
-    def is_surplus(self, artifact: ArtifactId) -> bool:
-        """Whether the settings `keep` and `keep_for` no longer keep a version. One that was pushed
-        or activated again since they were applied is kept."""
-        records = self._names.index().of_artifact(artifact)
-        return self._versions.is_surplus(artifact) and all(map(self._versions.has_judged, records))
-
-
 class Deleter:
     """Orders deletions, and carries out those that the state machines allow. `has_releases` says
     whether each version in the folder of followed names has a folder of its own."""
@@ -85,7 +53,7 @@ class Deleter:
         store: DiskStore,
         swarms: Swarms,
         artifacts: Artifacts,
-        named: NameHolds,
+        named: Container[StoredArtifact],
         *,
         has_releases: bool,
     ) -> None:

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Final
 
-from strew.agent.artifacts.versions import Outdated, Versions
+from strew.agent.artifacts.versions import Outdated
 from strew.agent.driver import Driver
 from strew.api.client.client import Clients
 from strew.api.formats.values import NodeReport
@@ -42,8 +42,10 @@ _log = Logger(__name__)
 class OwnPods:
     """The pods of this machine. `report` passes them on to the fleet."""
 
-    def __init__(self, versions: Versions, report: Callable[[tuple[Pods, ...]], None]) -> None:
-        self._versions = versions
+    def __init__(
+        self, on_change: Callable[[], None], report: Callable[[tuple[Pods, ...]], None]
+    ) -> None:
+        self._on_change = on_change
         self._report = report
         self._used: set[ArtifactId] = set()
         self.counts: list[Pods] = []
@@ -72,7 +74,7 @@ class OwnPods:
         self._report(tuple(by_need[:VOLUMES_MAX]))
         if (used := artifacts_of(counts)) != self._used:
             self._used = used
-            self._versions.on_use_changed()
+            self._on_change()
 
     def may_use(self, version: Outdated) -> bool:
         return version.artifact in self._used
@@ -96,14 +98,14 @@ class PodsOfFleet:
 
     def __init__(
         self,
-        versions: Versions,
+        on_change: Callable[[], None],
         driver: Driver,
         fleet: FleetView,
         clock: Callable[[], float],
         clients: Clients,
         trackers: Callable[[], Iterable[Address]],
     ) -> None:
-        self._versions = versions
+        self._on_change = on_change
         self._driver = driver
         self._fleet = fleet
         self._clients = clients
@@ -166,7 +168,7 @@ class PodsOfFleet:
                 used |= artifacts_of(node.deployment.volumes)
         self._unused |= {version for version in doubtful if version.artifact not in used}
         self._asking, self._asked_s = None, self._driver.now()
-        self._versions.on_use_changed()
+        self._on_change()
 
     async def _ask_tracker(self, address: Address, reports: list[NodeReport]) -> None:
         """Add the machines of another tracker to `reports`. Those that announce there are needed

@@ -30,14 +30,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Collection, Mapping
-from functools import cache
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec import structs
 
 from strew import clocks
-from strew.agent.artifacts.deleting import Deleter, NameHolds, is_only_installed
+from strew.agent.artifacts.deleting import Deleter, is_only_installed
 from strew.agent.artifacts.holds import HoldHandle
+from strew.agent.artifacts.name_holds import NameHolds
 from strew.agent.artifacts.repairs import Repairs
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.targets import NEWER_ARE_KEPT, WAS_REMOVED, FollowedFolder
@@ -47,15 +47,15 @@ from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.agent.install.places import RELEASES
 from strew.api.server.turns import LoopTurns
 from strew.content.digest import ArtifactId
-from strew.discovery.announce.patterns import name_of
 from strew.errors import NotFoundError, StrewError
 from strew.lifecycle.holds import HoldKind
 from strew.logs import Logger
+from strew.node.participation import Participation
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_pointer
-from strew.protocol.successors import successors_of, unheard_successors
+from strew.protocol.successors import unheard_successors
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.system import reserve
@@ -63,9 +63,6 @@ from strew.store.system.usage import Uses, common_folder
 from strew.store.target.deletion import ABANDONED_S
 from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
-
-if TYPE_CHECKING:
-    from strew.tracker.service import Tracker
 
 CHECK_EVERY_S = 30.0
 
@@ -119,7 +116,7 @@ class _Used(NamedTuple):
 
 
 class Retention:
-    """Applies the rules of the module. Only the members of a fleet `run` it."""
+    """Applies the rules of the module. `TrackerRetention` adds those of a tracker."""
 
     def __init__(
         self,
@@ -130,7 +127,6 @@ class Retention:
         *,
         names: KnownNames,
         named: NameHolds,
-        tracker: Tracker | None,
         versions: Versions,
         folder: FollowedFolder,
         deleter: Deleter,
@@ -142,7 +138,6 @@ class Retention:
         self._artifacts = artifacts
         self._names = names
         self._named = named
-        self._tracker = tracker
         self._versions = versions
         self._folder = folder
         self._deleter = deleter
@@ -250,10 +245,7 @@ class Retention:
             self._used.pop(artifact, None)
             self._removed_s.pop(artifact, None)
             self._unfinished_s.pop(artifact, None)
-            # at a tracker, all named artifacts were pushed here
-            if self._tracker is not None and stored.state == "complete" and not stored.pinned:
-                with contextlib.suppress(NotFoundError):  # it was deleted for its space just now
-                    await in_thread(self._store.pin, artifact)
+            await self._keep_named(stored)
         elif stored.state == "partial":
             if why := await self._why_useless(stored, names):
                 await self._deleter.delete(stored, seen_s, why)
@@ -273,26 +265,26 @@ class Retention:
         else:
             await self._let_go(stored, seen_s, "")
 
+    async def _keep_named(self, stored: StoredArtifact) -> None:
+        """Protect an artifact that has a name. `pushed` has done so where this is its origin."""
+
     def _is_base(self, stored: StoredArtifact, names: NameIndex) -> bool:
         """Whether machines may still need patches against a removed version. They keep it until
         another version of its file has taken its place."""
-        artifact, node, now = stored.artifact, self._driver.node, self._driver.now()
+        artifact, now = stored.artifact, self._driver.now()
         part = self._driver.participation(swarm_key_of(artifact))
-        if node is None or part is None or stored.kind == "installed":
+        if part is None or stored.kind == "installed":
             return False
         if self._settings.pack == "never" or not names.of_file(stored.name):
             return False
         if now - self._removed_s.setdefault(artifact, now) >= BASE_S:
             return False
-        if self._tracker is None:
-            neighbours = part.swarm.neighbours.values()
-            return part.origin and any(n.is_far and not n.publishes for n in neighbours)
-        near = {node.me, *node.sites.peers(far=False)}
-        return bool(node.sites.peers(far=True)) and any(
-            not record.holdings[artifact].holding.origin
-            for record in self._tracker.state.nodes()
-            if artifact in record.holdings and record.peer.id not in near
-        )
+        return self._is_held_far_away(part)
+
+    def _is_held_far_away(self, part: Participation) -> bool:
+        """Whether machines in other sites have a version that came from this origin."""
+        neighbours = part.swarm.neighbours.values()
+        return part.origin and any(n.is_far and not n.publishes for n in neighbours)
 
     async def _look_for_lost(
         self, listed: Mapping[ArtifactId, StoredArtifact], seen_s: float
@@ -449,12 +441,10 @@ class Retention:
     async def _count_versions(
         self, names: NameIndex, listed: Collection[StoredArtifact]
     ) -> list[StoredArtifact]:
-        """Mark the versions that the settings keep, and withdraw the names of the others. Returns
-        the listed artifacts with their new marks."""
+        """Mark the versions that the settings keep. Returns the listed artifacts with their new
+        marks."""
         kept: set[ArtifactId] = set()
         if self._versions.is_limited:
-            for name, artifact in await in_thread(self._in_use):
-                self._versions.succeeded(name, artifact)
             await self._versions.update(names)
             self._versions.look_for_pods()
             await self._versions.update(names)
@@ -469,30 +459,10 @@ class Retention:
             with contextlib.suppress(NotFoundError):  # a newer version has replaced it just now
                 await in_thread(self._store.set_kept, stored.artifact, is_kept)
                 marked.append(structs.replace(stored, kept=is_kept))
-        if self._tracker is not None:
-            successors = cache(lambda name: successors_of(names, name))
-            for artifact in self._versions.old():
-                for record in names.of_artifact(artifact):
-                    if not self._versions.is_old(record, self._names.index()):
-                        continue
-                    successor = successors(name_of(record.reference)).get(record.reference)
-                    with contextlib.suppress(NotFoundError):  # it was withdrawn already
-                        await self._tracker.withdraw_surplus(record, successor)
         return marked
 
     def _is_only_requested(self, stored: StoredArtifact) -> bool:
         """Whether a node has a version only because pods or programs have asked for it. The
         settings limit such versions, but must not keep them from being deleted for their room."""
         is_own = stored.kind == "held" and not (stored.pinned or stored.kept)
-        return is_own and self._tracker is None and not self._versions.is_followed(stored.artifact)
-
-    def _in_use(self) -> set[tuple[str, ArtifactId]]:
-        """NAME and version of what nodes of this tracker report to be in use, without a failure."""
-        nodes = self._tracker.state.nodes() if self._tracker is not None else ()
-        return {
-            (release.name, ArtifactId(release.artifact))
-            for node in nodes
-            if node.deployment is not None
-            for release in node.deployment.releases
-            if release.state == "done"
-        }
+        return is_own and not self._versions.is_followed(stored.artifact)

@@ -9,13 +9,12 @@ import asyncio
 import contextlib
 import os
 from pathlib import Path
-from typing import Never
+from typing import Never, Protocol
 
 from strew.agent.artifacts.deleting import Deleter, abandon_elsewhere
 from strew.agent.artifacts.earlier_manifest import earlier_manifest
 from strew.agent.artifacts.holds import Wish
 from strew.agent.artifacts.reports import Reports
-from strew.agent.artifacts.retention import Retention
 from strew.agent.artifacts.runner import Artifacts, Owned
 from strew.agent.artifacts.space import Space
 from strew.agent.artifacts.swarms import Swarms
@@ -52,11 +51,30 @@ from strew.lifecycle.messages import (
     WorkFailed,
     WorkResult,
 )
+from strew.protocol.publication import Publication
 from strew.store.disk import DiskStore
 from strew.tasks import Step, Tasks, in_thread, stoppable
 
 OFFER_EVERY_S = 0.1
 """How often an origin tells its swarm of the chunks that it has reused."""
+
+
+class RetentionPolicy(Protocol):
+    """Decides what stays on the disk. strew.agent.artifacts.retention describes the methods."""
+
+    def named(self, publication: Publication) -> None: ...
+    async def pushed(self, artifact: ArtifactId) -> None: ...
+    async def arrived(self) -> None: ...
+    async def check(self) -> None: ...
+
+
+class KeepAll:
+    """The `RetentionPolicy` of a process that ends with its one transfer."""
+
+    def named(self, publication: Publication) -> None: ...
+    async def pushed(self, artifact: ArtifactId) -> None: ...
+    async def arrived(self) -> None: ...
+    async def check(self) -> None: ...
 
 
 class Steps:
@@ -71,7 +89,7 @@ class Steps:
         *,
         names: KnownNames,
         trackers: Trackers,
-        retention: Retention,
+        retention: RetentionPolicy,
         space: Space,
         deleter: Deleter,
         reports: Reports,

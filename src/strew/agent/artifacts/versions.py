@@ -130,6 +130,7 @@ class Versions:
         keep: int | None,
         keep_for_s: float | None,
         follow: Collection[str] = (),
+        pods: PodUse | None = None,
     ) -> None:
         path = folder / VERSIONS_FILE if folder is not None else None
         self._file = NeededFile(path, dict[str, list[Version]])
@@ -146,7 +147,7 @@ class Versions:
         self.on_success: Callable[[], None] = lambda: None
         """Called when a version is first known to be good, or pods use other versions than before:
         an earlier one may be surplus now."""
-        self.pods: PodUse | None = None
+        self._pods = pods
         self._updating = asyncio.Lock()
         self._revision: int | None = None
         """The revision of the names at the last `update`."""
@@ -235,8 +236,8 @@ class Versions:
 
     def look_for_pods(self) -> None:
         """Have the outdated versions compared with what pods use. The next `update` applies it."""
-        if self.pods is not None:
-            self.pods.look_at([v for verdict in self._verdicts.values() for v in verdict.outdated])
+        if self._pods is not None:
+            self._pods.look_at([v for verdict in self._verdicts.values() for v in verdict.outdated])
             self._note_use()
 
     def on_use_changed(self) -> None:
@@ -251,7 +252,7 @@ class Versions:
                 self._due.add(name)
 
     def _unused(self, outdated: Collection[Outdated]) -> set[ArtifactId]:
-        return {v.artifact for v in outdated if self.pods is None or not self.pods.may_use(v)}
+        return {v.artifact for v in outdated if self._pods is None or not self._pods.may_use(v)}
 
     # --- which are kept --------------------------------------------------------------------------
 

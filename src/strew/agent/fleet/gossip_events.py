@@ -7,7 +7,7 @@ knows is compared with the last events.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
 
@@ -50,15 +50,14 @@ class GossipEvents:
         self._sent: dict[ArtifactId, SwarmSummary] = {}
 
     @asynccontextmanager
-    async def running(self, *, is_member: bool) -> AsyncIterator[None]:
-        """Send events while this context lasts. Only a member changes the garbage collector: the
-        node of a single transfer may run inside another program."""
+    async def running(self) -> AsyncIterator[None]:
+        """Send events while this context lasts."""
         works: dict[str, Work] = {
             "node events": self._keep_sending,
             "date": partial(follow_system, self._clock),
         }
         try:
-            with rare_full_collections() if is_member else nullcontext():
+            with rare_full_collections():
                 async with running(works), self.observer.running():
                     yield
         finally:

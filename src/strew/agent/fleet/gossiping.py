@@ -130,7 +130,7 @@ class Gossiping:
         dht_open: bool,
         prefers_ipv4: bool = False,
     ) -> None:
-        self._prefers_ipv4 = prefers_ipv4
+        self.prefers_ipv4 = prefers_ipv4
         self._driver = driver
         self._clients = clients
         self._metrics = metrics
@@ -184,7 +184,7 @@ class Gossiping:
         cancelled."""
         if listen.host not in ALL_INTERFACES:
             return
-        find = partial(own_host, listen, prefers_ipv4=self._prefers_ipv4)
+        find = partial(own_host, listen, prefers_ipv4=self.prefers_ipv4)
         known = find(self._resolved())
         while True:
             await asyncio.sleep(ADDRESS_EVERY_S)

@@ -34,16 +34,12 @@ _log = Logger(__name__)
 
 
 class KnownNames:
-    """Reads the names of gossip and, if this process is one, of the tracker."""
+    """Joins the names of gossip and those that trackers have told of."""
 
-    def __init__(self, driver: Driver, tracker: Tracker | None) -> None:
+    def __init__(self, driver: Driver) -> None:
         self._driver = driver
-        self._tracker = tracker
         self._heard = NameIndex()
         self._joined = JoinedNames(self._heard)
-        if tracker is not None:
-            self._joined.join(tracker.state.names)
-            tracker.on_renewal = self.renewed
         self._is_refresh_due = False
 
     def by_gossip(self) -> NameIndex:
@@ -76,13 +72,6 @@ class KnownNames:
         if len(self._heard) > HEARD_MAX:
             self._heard.remove(self._heard.placed_since(0, 1)[0][1].reference)
 
-    def renewed(self, record: Publication) -> None:
-        """Spread a name that the tracker has signed again, with the holders that it had."""
-        gossip = self._driver.node.gossip if self._driver.node is not None else None
-        if gossip is not None:
-            known = gossip.named(record.reference)
-            self._driver.tell(Remembered(record, known.holders if known is not None else ()))
-
     def keep_trusted(self, admits: Admits) -> None:
         """Forget the names that trackers told of and that are no longer trusted."""
         for record in self._heard.records():
@@ -95,8 +84,27 @@ class KnownNames:
 
     def last_version(self) -> int:
         """The highest version of all names."""
-        here = self._tracker.state.last_version() if self._tracker is not None else 0
-        return max(newest_version(self.by_gossip()), here)
+        return newest_version(self.by_gossip())
+
+
+class TrackerNames(KnownNames):
+    """Adds the names of the tracker in this process."""
+
+    def __init__(self, driver: Driver, tracker: Tracker) -> None:
+        super().__init__(driver)
+        self._state = tracker.state
+        self._joined.join(tracker.state.names)
+        tracker.on_renewal = self.renewed
+
+    def renewed(self, record: Publication) -> None:
+        """Spread a name that the tracker has signed again, with the holders that it had."""
+        gossip = self._driver.node.gossip if self._driver.node is not None else None
+        if gossip is not None:
+            known = gossip.named(record.reference)
+            self._driver.tell(Remembered(record, known.holders if known is not None else ()))
+
+    def last_version(self) -> int:
+        return max(super().last_version(), self._state.last_version())
 
 
 async def run_checks(

@@ -38,8 +38,7 @@ from strew.tracker.view.fleet import FleetView
 
 class GossipPublisher:
     """Publishes names by gossip (strew.api.handlers.names.Publisher). `manifests` and `transfers`
-    are live views of the manifests of open swarms and of the agent's transfers. `saved_names` is
-    None in a process that saves no names."""
+    are live views of the manifests of open swarms and of the agent's transfers."""
 
     def __init__(
         self,
@@ -48,7 +47,7 @@ class GossipPublisher:
         trusting: Trusting,
         manifests: Mapping[int, Manifest],
         transfers: Mapping[ArtifactId, Transfer],
-        saved_names: SavedNames | None,
+        saved_names: SavedNames,
         retention: Retention,
     ) -> None:
         self._driver = driver
@@ -85,8 +84,7 @@ class GossipPublisher:
             published = self.give_name(reference, manifest, request.upload_s or 0.0)
         on_change(published)
         await self._retention.named_here(published)
-        if self._saved_names is not None:
-            await in_thread(self._saved_names.save)
+        await in_thread(self._saved_names.save)
         return published
 
     async def withdraw(
@@ -108,8 +106,7 @@ class GossipPublisher:
     ) -> Publication:
         if on_change is not None:
             on_change(withdrawn)
-        if self._saved_names is not None:
-            await in_thread(self._saved_names.save)
+        await in_thread(self._saved_names.save)
         return withdrawn
 
     def _complete_manifest(self, reference: str, artifact: ArtifactId) -> Manifest:

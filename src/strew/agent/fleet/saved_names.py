@@ -29,12 +29,13 @@ if all members are killed at once."""
 
 
 class SavedNames:
-    """Saves the names that gossip knows to a file in `folder`, for the next start."""
+    """Saves the names that gossip knows to a file in `folder`, for the next start. Nothing is
+    saved before `load`."""
 
-    def __init__(self, driver: Driver, trusting: Trusting, folder: Path) -> None:
+    def __init__(self, driver: Driver, trusting: Trusting, folder: Path | None) -> None:
         self._driver = driver
         self._trusting = trusting
-        self._file = NeededFile(folder / NAMES_FILE, list[Named])
+        self._file = NeededFile(folder and folder / NAMES_FILE, list[Named])
         self._saved: list[Named] = []
         self._is_loaded = False
         """Whether the node knows all names of the file. Before that, it would lose some."""

@@ -7,18 +7,18 @@ import contextlib
 import random
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
-from strew.agent.fleet.known_tokens import KnownTokens
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.fleet.site_reporter import SiteReporter
-from strew.agent.install.hooks import REPORT_WITHIN_S
+from strew.agent.install.installer import REPORT_WITHIN_S
 from strew.agent.links.manifests import LinkManifests
-from strew.agent.observe.this_machine import ThisMachine
 from strew.api.client.arriving import Arriving
 from strew.api.client.client import Clients, NodeClient
 from strew.api.client.connection import FeedEvent
@@ -50,6 +50,9 @@ from strew.protocol.releases import is_active_name, is_pointer
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.tasks import in_thread, next_beat
+
+if TYPE_CHECKING:
+    from strew.agent.fleet.known_tokens import KnownTokens
 
 STREAM_RETRY = Backoff(0.5, 15.0)
 """Waits before the stream of a tracker that went away is opened again, doubled each time."""
@@ -104,8 +107,10 @@ _readers_decoder = msgspec.json.Decoder(ReadersChanged)
 class Trackers:
     """All configured trackers.
 
-    With `announces` false this node asks them but does not announce itself. `keeps_state` says that
-    the data folder outlives the process, `is_tracker` that this process is a tracker itself.
+    That this node was let in is noted in `saves_in`. `facts` describes this machine, and `obstacle`
+    says what is wrong with its certificate. An UnavailableError there may pass, because a clock is
+    often set shortly after a machine has started.
+
     `on_published` is called for each publication that a tracker tells of, `on_handout` with each
     of its responses, and `on_date` with the unix time in that. `readers` is told the versions of
     their read tokens.
@@ -119,13 +124,12 @@ class Trackers:
         port: Port,
         swarms: Swarms,
         site: SiteReporter,
-        machine: ThisMachine,
         link_manifests: LinkManifests,
         addresses: tuple[tuple[str, int], ...],
         *,
-        announces: bool,
-        keeps_state: bool,
-        is_tracker: bool,
+        saves_in: Path | None,
+        facts: Callable[[], MachineFacts],
+        obstacle: Callable[[], StrewError | None],
         on_published: Callable[[Publication], None],
         on_handout: Callable[[str, Handout], None],
         as_joined: Callable[[tuple[str, int]], Address],
@@ -134,22 +138,21 @@ class Trackers:
     ) -> None:
         self._readers = readers
         self._settings = settings
-        self._machine = machine
+        self._facts = facts
+        self._obstacle = obstacle
         self._driver = driver
         self._connections = clients
         self._port = port
         self._swarms = swarms
         self._site = site
         self._link_manifests = link_manifests
-        self._keeps_state = keeps_state
-        self._is_tracker = is_tracker
+        self._folder = saves_in
         self._on_published = on_published
         self._on_handout = on_handout
         self._as_joined = as_joined
         self._on_date = on_date
         self.addresses = tuple(Address(*address) for address in addresses)
         """The configured trackers, and the one in this process."""
-        self._announces = announces
         self._own: Address | None = None
         self._clients: dict[str, NodeClient] = {}
         self._announcing: dict[str, asyncio.Task[None]] = {}
@@ -161,9 +164,6 @@ class Trackers:
         """Counts up when a tracker is reached, also again after its restart."""
         self.on_stream: Callable[[Address], None] = lambda tracker: None
         """Called with the address of a tracker whenever `streams_opened` counts up."""
-        self.obstacle: Callable[[], StrewError | None] = lambda: None
-        """What is wrong with this machine's certificate. An UnavailableError may pass, as a clock
-        is often set shortly after a machine has started."""
         self._groups: dict[str, str] = {}
         """The group that each tracker named last (strew.api.server.events.Opened), if its stream
         opens."""
@@ -198,7 +198,7 @@ class Trackers:
     @property
     def names(self) -> tuple[str, ...]:
         """The trackers to announce to, as HOST:PORT."""
-        return tuple(str(address) for address in self.addresses) if self._announces else ()
+        return tuple(str(address) for address in self.addresses)
 
     @property
     def is_listening(self) -> bool:
@@ -232,7 +232,7 @@ class Trackers:
         while True:
             await next_beat(IDLE_INTERVAL_S)
             if (told := self._resting_with) is not None:
-                facts = self._machine.facts()
+                facts = self._facts()
                 if msgspec.structs.replace(facts, free_bytes=told.free_bytes) != told:
                     self._driver.tell(Nudge())
 
@@ -264,7 +264,7 @@ class Trackers:
             await asyncio.wait({earlier}, timeout=IN_FLIGHT_WITHIN_S)
         announce = msgspec.structs.replace(
             self._site.added_to(action.announce),
-            machine=self._machine.facts(),
+            machine=self._facts(),
             stream=self._stream_ids.get(action.tracker, ""),
         )
         self._resting_with = announce.machine if announce.rests else None
@@ -302,7 +302,7 @@ class Trackers:
         fleet may get its key back. A key that all trackers refuse at the first join is a mistake,
         which ends the process."""
         self.is_denied = True
-        cause = self.obstacle()
+        cause = self._obstacle()
         self._warn_of_denial(tracker, cause or error)
         if self._admitted or self.refused.done() or isinstance(cause, UnavailableError):
             return
@@ -332,13 +332,15 @@ class Trackers:
 
     def _joined_before(self) -> bool:
         """Whether this node was let into a fleet before it was restarted."""
-        folder = self._settings.data_folder
-        return any((folder / name).exists() for name in (JOINED_FILE, NAMES_FILE))
+        folder = self._folder
+        return folder is not None and any(
+            (folder / name).exists() for name in (JOINED_FILE, NAMES_FILE)
+        )
 
     async def _remember_joined(self) -> None:
-        if self._keeps_state:
+        if self._folder is not None:
             with contextlib.suppress(OSError):  # without it, a later denial may end the process
-                path = self._settings.data_folder / JOINED_FILE
+                path = self._folder / JOINED_FILE
                 await in_thread(write_whole, path, b"", durable=False)
 
     async def _listen(self, name: str) -> None:
@@ -360,7 +362,7 @@ class Trackers:
                         elif event.kind == READERS:
                             change = decoded(event.data, _readers_decoder, "event of a tracker")
                             self._heard_of_readers(name, change.version, change.spread_s)
-                        self._on_event(event)
+                        self._on_event(name, event)
                         last_id = event.id or last_id
                         has_received = True
             except NotFoundError:
@@ -398,7 +400,7 @@ class Trackers:
         if self._readers is not None:
             self._readers.heard(self.client(name), version, spread_s)
 
-    def _on_event(self, event: FeedEvent) -> None:
+    def _on_event(self, name: str, event: FeedEvent) -> None:
         """Handle an event of a tracker's stream. The node may have to announce when the stream was
         opened (again), or something was published."""
         if event.kind == "open":
@@ -412,7 +414,7 @@ class Trackers:
             published = news.publication
             self._on_published(published)
             is_here = self._swarms.is_announced(published.artifact)
-            if is_here or (is_withdrawn(published) and self._is_tracker):
+            if is_here or (is_withdrawn(published) and name == str(self._own)):
                 self._driver.tell(PublishedHere(published))
                 spread_s = news.spread_s
                 if is_pointer(published.reference):  # first all machines activate it

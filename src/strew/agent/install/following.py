@@ -30,6 +30,7 @@ from strew.agent.install.activating import Activator
 from strew.agent.install.early_downloads import EarlyDownloads
 from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.hooks import Hooks
+from strew.agent.install.installer import HINTS_MAX, REFUSED_MAX, RETRY, START_WITHIN_S
 from strew.agent.install.late import LateDownloads
 from strew.agent.install.places import Places
 from strew.agent.install.wanted import Earlier, Wanted
@@ -39,11 +40,10 @@ from strew.content.paths import display_name
 from strew.content.reference import parse_name
 from strew.errors import DiskError, IntegrityError, StrewError
 from strew.lifecycle.holds import TARGET_RANK, HoldKind
-from strew.limits.backoff import Backoff
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.node import Obtain
-from strew.protocol.messages import StateChanged
+from strew.protocol.messages import Invited, StateChanged
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_active_name, is_pointer
@@ -63,17 +63,6 @@ BEGUN_MAX, BEGUN_FOR_S = 32, 5.0
 """At most this many downloads run that began within this time, so that those that are stuck hold up
 no others. Higher: a new machine with a thousand small files to get spends its time on timers and
 samples of all of them."""
-
-START_WITHIN_S = 20.0
-"""The node spreads the starts of a large fleet over time (`Obtain`). A download starts at the
-latest this long after its name was known."""
-
-RETRY = Backoff(5.0, 300.0)
-"""Wait after a failed download, doubled each time."""
-
-HINTS_MAX = 1024
-REFUSED_MAX = 64
-"""How many hints and how many refused publications are kept; the oldest are dropped."""
 
 _log = Logger(__name__)
 
@@ -187,6 +176,14 @@ class Follower:
             self._driver.tell(StateChanged(record.artifact, "fetching"))
             self._to_place.add(record.artifact)
         self.names_changed()
+
+    def on_invited(self, invited: Invited) -> None:
+        """Begin an early download if a peer invites this node with a trusted notice."""
+        self._driver.spawn(self.early.on_invited(invited))
+
+    def on_voided(self, artifact: ArtifactId) -> None:
+        """End the early download of an artifact whose notice no longer holds."""
+        self.early.on_voided(artifact)
 
     def refused(self, publication: Publication) -> None:
         """Remember an untrusted publication of a followed name, to report it."""

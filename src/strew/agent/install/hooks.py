@@ -35,6 +35,7 @@ from typing import IO, NamedTuple
 import msgspec
 
 from strew.agent.driver import Driver
+from strew.agent.install.installer import REPORT_WITHIN_S
 from strew.agent.observe.metrics import AgentMetrics
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name, parse_name
@@ -79,10 +80,6 @@ OUTPUT_BYTES_MAX = 16 << 10
 
 LINE_CHARS_MAX = 160
 """Longest last line that is reported to the fleet."""
-
-REPORT_WITHIN_S = 0.2
-"""Longest wait before an activation is reported, in a small fleet. Lower: these reports keep
-machines busy that have not switched yet; higher: 'strew activate' ends later."""
 
 STOP_WITHIN_S = 5.0
 """Time between SIGTERM and SIGKILL for a hook that takes too long."""
@@ -191,7 +188,6 @@ class Hooks:
         self._reports_soon = False
         self._ended: dict[str, Ended] = self._file.load() or {}
         metrics.hooks_failed.set_function(self._count_failed)
-        metrics.installed = self._in_place
 
     def apply(self, settings: Settings) -> None:
         """Take over new hooks and labels. As after a restart, a hook runs for each installed
@@ -419,7 +415,7 @@ class Hooks:
             if is_followed(installed.record)
         }
 
-    def _in_place(self) -> Iterator[Release]:
+    def releases(self) -> Iterator[Release]:
         """The version in each place, whatever became of its hook."""
         return (_release(installed, "done") for installed in self._installed.values())
 

@@ -29,7 +29,7 @@ from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
-from strew.agent.install.following import HINTS_MAX, REFUSED_MAX, RETRY, START_WITHIN_S
+from strew.agent.install.installer import HINTS_MAX, REFUSED_MAX, RETRY, START_WITHIN_S
 from strew.agent.trust.trusting import Trusting
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import decoded, spread_of

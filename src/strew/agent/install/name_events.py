@@ -11,22 +11,21 @@ from strew.agent.artifacts.cached import CachedSwarms
 from strew.agent.artifacts.retention import Retention
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
-from strew.agent.install.following import Follower
 from strew.agent.install.images import Prefetches
+from strew.agent.install.installer import Installer
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
 from strew.errors import DiskError
 from strew.logs import Logger
 from strew.node import Obtain, TrustChanged, Withdrawn
-from strew.protocol.messages import Declined, Invited, Voided
+from strew.protocol.messages import Invited, Voided
 from strew.protocol.publication import Publication
 
 _log = Logger(__name__)
 
 
 class NameEvents:
-    """Routes the node's events about names. `follower` is None in a process that installs no
-    names."""
+    """Routes the node's events about names."""
 
     def __init__(
         self,
@@ -35,7 +34,7 @@ class NameEvents:
         trusting: Trusting,
         retention: Retention,
         cached: CachedSwarms,
-        follower: Follower | None,
+        installer: Installer,
         prefetches: Prefetches,
         protection: Protection,
     ) -> None:
@@ -43,7 +42,7 @@ class NameEvents:
         self._trusting = trusting
         self._retention = retention
         self._cached = cached
-        self._follower = follower
+        self._installer = installer
         self._names = names
         self._prefetches = prefetches
         self._protection = protection
@@ -60,20 +59,17 @@ class NameEvents:
     def _obtain(self, action: Obtain) -> None:
         if not action.publication.name:  # a record without a file name is a container image
             self._prefetches.on_name(action)
-        elif self._follower is not None:
-            self._follower.on_name(action)
+        else:
+            self._installer.on_name(action)
 
     def _invited(self, action: Invited) -> None:
         if not action.listed:
             self._driver.spawn(self._cached.on_invited(action))
-        elif self._follower is not None:
-            self._driver.spawn(self._follower.early.on_invited(action))
         else:
-            self._driver.tell(Declined(action.artifact))
+            self._installer.on_invited(action)
 
     def _voided(self, action: Voided) -> None:
-        if self._follower is not None:
-            self._follower.early.on_voided(action.artifact)
+        self._installer.on_voided(action.artifact)
 
     def _withdrawn(self, action: Withdrawn) -> None:
         self._protection.on_withdrawal(action.publication)
@@ -86,23 +82,21 @@ class NameEvents:
         except DiskError as error:
             _log.warning("cannot save that a name was withdrawn", reason=str(error))
         self._retention.named(publication)
-        if self._follower is not None:
-            self._follower.names_changed()
+        self._installer.names_changed()
 
     def admits(self, publication: Publication) -> bool:
-        """Whether a publication is trusted; if not, the follower reports that."""
+        """Whether a publication is trusted; if not, the installer reports that."""
         self._names.refresh_soon()
         is_trusted = self._trusting.admits(publication)
-        if not is_trusted and self._follower is not None:
-            self._follower.refused(publication)
+        if not is_trusted:
+            self._installer.refused(publication)
         self._prefetches.on_record(publication, is_trusted=is_trusted)
         return is_trusted
 
     def trust_changed(self) -> None:
         """Pass a change of the trusted keys on to all parts that act on names."""
         self._driver.tell(TrustChanged())
-        if self._follower is not None:
-            self._follower.trust_changed()
+        self._installer.trust_changed()
         self._prefetches.trust_changed()
         trust, names = self._trusting.trust, self._names.index()
         for record in filter(trust.admits, names.access_records()):

@@ -123,6 +123,7 @@ class Links:
         self._zone_check = ZoneCheck(
             driver, identity.zone, self.port.links, fallbacks, self.sampler, self.shortcuts
         )
+        self.port.on_path_check = self._check_paths
         self._packs = packs
         self.record_maker = RecordMaker(packs, driver, store, self.priorities.pack_mode)
         self._sending = PackedSending(
@@ -160,8 +161,8 @@ class Links:
             LinkRests: self._set_resting,
         }
 
-    def check_paths(self) -> None:
-        """Check the links for shortcuts and for stretched zones. Call this each second."""
+    def _check_paths(self) -> None:
+        """Check the links for shortcuts and for stretched zones. It is called each second."""
         self.shortcuts.look()
         self._zone_check.look()
 

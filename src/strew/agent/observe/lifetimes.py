@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from prometheus_client.core import GaugeMetricFamily, Metric
@@ -17,16 +16,13 @@ from prometheus_client.registry import Collector
 
 from strew import clocks
 from strew.agent.fleet.known_names import KnownNames
+from strew.agent.observe.own_certificate import OwnCertificate
 from strew.agent.observe.release_metrics import NAMES_MAX
 from strew.api.formats.lifetimes import (
-    HAND_MADE,
-    RENEWS_ITSELF,
     SHORT_S,
-    SOON_S,
     Expiry,
     LifetimesReport,
     Quota,
-    Trouble,
 )
 from strew.api.server.gate import limit_of_caller, shown_by
 from strew.api.server.turns import Turns
@@ -37,7 +33,6 @@ from strew.discovery.gossip import names as gossip_names
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_active_name, is_pointer
 from strew.security.access.tokens import ENDED_KEPT_S, TOKENS_MAX, Record, quota_used
-from strew.security.certificates.identity import RENEW_AT_RATIO
 from strew.security.trust.signing import RENEWED_BELOW, Signatory
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
@@ -45,16 +40,10 @@ from strew.telemetry.steps import ROWS, Steps
 from strew.tracker.state.state import ARTIFACTS_MAX
 
 if TYPE_CHECKING:
-    from strew.agent.trust.keeper import IdentityKeeper
-    from strew.security.certificates.pem import TlsBytes
     from strew.tracker.service import Tracker
 
-OVERDUE_RATIO: Final = 7 / 24
-"""A certificate is renewed when a third of its lifetime is left, and is overdue at this share. For
-a week, that is seven hours later."""
-
 SIGNATURE_OVERDUE_RATIO: Final = 0.8 * RENEWED_BELOW
-"""Like OVERDUE_RATIO, for a signature of this tracker."""
+"""A signature of this tracker is overdue when this share of its lifetime is left."""
 
 SEARCH_SHARE: Final = 0.02
 """Largest share of the time for the search of all names. Lower: with very many names, a new push
@@ -123,54 +112,27 @@ def ending_signatures(
     return heapq.nsmallest(NAMES_MAX, found, key=lambda record: record.expires_s)
 
 
-# --- certificates --------------------------------------------------------------------------------
-
-
-@lru_cache(maxsize=1)
-def authority_ends_s(pem: TlsBytes) -> float | None:
-    """Find the unix time at which the first of the CAs above a certificate ends; None if none does.
-    There may be further CAs, as while one is replaced, which do not count."""
-    from cryptography import x509  # slow to import
-
-    from strew.security.certificates.authority import ALWAYS
-
-    own, *others = x509.load_pem_x509_certificates(pem.chain + b"\n" + pem.ca)
-    chain = [own]
-    while issuers := [ca for ca in others if ca.subject == chain[-1].issuer and ca not in chain]:
-        chain.append(max(issuers, key=lambda issuer: issuer.not_valid_after_utc))
-        if chain[-1].subject == chain[-1].issuer:
-            break
-    end = min((ca.not_valid_after_utc for ca in chain[1:]), default=ALWAYS[1])
-    return end.timestamp() if end < ALWAYS[1] else None
-
-
 # --- the report ----------------------------------------------------------------------------------
 
 
 class Lifetimes(Collector):
-    """Reports what ends in a process. `has_tracker` says whether a tracker has answered it, which
-    then reports the signatures of the fleet. `refresh` must be called before `report`."""
+    """Reports what ends in a member. `has_tracker` says whether a tracker in another process has
+    answered it, which then reports the signatures of the fleet. `refresh` must be called before
+    `report`."""
 
     def __init__(
         self,
         settings: Settings,
-        keeper: Callable[[], IdentityKeeper],
+        certificate: OwnCertificate,
         names: KnownNames,
-        signatory: Signatory,
-        tracker: Tracker | None,
-        *,
-        is_locked: Callable[[], bool],
+        vault: Vault,
         has_tracker: Callable[[], bool],
     ) -> None:
         self._settings = settings
-        self._keeper = keeper
+        self._certificate = certificate
         self._names = names
-        self._signatory = signatory
-        self._tracker = tracker
-        self._is_locked = is_locked
+        self._vault = vault
         self._has_tracker = has_tracker
-        self.vault: Vault | None = None
-        """The tokens of this process, once it has its HTTP API."""
         self._signatures: list[Publication] = []
         self._searching = asyncio.Lock()
         self._search_due_s = 0.0
@@ -183,7 +145,7 @@ class Lifetimes(Collector):
         """Search the names again, unless that has just been done and took long."""
         async with self._searching:
             began_s = clocks.monotonic_s()
-            if self._tracker is None and self._has_tracker():
+            if self._has_tracker():
                 self._signatures = []
             elif began_s >= self._search_due_s:
                 self._signatures = await Turns().take(self._search())
@@ -197,13 +159,13 @@ class Lifetimes(Collector):
     def report(self) -> LifetimesReport:
         """What ends and what is limited, as far as the caller may know it."""
         now_s, limit = clocks.unix_s(), limit_of_caller()
-        records = self.vault.records() if self.vault is not None else []
+        records = self._vault.records()
         tokens = [(name, t) for t in ending_tokens(records, now_s) if (name := _token_name(t))]
         tokens.sort(key=lambda entry: entry[1].expires_s)
         unused = [(name, token) for name, token in tokens if not token.used_s]
         index = self._names.index()
         ends = [
-            *self._certificates(),
+            *self._certificate.ends(),
             *(("token", name, token.expires_s) for name, token in unused[:NAMES_MAX]),
             *(
                 ("signature", record.reference, record.expires_s)
@@ -220,7 +182,7 @@ class Lifetimes(Collector):
                 *self._quotas(records, now_s),
                 *heapq.nlargest(NAMES_MAX, uses, key=lambda quota: quota.ratio),
             ),
-            self.trouble(),
+            self._certificate.trouble(),
         )
 
     def collect(self) -> Iterator[Metric]:
@@ -238,59 +200,40 @@ class Lifetimes(Collector):
         trouble = GaugeMetricFamily("strew_certificate_trouble", about, report.trouble is not None)
         yield from (expiry, quota, trouble)
 
-    # --- the own certificate ---------------------------------------------------------------------
+    def _search(self) -> Steps[list[Publication]]:
+        """Find the signatures that end and that this process does not renew."""
+        return ending_signatures(self._names.present(), set(self._settings.follow), lambda _: False)
 
-    def trouble(self) -> Trouble | None:
-        """What is wrong with the certificate of this process; None if nothing is."""
-        ends_s, problem, hint, is_usable = self._keeper().standing()
-        trouble = Trouble(problem, hint, not is_usable) if problem else None
-        if not is_usable:
-            return trouble
-        if ends_s is None:  # a fleet without a tracker has no certificates
-            return trouble if self._has_tracker() else None
-        left_s, life_s = ends_s - clocks.unix_s(), self._life_s()
-        if self.hand_made_until_s():  # it is no fault that no tracker renews it
-            return None if SOON_S <= left_s <= (1 - RENEW_AT_RATIO) * life_s else trouble
-        if left_s >= OVERDUE_RATIO * life_s:
-            return trouble
-        problem = "; ".join(filter(None, ("the certificate was not renewed", problem)))
-        return Trouble(problem, hint or "check that a tracker issues it", self._is_locked())
+    def _quotas(self, records: list[Record], now_s: float) -> Iterator[Quota]:
+        """The quotas of this process and their use. Entries that have ended are not counted,
+        because they give way to new ones."""
+        if records:
+            yield Quota("tokens", quota_used(records, now_s), TOKENS_MAX)
 
-    def hand_made_until_s(self) -> int:
-        """The unix time at which the certificate ends, if a person may have to replace it; else 0.
-        One that lasts a week at most is taken to be renewed by a tracker or a program."""
-        settings = self._settings
-        if (
-            settings.tls_cert is None
-            or settings.tls_issuer is not None
-            or self._life_s() <= SHORT_S
-        ):
-            return 0
-        return int(self._keeper().standing().ends_s or 0)
 
-    def _life_s(self) -> float:
-        source = self._keeper().source
-        if source is None or (own := source.certificate) is None:
-            return 0.0
-        return (own.not_valid_after_utc - own.not_valid_before_utc).total_seconds()
+class TrackerLifetimes(Lifetimes):
+    """Adds the quotas of a tracker, and the signatures that any of its nodes needs."""
 
-    def _certificates(self) -> Iterator[tuple[str, str, float]]:
-        keeper = self._keeper()
-        if (ends_s := keeper.standing().ends_s) is not None:
-            yield "certificate", HAND_MADE if self.hand_made_until_s() else RENEWS_ITSELF, ends_s
-        pem = keeper.source.pem if keeper.source is not None else None
-        if pem is not None and (ends_s := authority_ends_s(pem)) is not None:
-            yield "authority", HAND_MADE, ends_s
-
-    # --- names and quotas ------------------------------------------------------------------------
+    def __init__(
+        self,
+        settings: Settings,
+        certificate: OwnCertificate,
+        names: KnownNames,
+        signatory: Signatory,
+        tracker: Tracker,
+    ) -> None:
+        assert tracker.gate.guard.vault is not None
+        super().__init__(settings, certificate, names, tracker.gate.guard.vault, lambda: False)
+        self._signatory = signatory
+        self._state = tracker.state
 
     def _search(self) -> Steps[list[Publication]]:
-        tracker, patterns = self._tracker, set(self._settings.follow)
-        for number, node in enumerate(tracker.state.nodes() if tracker is not None else ()):
+        patterns = set(self._settings.follow)
+        for number, node in enumerate(self._state.nodes()):
             if number % ROWS == 0:
                 yield
             patterns.update(node.follows)
-        own = {key.id for key in self._signatory.keys} if tracker is not None else set()
+        own = {key.id for key in self._signatory.keys}
         overdue_s = clocks.unix_s() + SIGNATURE_OVERDUE_RATIO * self._signatory.life_s
 
         def is_tended(record: Publication) -> bool:
@@ -300,15 +243,11 @@ class Lifetimes(Collector):
         return (yield from ending_signatures(self._names.present(), patterns, is_tended))
 
     def _quotas(self, records: list[Record], now_s: float) -> Iterator[Quota]:
-        """The quotas of this process and their use. Entries that have ended are not counted,
-        because they give way to new ones."""
-        if records:
-            yield Quota("tokens", quota_used(records, now_s), TOKENS_MAX)
-        if self._tracker is not None:
-            state = self._tracker.state
-            yield Quota("nodes", state.node_count(), NODES_MAX)
-            yield Quota("artifacts", state.names.artifact_count, ARTIFACTS_MAX)
-            yield Quota("versions", state.names.present_count, REFERENCES_MAX)
-            since = int(1000 * now_s) - gossip_names.TOKEN_RECORD_MS
-            needed = self._names.index().access_count(revoked_since=since)
-            yield Quota("revocations", needed, gossip_names.NAMES_MAX)
+        yield from super()._quotas(records, now_s)
+        state = self._state
+        yield Quota("nodes", state.node_count(), NODES_MAX)
+        yield Quota("artifacts", state.names.artifact_count, ARTIFACTS_MAX)
+        yield Quota("versions", state.names.present_count, REFERENCES_MAX)
+        since = int(1000 * now_s) - gossip_names.TOKEN_RECORD_MS
+        needed = self._names.index().access_count(revoked_since=since)
+        yield Quota("revocations", needed, gossip_names.NAMES_MAX)

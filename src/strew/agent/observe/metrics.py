@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Never, get_args
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Never, get_args
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
 from prometheus_client.core import (
@@ -25,7 +25,6 @@ from strew import __version__
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.observe.image_pulls import ImagePulls
-from strew.agent.observe.release_metrics import ActiveVersions, MountedVersions
 from strew.agent.observe.sampling import Sampler
 from strew.content.digest import ArtifactId
 from strew.discovery.gossip.protocol import Message
@@ -37,8 +36,6 @@ from strew.net.limits import Buckets
 from strew.net.port import Port
 from strew.net.sealing import DatagramFault
 from strew.protocol.messages import Ban, Banned
-from strew.protocol.publication import Publication
-from strew.protocol.releases import Pods, Release
 from strew.security.trust.policy import RefusalKind
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
@@ -58,6 +55,8 @@ wakes up more often."""
 
 DISK_MAX_S = 2.0
 """How long a scrape waits for the disks. Prometheus gives up after 10 s by default."""
+
+Refresh = Callable[[], Coroutine[Any, Any, None]]
 
 _log = Logger(__name__)
 
@@ -138,14 +137,14 @@ class AgentMetrics:
             buckets=(0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5),
         )
         self.lagged = lag.observe
-        self.installed: Callable[[], Iterable[Release]] = tuple
-        """Gives the version in each place of a node that follows names."""
-        self.names_of: Callable[[ArtifactId], Iterable[Publication]] = lambda _: ()
-        registry.register(ActiveVersions(lambda: self.installed(), lambda one: self.names_of(one)))
-        self.pods: Callable[[], Sequence[Pods]] = tuple
-        """Gives the pods of a node's machine, by version."""
-        registry.register(MountedVersions(lambda: self.pods()))
         ProcessCollector(registry=registry)
+        self.refreshes: list[Refresh] = []
+        """What must be called before each scrape."""
+
+    def watch(self, collector: Collector, *refreshes: Refresh) -> None:
+        """Add metrics that are read when somebody scrapes."""
+        self.registry.register(collector)
+        self.refreshes += refreshes
 
     def _transfers(self, registry: CollectorRegistry) -> None:
         self._seconds = Histogram(
@@ -170,6 +169,7 @@ class AgentMetrics:
         about = "Nodes that left before they had the newest version of a name they follow"
         missing = Gauge("strew_tracker_nodes_missing", about, registry=self.registry)
         missing.set_function(tracker.observer.nodes_missing)
+        self.watch(tracker.metrics)
 
     @property
     def refused_chunks(self) -> int:

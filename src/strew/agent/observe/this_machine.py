@@ -13,7 +13,7 @@ import msgspec
 from strew import __version__
 from strew.agent.fleet.reach import Reach
 from strew.agent.observe.image_pulls import ImagePulls
-from strew.agent.observe.lifetimes import Lifetimes
+from strew.agent.observe.own_certificate import OwnCertificate
 from strew.agent.trust.protection import Protection
 from strew.discovery.announce.protocol import NAME_CHARS_MAX, TRUSTED_KEYS_MAX, MachineFacts
 from strew.node.participation import REASON_CHARS_MAX
@@ -35,9 +35,9 @@ class ThisMachine:
         trust: Trust,
         protection: Protection,
         reach: Reach,
-        lifetimes: Lifetimes,
+        certificate: OwnCertificate,
     ) -> None:
-        self._lifetimes = lifetimes
+        self._certificate = certificate
         self._reach = reach
         self._protection = protection
         self._trust = trust
@@ -62,7 +62,7 @@ class ThisMachine:
         images = self._image_pulls.state() if self._image_pulls is not None else ""
         keys = self._trust.key_ids
         is_listed = not self._trust.trusts_members and len(keys) <= TRUSTED_KEYS_MAX
-        trouble = self._lifetimes.trouble()
+        trouble = self._certificate.trouble()
         return msgspec.structs.replace(
             self._reach.added_to(self._facts),
             images=images,
@@ -70,7 +70,7 @@ class ThisMachine:
             wire=self._protection.state,
             certified=self._protection.is_certified,
             certificate_trouble=trouble.problem[:REASON_CHARS_MAX] if trouble else "",
-            hand_made_until_s=self._lifetimes.hand_made_until_s(),
+            hand_made_until_s=self._certificate.hand_made_until_s(),
         )
 
     def _read_disks(self) -> None:

@@ -4,15 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from strew.agent.artifacts.space import Space
 from strew.agent.driver import Driver
-from strew.agent.fallbacks import Fallbacks
 from strew.agent.fleet.gossip_fleet import NodeGossip
-from strew.agent.fleet.gossiping import Gossiping
-from strew.agent.fleet.site_reporter import SiteReporter
-from strew.agent.observe.this_machine import ThisMachine
 from strew.agent.trust.trusting import Trusting
 from strew.api.formats.values import (
     CheckReport,
@@ -32,7 +28,6 @@ from strew.protocol.publication import Signature
 from strew.protocol.releases import CURRENT
 from strew.security.trust.keys import KeyId
 from strew.settings.quantity import format_size
-from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
@@ -41,12 +36,11 @@ if TYPE_CHECKING:
 
 
 class NodeRequests:
-    """Implements strew.api.handlers.node.LocalNode. `gossiping` is None without gossip, `security`
-    in profile lab."""
+    """Implements strew.api.handlers.node.LocalNode. `host` is where the process listens."""
 
     def __init__(
         self,
-        settings: Settings,
+        host: str,
         driver: Driver,
         port: Port,
         identity: Identity,
@@ -54,19 +48,12 @@ class NodeRequests:
         trusting: Trusting,
         space: Space,
         store: DiskStore,
-        gossiping: Gossiping | None,
         hand_made: HandMade | None,
         nodes: Callable[[], Iterable[NodeReport]],
-        site: SiteReporter,
-        machine: ThisMachine,
-        fallbacks: Fallbacks,
     ) -> None:
         """`nodes` gives all known nodes; see Fleet."""
         self._nodes = nodes
-        self._site = site
-        self._settings = settings
-        self._machine = machine
-        self._fallbacks = fallbacks
+        self._host = host
         self._driver = driver
         self._port = port
         self._identity = identity
@@ -74,27 +61,10 @@ class NodeRequests:
         self._trusting = trusting
         self._space = space
         self._store = store
-        self._gossiping = gossiping
         self._hand_made = hand_made
 
-    def apply(self, settings: Settings) -> None:
-        """Take over new settings."""
-        self._settings = settings
-
-    def snapshot(self) -> dict[str, Any]:
-        node = self._driver.node
-        assert node is not None
-        facts = node.snapshot(self._driver.now())
-        for part in node.participations.values():
-            if not part.listed:  # else a push of these files would take the cache for its origin
-                del facts["swarms"][part.artifact]
-        facts["follows"] = self._settings.follow
-        facts["fallbacks"] = list(self._fallbacks)
-        facts["site_links"] = self._site.site_links()
-        return facts | {"dht_open": self._settings.dht_open, "machine": self._machine.facts()}
-
     def members(self) -> MembersReport:
-        address = (self._settings.listen[0], self._port.port)
+        address = (self._host, self._port.port)
         return members_report(self._driver.node, self._identity, address, self._driver.now())
 
     async def signed_manifest(
@@ -176,11 +146,6 @@ class NodeRequests:
     def signing_keys(self) -> tuple[str | None, tuple[str, ...]]:
         trust = self._trusting.trust
         return next((key.id for key in trust.own), None), trust.key_ids
-
-    async def gossip(self, body: bytes, transport: asyncio.BaseTransport | None) -> bytes:
-        if self._gossiping is None:
-            raise NotFoundError("this node takes no part in gossip")
-        return await self._gossiping.respond(body, transport)
 
     def renew_certificate(
         self, request: bytes, transport: asyncio.BaseTransport | None

@@ -6,7 +6,7 @@ Join; strew.agent.install.early_downloads acts on it there. No tracker and no go
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Iterable
 
 from strew import clocks
 from strew.agent.artifacts.runner import Artifacts
@@ -15,6 +15,7 @@ from strew.agent.trust.trusting import Trusting
 from strew.api.formats.problem import refusal_of_decision, untrusted_record
 from strew.api.formats.values import NoticeRequest
 from strew.discovery.announce.naming import misfit, next_version
+from strew.discovery.announce.protocol import Peer
 from strew.discovery.announce.records import ArtifactFacts
 from strew.errors import NotFoundError, UsageError
 from strew.net.paths import is_own_address
@@ -22,24 +23,28 @@ from strew.protocol.messages import NOTICE_BYTES_MAX
 from strew.protocol.publication import Publication
 from strew.security.trust.notice import Notice, encode_notice
 
-if TYPE_CHECKING:
-    from strew.tracker.service import Tracker
+FollowersOf = Callable[[str], Awaitable[Iterable[Peer]]]
+"""Finds the machines that follow a name, besides those that gossip knows."""
+
+
+async def no_followers(reference: str) -> Iterable[Peer]:
+    return ()
 
 
 class Notices:
-    """Checks and signs notices. `tracker` is that of this process, if it is one."""
+    """Checks and signs notices."""
 
     def __init__(
         self,
         artifacts: Artifacts,
         names: KnownNames,
         trusting: Trusting,
-        tracker: Tracker | None,
+        followers_of: FollowersOf,
     ) -> None:
         self._artifacts = artifacts
         self._names = names
         self._trusting = trusting
-        self._tracker = tracker
+        self._followers_of = followers_of
 
     async def give(self, reference: str, request: NoticeRequest) -> Publication:
         """Implements strew.api.handlers.transfers.Transfers.give_notice."""
@@ -66,7 +71,7 @@ class Notices:
         passed_on = Notice(notice, publisher)
         if len(encode_notice(passed_on)) > NOTICE_BYTES_MAX:
             raise UsageError(f"the notice of {reference} has more than {NOTICE_BYTES_MAX} bytes")
-        followers = await self._tracker.followers_of(reference) if self._tracker is not None else ()
+        followers = await self._followers_of(reference)
         if transfer.is_filling:  # it may have ended meanwhile
             self._artifacts.give_notice(artifact, passed_on)
             self._artifacts.name_peers(transfer, followers)

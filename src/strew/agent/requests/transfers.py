@@ -13,7 +13,7 @@ from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.trackers import Trackers
-from strew.agent.install.following import Follower
+from strew.agent.install.installer import Installer
 from strew.agent.observe.sampling import Sampler
 from strew.agent.requests.notices import Notices
 from strew.api.formats.values import (
@@ -39,8 +39,7 @@ clients."""
 
 
 class TransferRequests:
-    """Implements strew.api.handlers.transfers.Transfers. `follower` is None if no name is
-    followed."""
+    """Implements strew.api.handlers.transfers.Transfers."""
 
     def __init__(
         self,
@@ -50,7 +49,7 @@ class TransferRequests:
         trackers: Trackers,
         sampler: Sampler,
         notices: Notices,
-        follower: Follower | None,
+        installer: Installer,
         priorities: Priorities,
         repairs: Repairs,
         retention: Retention,
@@ -61,7 +60,7 @@ class TransferRequests:
         self._trackers = trackers
         self._sampler = sampler
         self._notices = notices
-        self._follower = follower
+        self._installer = installer
         self._priorities = priorities
         self._repairs = repairs
         self._retention = retention
@@ -70,9 +69,7 @@ class TransferRequests:
         gossip = self._driver.node.gossip if self._driver.node is not None else None
         for source in request.sources:
             require_member_at(Address(*source), gossip, self._trackers.addresses)
-        transfer: Transfer | None = None
-        if self._follower is not None:
-            transfer = await self._follower.on_fetch_request(request.artifact)
+        transfer = await self._installer.on_fetch_request(request.artifact)
         if transfer is None and request.install:
             raise DeniedError(
                 f"{request.artifact} has no name that is followed and trusted here",
@@ -103,8 +100,8 @@ class TransferRequests:
             return VerificationReport("verifying")
         if verifying.result():
             return VerificationReport("intact")
-        if self._follower is not None:  # an upload may only join the repair of installed files
-            await self._follower.on_fetch_request(artifact)
+        # an upload may only join the repair of installed files
+        await self._installer.on_fetch_request(artifact)
         return VerificationReport("incomplete")
 
     async def give_notice(self, reference: str, request: NoticeRequest) -> Publication:

@@ -78,7 +78,7 @@ class CertificateEviction:
         driver: Driver,
         names: KnownNames,
         trusting: Trusting,
-        saved_names: SavedNames | None,
+        saved_names: SavedNames,
     ) -> None:
         self._peer = peer
         self._issuer = issuer
@@ -189,8 +189,7 @@ class CertificateEviction:
         for record, at_s in evictions:
             self._driver.tell(PublishedHere(self._signed(record, at_s)))
             await pace.step()
-        if self._saved_names is not None:
-            await in_thread(self._saved_names.save)
+        await in_thread(self._saved_names.save)
 
     async def keep(self) -> None:
         """Make the authority's list of evictions and the fleet's records alike. The list lacks the
@@ -253,7 +252,7 @@ class FleetKeyReplacement:
         forget: Callable[[str], None],
         renew_authority: Callable[[], None],
         *,
-        is_tracker: bool,
+        owns_key: bool,
     ) -> None:
         self._peer = peer
         self._settings = settings
@@ -261,7 +260,7 @@ class FleetKeyReplacement:
         self._vault = vault
         self._forget = forget
         self._renew_authority = renew_authority
-        self._is_tracker = is_tracker
+        self._owns_key = owns_key
 
     async def __call__(self, request: EvictionRequest) -> EvictionReport:
         if request.alone or request.dry_run:
@@ -276,7 +275,7 @@ class FleetKeyReplacement:
         return report
 
     def _replace(self, request: EvictionRequest) -> EvictionReport:
-        if self._settings.join and not self._is_tracker:
+        if not self._owns_key:
             raise UsageError(
                 "this machine joined the fleet, so it cannot replace the fleet key",
                 hint="run this where the fleet key was created: 'strew serve', or the first node",

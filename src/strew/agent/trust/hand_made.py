@@ -86,6 +86,11 @@ class HandMade:
         issuer = settings.tls_issuer
         return cls(files, Authority.open(issuer) if issuer is not None else None)
 
+    def renewed_by(self, renewer: Renewer) -> HandMade:
+        """Have `renewer` issue the next certificates, and return this source."""
+        self.renewer = renewer
+        return self
+
     @property
     def certified(self) -> Certified:
         """The identity in the certificate."""

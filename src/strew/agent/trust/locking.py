@@ -55,11 +55,11 @@ class Locking:
         driver: Driver,
         names: KnownNames,
         trusting: Trusting,
-        saved_names: SavedNames | None,
+        saved_names: SavedNames,
         fleet: FleetView,
         clients: Clients,
         callers: Callers,
-        vault: Vault | None,
+        vault: Vault,
         custody: Custody | None,
         establish: Callable[[], Awaitable[None]],
     ) -> None:
@@ -109,7 +109,7 @@ class Locking:
             enrolled = await in_thread(lambda: set(filter(self._has_enrolled, silent)))
             shut_out = tuple(self._shut_out(signer, nodes, enrolled))
         if not request.dry_run and (request.force or not shut_out):
-            if signer is not None and protection.negotiates and self._vault is not None:
+            if signer is not None and protection.negotiates:
                 await in_thread(self._vault.lock)  # first, so that earlier releases are refused
             protection.move_to(request.state, signer)
             await (self.publish(Encryption()) if signer is None else self.tell_of_lock())
@@ -188,8 +188,7 @@ class Locking:
         if not self._protection.negotiates or (known is not None and known.name == draft.name):
             return
         self._driver.tell(PublishedHere(self._trusting.signatory.sign_withdrawal(draft)))
-        if self._saved_names is not None:
-            await in_thread(self._saved_names.save)
+        await in_thread(self._saved_names.save)
 
     def _shut_out(
         self, signer: PublicKey, nodes: list[NodeReport], enrolled: set[PeerId]
@@ -199,7 +198,7 @@ class Locking:
                 yield ShutOut("machine", _name_of(node), node.host, reason)
         for host, program, way in self._callers.shut_out(clocks.monotonic_s(), _up_s(nodes)):
             yield ShutOut("client", program, host, _CLIENTS[way])
-        for token in self._vault.records() if self._vault is not None else ():
+        for token in self._vault.records():
             if _lacks_pin(token):
                 name = f"{token.id} ({token.name})" if token.name else token.id
                 reason = f"to {token.role} is of an earlier version: make a new one, and revoke it"

@@ -13,6 +13,16 @@ if TYPE_CHECKING:
     from strew.agent.trust.hand_made import HandMade
 
 
+def asks_for_token(settings: Settings) -> bool:
+    """Whether publishing needs a token besides the fleet key, even at the tracker's machine."""
+    return settings.publish_token or settings.tls_cert is not None
+
+
+def asks_for_signatures(settings: Settings) -> bool:
+    """Whether bearer tokens are not enough to change something. Inside TLS nobody can copy them."""
+    return settings.signed_requests and settings.profile == "lab"
+
+
 def hand_made_for(settings: Settings) -> HandMade | None:
     """The hand-made certificate that the settings name, if they do. Raises
     ConfigurationError if a setting is missing, or is set but not used."""

@@ -63,16 +63,16 @@ class Protection:
         key: FleetKey | None,
         trusting: Trusting,
         hand_made: HandMade | None,
-        folder: Path | None,
-        keyring: Keyring | None,
+        folder: Path | None = None,
+        keyring: Keyring | None = None,
         *,
-        is_strict: bool,
+        is_strict: bool = False,
         holding: Holding | None = None,
     ) -> None:
         """Load the saved state. Raises ConfigurationError if it cannot be read, or if the process
         `is_strict` by its settings and has never had a certificate. Raises DiskError if the data
         folder cannot be used."""
-        self._trusting, self._hand_made, self._folder = trusting, hand_made, folder
+        self.trusting, self.hand_made, self._folder = trusting, hand_made, folder
         self.on_change: list[Callable[[], None]] = []
         """Called after the state has changed."""
         self.on_evicted: Callable[[PeerId, float], None] = lambda peer, until_s: None
@@ -127,7 +127,7 @@ class Protection:
         peer."""
         from strew.security.certificates.eviction import Evictions  # commands do without
 
-        return self._hand_made.evictions if self._hand_made is not None else Evictions()
+        return self.hand_made.evictions if self.hand_made is not None else Evictions()
 
     def authority(self) -> bytes:
         """The certificates by which a client can verify this process, in PEM. Those of a lineage
@@ -157,7 +157,7 @@ class Protection:
     def on_withdrawal(self, record: Publication) -> None:
         """Handle a trusted record that withdraws a name: some of these evict a peer. None counts
         while every member could have signed it, as its effect would outlast a lock."""
-        if not (self._folder or self._hand_made) or self._trusting.trust.trusts_members:
+        if not (self._folder or self.hand_made) or self.trusting.trust.trusts_members:
             return
         at_s = record.published_s
         match decode(record):
@@ -183,7 +183,7 @@ class Protection:
             case Encryption():
                 asyncio.get_running_loop().call_soon(self._follow, "encrypted", None)
             case Lock(key) as lock if (signer := _signer_in(key)) is not None:
-                trust = self._trusting.trust
+                trust = self.trusting.trust
                 if not self.is_locked:
                     if is_trusted or signer.id in trust.key_ids:
                         asyncio.get_running_loop().call_soon(self._follow, "locked", signer)
@@ -195,7 +195,7 @@ class Protection:
     def _trust_tracker(self, signer: PublicKey) -> None:
         """Finish a lock that was saved without the tracker's key, because the disk was full."""
         try:
-            self._trusting.distrust_members(signer)
+            self.trusting.distrust_members(signer)
         except StrewError as error:
             _log.error("cannot save the tracker's key", reason=error.message)
         for changed in self.on_change:
@@ -217,7 +217,7 @@ class Protection:
         try:
             try:
                 if state == "locked":
-                    self._trusting.distrust_members(signer)
+                    self.trusting.distrust_members(signer)
             finally:
                 keep_state(folder, state)
         finally:

@@ -5,15 +5,12 @@ The same handlers answer on every process, from its view of the fleet (strew.tra
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
 from typing import Any, Protocol
 
 import msgspec
-from aiohttp import hdrs, web
+from aiohttp import web
 
-from strew.api.client.arriving import Arriving
 from strew.api.client.client import Clients
 from strew.api.formats.releases import ReleaseReport, releases_of
 from strew.api.formats.rows import (
@@ -29,12 +26,9 @@ from strew.api.formats.values import (
     ALL_NAMES,
     AS_ROWS,
     AWAY,
-    BASE,
     DEPLOYMENTS,
-    HELD,
     OF_MACHINE,
     OF_NAME,
-    PACK,
     RECORDING,
     RETURNING,
     ArtifactReport,
@@ -42,16 +36,13 @@ from strew.api.formats.values import (
     SwarmReport,
     TargetGroup,
 )
-from strew.api.handlers.redirects import Redirects
+from strew.api.handlers.manifests import ManifestHandlers, ManifestSource
 from strew.api.handlers.targets import Caller, caller_of
-from strew.api.server.gate import Handler, limit_of_caller, may_also_read, reference_of
-from strew.api.server.packed_manifests import PACKED_FROM_BYTES, PackedManifests
-from strew.api.server.responses import condition_status, json_response
+from strew.api.server.gate import Handler, limit_of_caller, reference_of
+from strew.api.server.responses import json_response
 from strew.api.server.turns import Turns, encoding, encoding_with, send_json
 from strew.content.digest import ArtifactId, parse_artifact_id
-from strew.discovery.announce.redirects import REFERRED_WITHIN_S
-from strew.errors import NotFoundError, UnavailableError
-from strew.packing.manifests import fits, is_packed
+from strew.errors import NotFoundError
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.store.disk import DiskStore
@@ -61,14 +52,11 @@ from strew.telemetry.recording import Recording, encode_recording
 from strew.telemetry.report import report_of
 from strew.telemetry.steps import Steps
 
-PIECE_WITHIN_S = 30.0
-"""A node that does not take a piece of a manifest in this time is cut off: it uses memory."""
-
 REASON_ROUNDS = 3
 """How often a report is made again for the reasons of members that have failed meanwhile."""
 
 
-class Fleet(Protocol):
+class Fleet(ManifestSource, Protocol):
     """One process's view of the fleet. Methods about one artifact or name raise NotFoundError if it
     is unknown."""
 
@@ -103,15 +91,6 @@ class Fleet(Protocol):
 
     def artifact(self, artifact: ArtifactId) -> ArtifactReport: ...
 
-    def manifest_bytes(self, artifact: ArtifactId) -> int:
-        """Size of a manifest; 0 if this process would have to get it from another one."""
-
-    def arriving(self, artifact: ArtifactId) -> Arriving | None:
-        """A manifest that another process is sending to this one."""
-
-    async def manifest(self, artifact: ArtifactId, *, only_held: bool = False) -> bytes:
-        """A manifest; from another process only without `only_held`."""
-
     async def recording(self, artifact: ArtifactId) -> Recording:
         """The recording of an artifact's last transfer."""
 
@@ -144,15 +123,13 @@ class FleetHandlers:
         self._store = store
         self._clients = clients
         self._turns = Turns()
-        self._redirects = Redirects()
-        self._packed = PackedManifests(partial(fleet.manifest, only_held=True))
 
     def handlers(self) -> dict[str, Handler]:
         """The handlers, by their `op` in strew.security.access.routes."""
         return {
             "artifacts": self._artifacts,
             "artifact": self._artifact,
-            "manifest": self._manifest,
+            **ManifestHandlers(self._fleet).handlers(),
             "names": self._names,
             "resolve": self._resolve,
             "nodes": self._nodes,
@@ -194,38 +171,6 @@ class FleetHandlers:
     async def _stored(self) -> list[StoredArtifact]:
         assert self._store is not None
         return await in_thread(self._store.artifacts)
-
-    async def _manifest(self, request: web.Request) -> web.StreamResponse:
-        """Answer with a manifest. If many nodes ask at once, most are redirected to others."""
-        artifact = parse_artifact_id(request.match_info["id"])
-        only_held, raw = HELD in request.query, b""
-        takes_packed, base = PACK in request.query, _base_in(request)
-        size_bytes = self._fleet.manifest_bytes(artifact)
-        if only_held and not size_bytes:
-            arriving = self._fleet.arriving(artifact)
-            head = await arriving.head(REFERRED_WITHIN_S) if arriving is not None else b""
-            if arriving is not None and (
-                not is_packed(head) or (takes_packed and fits(head, base))
-            ):
-                return await _pass_on(request, arriving)
-        if not size_bytes:
-            raw = await self._fleet.manifest(artifact, only_held=only_held)
-            size_bytes = len(raw)
-        headers = {
-            hdrs.ETAG: f'"{artifact}"',
-            hdrs.CACHE_CONTROL: "private, max-age=31536000, immutable",
-        }
-        status = condition_status(request, artifact)
-        if status is not None:
-            return web.Response(status=status, headers=headers)
-        is_worth = takes_packed and size_bytes >= PACKED_FROM_BYTES
-        if is_worth and (packed := await self._packed.get(artifact, base)):
-            raw, size_bytes, headers = packed, len(packed), {hdrs.CACHE_CONTROL: "no-store"}
-        elsewhere = await self._redirects.redirect(request, artifact, size_bytes)
-        if elsewhere is not None:
-            return elsewhere
-        raw = raw or await self._fleet.manifest(artifact, only_held=only_held)
-        return web.Response(body=raw, content_type="application/octet-stream", headers=headers)
 
     # --- names -----------------------------------------------------------------------------------
 
@@ -313,30 +258,6 @@ def may_read_all_tags(name: str) -> bool:
     """Whether the caller may read the rows of a NAME, which tell of all its tags."""
     limit = limit_of_caller()
     return limit is None or limit.has(f"{name}:*")
-
-
-def _base_in(request: web.Request) -> ArtifactId | None:
-    """The base that a request names, if the caller may read it: a patch reveals some of it."""
-    base = parse_artifact_id(request.query[BASE]) if BASE in request.query else None
-    return base if base is not None and may_also_read(request, base) else None
-
-
-async def _pass_on(request: web.Request, arriving: Arriving) -> web.StreamResponse:
-    """Answer with a manifest that is still on its way."""
-    response = web.StreamResponse()
-    response.content_type = "application/octet-stream"
-    response.content_length = arriving.size_bytes
-    await response.prepare(request)
-    if request.method == hdrs.METH_HEAD:
-        return response
-    try:
-        async for piece in arriving.read():
-            async with asyncio.timeout(PIECE_WITHIN_S):
-                await response.write(piece)
-    except (UnavailableError, TimeoutError):  # the other end sees that bytes are missing
-        if request.transport is not None:
-            request.transport.abort()
-    return response
 
 
 def _encode_report(recording: Recording) -> bytes:

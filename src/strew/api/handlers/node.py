@@ -1,9 +1,9 @@
-"""What a node answers about itself, and does for other members."""
+"""What an origin does for publishers and for other members."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Protocol
+from typing import Protocol
 
 import msgspec
 from aiohttp import web
@@ -23,7 +23,6 @@ from strew.api.server.gate import Gate, Handler, reference_of, source_of
 from strew.api.server.responses import json_response
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.discovery.announce.protocol import decoded
-from strew.discovery.gossip.protocol import EXCHANGE_BYTES_MAX
 from strew.protocol.publication import Signature
 from strew.security.trust import dsse
 
@@ -33,9 +32,6 @@ REQUEST_BYTES_MAX = 64 << 10
 class LocalNode(Protocol):
     """The node of this process, as the handlers see it. Implemented by
     strew.agent.requests.node."""
-
-    def snapshot(self) -> dict[str, Any]:
-        """The present state, as strew.api.formats.values.NodeSnapshot."""
 
     def members(self) -> MembersReport:
         """The members as this node knows them by gossip."""
@@ -52,9 +48,6 @@ class LocalNode(Protocol):
 
     def signing_keys(self) -> tuple[str | None, tuple[str, ...]]:
         """The id of this process's own signing key, if it has one, and those of all it trusts."""
-
-    async def gossip(self, body: bytes, transport: asyncio.BaseTransport | None) -> bytes:
-        """Answer one message of a gossip exchange."""
 
     def renew_certificate(
         self, request: bytes, transport: asyncio.BaseTransport | None
@@ -74,18 +67,12 @@ class NodeHandlers:
     def handlers(self) -> dict[str, Handler]:
         """The handlers, by their `op` in strew.security.access.routes."""
         return {
-            "node": self._snapshot,
             "members": self._members,
             "envelope": self._envelope,
             "check": self._check,
-            "gossip": self._gossip,
             "certify": self._certify,
             "probe": self._probe,
         }
-
-    async def _snapshot(self, _request: web.Request) -> web.Response:
-        facts = self._node.snapshot()
-        return json_response({"id": facts["id"]} if self._gate.is_confined else facts)
 
     async def _members(self, _request: web.Request) -> web.Response:
         return json_response(self._node.members())
@@ -106,11 +93,6 @@ class NodeHandlers:
         reference = reference_of(request)
         check = decoded(await body_of(request, REQUEST_BYTES_MAX), _check_decoder, "check")
         return json_response(await self._node.check_push(reference, check))
-
-    async def _gossip(self, request: web.Request) -> web.Response:
-        body = await body_of(request, EXCHANGE_BYTES_MAX)
-        answer = await self._node.gossip(body, request.transport)
-        return web.Response(body=answer, content_type="application/octet-stream")
 
     async def _certify(self, request: web.Request) -> web.Response:
         body = await body_of(request, REQUEST_BYTES_MAX)

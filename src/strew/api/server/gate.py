@@ -223,6 +223,7 @@ class Gate:
         metrics: RequestMetrics,
         guard: Guard | None = None,
         readers: Callable[[], Tokens] | None = None,
+        fleet: NamesView | None = None,
     ) -> None:
         self._key = key
         self._metrics = metrics
@@ -235,7 +236,7 @@ class Gate:
         self._visitors = Budgets(STRANGER_PER_S, STRANGER_BURST)
         """Requests for the dashboard's files. No wrong credential counts here."""
         self._bodies = Room(BODIES_BYTES_MAX)
-        self.fleet: NamesView | None = None
+        self.fleet = fleet
         """The view of all known names. A credential that is limited to some names reads nothing
         else."""
         self.upcoming: Callable[[str], str] = lambda artifact: ""

@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from functools import cache
 from typing import Any
 
@@ -69,8 +69,8 @@ def _is_from_this_machine(request: web.Request) -> bool:
 def application(
     gate: Gate,
     handlers: Mapping[str, Handler],
-    running: Callable[[], AbstractAsyncContextManager[None]],
-    feed: EventFeed,
+    running: Callable[[], AbstractAsyncContextManager[None]] = nullcontext,
+    feed: EventFeed | None = None,
 ) -> web.Application:
     """The application with these handlers, by op of strew.security.access.routes. `running` is
     entered while it serves; the streams of `feed` end when it stops."""
@@ -91,7 +91,8 @@ def application(
         return await handlers["readyz"](request)
 
     async def end_streams(_app: web.Application) -> None:
-        feed.close()
+        if feed is not None:
+            feed.close()
 
     app = web.Application(middlewares=[gate.strangers], client_max_size=MANIFEST_BYTES_MAX)
     served = {**handlers, "openapi": openapi}

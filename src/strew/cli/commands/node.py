@@ -3,8 +3,8 @@
 from functools import partial
 
 from strew import clocks
-from strew.agent.data_folder import open_guard, peer_id_in
-from strew.agent.process import open_process
+from strew.agent.data_folder import open_guard
+from strew.agent.roles.node import open_node
 from strew.agent.supervision import is_restarting, supervised
 from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import open_trusting
@@ -97,16 +97,13 @@ async def _run(source: SettingsSource, out: Output) -> int:
         with open_trusting(settings, key, settings.data_folder) as trusting:
             async with (
                 open_guard(settings) as guard,
-                open_process(
+                open_node(
                     settings,
                     disk,
                     key,
-                    peer=peer_id_in(settings.data_folder),
-                    trackers=settings.join,
+                    trusting,
+                    guard,
                     seeds=settings.join,
-                    into=settings.into.absolute(),
-                    guard=guard,
-                    trusting=trusting,
                     on_transfer=reports.on_transfer,
                     pages={**dashboard.handlers(key), **served.handlers()},
                 ) as agent,

@@ -17,8 +17,9 @@ import msgspec
 from strew import clocks
 from strew.agent.data_folder import TRACKER_FILE, open_guard, open_tracker, peer_id_in
 from strew.agent.fleet.tracker_copies import TrackerCopies
-from strew.agent.process import Process, open_process
+from strew.agent.roles.tracker import TrackerProcess, open_tracker_process
 from strew.agent.supervision import is_restarting, supervised
+from strew.agent.trust.custody import Custody, make_authority, require_secrets
 from strew.agent.trust.issuers import issuers_in
 from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import Trusting, open_trusting
@@ -72,7 +73,6 @@ from strew.store.disk import DiskStore
 from strew.tasks import in_detached_thread, in_thread, next_beat
 
 if TYPE_CHECKING:  # slow to import, and the driver is an extra
-    from strew.agent.trust.custody import Custody
     from strew.tracker.postgres.database import Database
 
 app = command_app(
@@ -162,16 +162,13 @@ async def _run(
             host=host,
             away_for_s=settings.away_for_s,
         ) as tracker,
-        open_process(
+        open_tracker_process(
             settings,
             disk,
             key,
-            peer=peer_id_in(folder),
-            tracker=tracker,
-            guard=guard,
-            custody=custody,
-            trusting=trusting,
-            seeds=(*settings.join, *await tracker.others()),
+            trusting,
+            tracker,
+            custody,
             on_transfer=reports.on_transfer,
             pages={
                 **dashboard.handlers(key),
@@ -196,11 +193,10 @@ async def _run(
     return number, address
 
 
-async def _keep_copies(agent: Process, is_one_of_several: bool) -> None:
+async def _keep_copies(agent: TrackerProcess, is_one_of_several: bool) -> None:
     """Keep what is published at other trackers, from the moment that the fleet has one."""
     while not (is_one_of_several or issuers_in(agent.names, agent.identity.node)):
         await next_beat(FELLOWS_EVERY_S)
-    assert agent.tracker is not None
     agent.tracker.takes_over = True
     await TrackerCopies(agent.names, agent.store, agent.artifacts, agent.retention).run()
 
@@ -273,8 +269,6 @@ async def _warn_of_other_signers(
 
 def _custody(settings: Settings, database: Database | None) -> Custody:
     """The authority of this tracker. Raises ConfigurationError or DiskError."""
-    from strew.agent.trust.custody import Custody
-
     folder = settings.data_folder
     if database is None:
         return Custody(settings, peer_id_in(folder), Holders(folder))
@@ -286,8 +280,6 @@ def _custody(settings: Settings, database: Database | None) -> Custody:
 
 def _shared_key(settings: Settings, database: Database | None) -> FleetKey:
     """The fleet key. Trackers on one database have the same one, and sign with the same key."""
-    from strew.agent.trust.custody import make_authority, require_secrets
-
     if database is None:
         require_secrets(settings)
         return serving_key(settings)
@@ -317,7 +309,7 @@ def _print_welcome(
     settings: Settings,
     key: FleetKey,
     address: Address,
-    agent: Process,
+    agent: TrackerProcess,
     trusting: Trusting,
     out: Output,
 ) -> None:

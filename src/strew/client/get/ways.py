@@ -312,20 +312,10 @@ def _guest(
 ) -> AbstractAsyncContextManager[Process]:
     """A node that follows and trusts nothing."""
     with without_collection():
-        from strew.agent.process import open_process
-        from strew.agent.trust.trusting import trust_nobody
+        from strew.agent.roles.guest import open_guest
 
-    return open_process(
-        structs.replace(settings, follow=()),
-        store,
-        key,
-        trackers=trackers,
-        announces=bool(trackers),
-        seeds=trackers or None,
-        is_member=False,
-        trusting=trust_nobody(),
-        keyring=keyring_for(settings, key, settings.token or "", *(trackers or settings.at)),
-    )
+    keyring = keyring_for(settings, key, settings.token or "", *(trackers or settings.at))
+    return open_guest(settings, store, key, keyring, trackers)
 
 
 def _want(agent: Process, manifest: Manifest, place: Place, **how: Any) -> Wish:

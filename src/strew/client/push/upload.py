@@ -228,21 +228,13 @@ async def publishing_process(
 ) -> AsyncIterator[Process]:
     """A temporary node from which the origin can download what a store has."""
     with without_collection():
-        from strew.agent.process import open_process
-        from strew.agent.trust.trusting import trust_nobody
+        from strew.agent.roles.guest import open_guest
 
-    settings = msgspec.structs.replace(settings, listen=listen_towards(client.address), follow=())
+    settings = msgspec.structs.replace(settings, listen=listen_towards(client.address))
     key = await member_key(settings, client, UPLOADING)
     trackers = dict.fromkeys((client.address, *settings.at))
-    async with open_process(
-        settings,
-        store,
-        key,
-        trackers=(client.address,),
-        announces=False,
-        trusting=trust_nobody(),
-        keyring=keyring_for(settings, key, settings.token or "", *trackers),
-    ) as agent:
+    keyring = keyring_for(settings, key, settings.token or "", *trackers)
+    async with open_guest(settings, store, key, keyring) as agent:
         # if the origin is elsewhere, nodes of this machine download from this process
         agent.port.exempts_own_machine = await _is_elsewhere(client.address, agent)
         yield agent

@@ -11,24 +11,21 @@ The key makes nobody a full member: each node is confined to the artifact of the
 import asyncio
 import os
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from msgspec import structs
 
-from strew.agent.data_folder import asks_for_signatures
-from strew.agent.process import Process, open_process
+from strew.agent.process import Process
+from strew.agent.roles.receiver import open_receiver
 from strew.agent.trust.hand_made import HandMade
 from strew.agent.trust.profile import hand_made_for
-from strew.agent.trust.trusting import trusting_of
 from strew.api.client.client import Clients, HandMadeTls
 from strew.api.client.connection import CONNECT_WITHIN_S
-from strew.api.server.gate import Guard, Handler
 from strew.client.connection import listen_towards
 from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.temp_folder import temporary_folder
@@ -45,7 +42,6 @@ from strew.net.hosts import ALL_INTERFACES, first_host, ipv6_hosts, local_hosts
 from strew.net.listening import ALL_V4, ALL_V6
 from strew.net.paths import connected, small_socket
 from strew.security.access.confinement import Confinement
-from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import Tasks, in_thread
@@ -92,29 +88,10 @@ class TicketFleet:
     """The certificate of the settings, if it is loaded already."""
 
     @asynccontextmanager
-    async def node(
-        self,
-        store: DiskStore,
-        vault: Vault | None = None,
-        pages: Mapping[str, Handler] = MappingProxyType({}),
-    ) -> AsyncIterator[Process]:
-        """A member of the fleet. Publishing there needs a token of `vault`."""
-        guard = Guard(
-            vault=vault,
-            strict=True,
-            signed_only=asks_for_signatures(self.settings),
-            confinement=self.confinement,
-        )
-        opened = open_process(
-            self.settings,
-            store,
-            self.key,
-            seeds=self.seeds,
-            guard=guard,
-            trusting=trusting_of(structs.replace(self.settings, profile="lab"), self.key),
-            pages=pages,
-            prefers_ipv4=True,  # most machines have it, and those of older versions nothing else
-            hand_made=self.hand_made,
+    async def node(self, store: DiskStore) -> AsyncIterator[Process]:
+        """Run a member of the fleet that receives its artifact."""
+        opened = open_receiver(
+            self.settings, store, self.key, self.confinement, self.seeds, self.hand_made
         )
         async with opened as process, self.escort(process):
             yield process

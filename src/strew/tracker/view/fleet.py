@@ -143,6 +143,7 @@ class FleetView:
         gossip: GossipView | None = None,
         state: StateStore | None = None,
         recordings: Recordings | None = None,
+        own: PeerId | None = None,
     ) -> None:
         self._clock = clock
         self._state: StateStore = state if state is not None else MemoryState()
@@ -158,7 +159,7 @@ class FleetView:
         self.gossip = gossip
         self.recordings = recordings
         self.sites = recordings.sites if recordings is not None else FleetSites()
-        self.own: PeerId | None = None
+        self.own = own
         """The node in this process."""
         self.on_departed: Callable[[PeerId], None] = lambda _: None
         """Called with each node of `mark_departed`."""

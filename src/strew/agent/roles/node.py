@@ -1,0 +1,170 @@
+"""The process of `strew node`: a member that installs the names which it follows."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import asynccontextmanager
+from functools import partial
+from types import MappingProxyType
+
+from strew.agent.artifacts.pod_use import OwnPods
+from strew.agent.artifacts.versions import Versions
+from strew.agent.fleet.known_tokens import KnownTokens
+from strew.agent.install.activating import Activator
+from strew.agent.install.following import Follower
+from strew.agent.install.hooks import Hooks
+from strew.agent.install.places import FlatPlaces, Places, VersionPlaces
+from strew.agent.member import MemberProcess, member_certificate, member_core
+from strew.agent.observe.lifetimes import Lifetimes
+from strew.agent.observe.release_metrics import ActiveVersions, MountedVersions
+from strew.agent.origin import FleetService, OriginStorage
+from strew.agent.parts import Core, Network
+from strew.agent.process import OnTransfer
+from strew.agent.trust.eviction import FleetKeyReplacement
+from strew.agent.trust.trusting import Trusting
+from strew.agent.volumes.keeping import Volumes
+from strew.agent.volumes.resolving import Resolver
+from strew.api.server.gate import Guard, Handler
+from strew.content.reference import Address
+from strew.fleet_key import FleetKey
+from strew.protocol.releases import DeploymentChanged
+from strew.settings.settings import Settings
+from strew.store.disk import DiskStore
+
+
+@asynccontextmanager
+async def open_node(
+    settings: Settings,
+    store: DiskStore,
+    key: FleetKey,
+    trusting: Trusting,
+    guard: Guard,
+    *,
+    seeds: tuple[Address, ...],
+    on_transfer: OnTransfer | None = None,
+    pages: Mapping[str, Handler] = MappingProxyType({}),
+) -> AsyncIterator[NodeProcess]:
+    """Run a node that announces to the trackers of `settings.join`, and gossips with `seeds`.
+    `pages` are the handlers of the dashboard and the mirrors."""
+    core = member_core(settings, store, key, trusting)
+    storage = NodeStorage(core)
+    tokens = KnownTokens(core.driver, key, settings.data_folder)
+    certificate = partial(member_certificate, core)
+    network = Network(core, storage, core.gossiping(seeds), settings.join, certificate, tokens)
+    process = NodeProcess(core, storage, network, guard, on_transfer, tokens)
+    async with process.listening(process.application(pages)):
+        await process.join(process.membership())
+        core.driver.keep("follower", process.follower.run, is_vital=True)
+        yield process
+
+
+class NodeStorage(OriginStorage):
+    """A storage with the folder of followed names, which also keeps what its pods use."""
+
+    def __init__(self, core: Core) -> None:
+        settings, names = core.settings, core.names
+        hooks = Hooks(settings, core.driver, core.metrics, core.store.notes)
+        if settings.follow:
+            core.driver.tell(DeploymentChanged(hooks.deployment))
+        self.pods = OwnPods(lambda: versions.on_use_changed(), hooks.report_volumes)
+        versions: Versions = Versions(
+            settings.data, settings.keep, settings.keep_for_s, settings.follow, self.pods
+        )
+        self.follower = _follower(core, hooks, versions)
+        super().__init__(core, versions, self.follower)
+        core.metrics.watch(ActiveVersions(hooks.releases, lambda a: names.index().of_artifact(a)))
+        core.metrics.watch(MountedVersions(lambda: self.pods.counts))
+
+
+def _follower(core: Core, hooks: Hooks, versions: Versions) -> Follower:
+    """Build the keeper of the folder of followed names, for the layout of the settings."""
+    driver, store, into = core.driver, core.store, core.settings.into.absolute()
+    places: Places = FlatPlaces(into)
+    activator = None
+    if core.settings.layout == "releases":
+        places = VersionPlaces(into, store)
+        activator = Activator(into, core.peer, driver, store, core.artifacts, core.trusting, hooks)
+    return Follower(
+        core.settings.follow,
+        places,
+        activator,
+        hooks,
+        driver,
+        store,
+        core.swarms,
+        core.artifacts,
+        core.names,
+        core.trusting,
+        versions,
+    )
+
+
+class NodeProcess(MemberProcess):
+    """A member that answers for its fleet from gossip, and accepts the read tokens of trackers."""
+
+    _tokens: KnownTokens
+
+    def __init__(
+        self,
+        core: Core,
+        storage: NodeStorage,
+        network: Network,
+        guard: Guard,
+        on_transfer: OnTransfer | None,
+        tokens: KnownTokens,
+    ) -> None:
+        assert guard.vault is not None
+        lifetimes = Lifetimes(
+            core.settings,
+            network.certificate,
+            core.names,
+            guard.vault,
+            lambda: network.trackers.answering is not None,
+        )
+        super().__init__(
+            core, storage, network, guard, on_transfer, lifetimes=lifetimes, tokens=tokens
+        )
+        self.follower, self._pods = storage.follower, storage.pods
+        self._turning.on_key.append(lambda shared: self.gate.use_salt(shared.salt))
+
+    def _fleet_service(self, guard: Guard) -> FleetService:
+        folder = self.settings.data_folder
+        return self._service_by_gossip(guard, folder, lambda: self._tokens.tokens)
+
+    async def _establish(self) -> None:
+        """Do nothing, because only trackers have the authority."""
+
+    def _is_elsewhere(self, node: str, source: str, reached: str) -> bool:
+        """Return False, because no machine announces its address to a node."""
+        return False
+
+    def _key_replacement(self) -> FleetKeyReplacement:
+        return FleetKeyReplacement(
+            self.identity.node,
+            self.settings,
+            self.key,
+            self._vault,
+            self._forget,
+            lambda: None,
+            owns_key=not self.settings.join,
+        )
+
+    def _trackers_to_ask(self, recorded: list[Address]) -> Iterable[Address]:
+        """Leave out the joined trackers, because their event streams tell of a new key."""
+        return recorded
+
+    async def _restore_holds(self) -> None:
+        """Hold what pods have mounted, and answer their driver from now on."""
+        volumes = Volumes(
+            self.driver,
+            self.store,
+            self.swarms,
+            self.artifacts,
+            Resolver(self.names, self.trackers, self.trusting),
+            self._gossip,
+            self.follower,
+        )
+        await volumes.load()
+        volumes.on_change = lambda: self._pods.update(volumes.use())
+        volumes.on_change()
+        self.driver.keep("volumes", volumes.run)

@@ -1,0 +1,36 @@
+"""The first process of a ticket's fleet: that of `strew share` and `strew cp`."""
+
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from types import MappingProxyType
+
+from strew.agent.artifacts.versions import Versions
+from strew.agent.install.installer import NoInstaller
+from strew.agent.origin import OriginProcess, OriginStorage
+from strew.agent.roles.receiver import ticket_core, ticket_guard, ticket_membership, ticket_network
+from strew.api.server.gate import Handler
+from strew.fleet_key import FleetKey
+from strew.security.access.confinement import Confinement
+from strew.security.vault import Vault
+from strew.settings.settings import Settings
+from strew.store.disk import DiskStore
+
+
+@asynccontextmanager
+async def open_sharer(
+    settings: Settings,
+    store: DiskStore,
+    key: FleetKey,
+    confinement: Confinement,
+    vault: Vault | None = None,
+    pages: Mapping[str, Handler] = MappingProxyType({}),
+) -> AsyncIterator[OriginProcess]:
+    """Run the origin of a ticket's artifact. It saves nothing, and a push to it needs a token of
+    `vault`. `pages` are the handlers of mirrors."""
+    core = ticket_core(settings, store, key)
+    storage = OriginStorage(core, Versions(None, None, None), NoInstaller(core.driver))
+    network = ticket_network(core, storage, confinement)
+    process = OriginProcess(core, storage, network, ticket_guard(settings, confinement, vault))
+    async with process.listening(process.application(pages)):
+        await process.join(ticket_membership(confinement, process.admits))
+        yield process
