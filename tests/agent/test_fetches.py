@@ -30,6 +30,7 @@ from strew.protocol.publication import Publication
 from strew.settings.config import load
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
+from tests.agent.roles import running_node
 from tests.tracker.served import listening
 
 KEY = FleetKey(b"k" * 32)
@@ -85,7 +86,7 @@ async def test_a_fetch_that_is_abandoned_while_its_disk_is_at_work_leaves_nothin
     ]
     async with (
         open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as publisher,
-        open_guest(settings_in(tmp_path / "ours"), ours, KEY) as node,
+        running_node(settings_in(tmp_path / "ours"), ours, KEY) as node,
     ):
 
         def fetch(manifest: Manifest) -> Wish:
@@ -124,7 +125,7 @@ async def test_who_takes_an_artifact_over_is_an_origin_that_deals_with_everybody
     manifest = theirs.ingest(tmp_path / "file")
     async with (
         open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as publisher,
-        open_guest(settings_in(tmp_path / "ours"), ours, KEY) as origin,
+        running_node(settings_in(tmp_path / "ours"), ours, KEY) as origin,
     ):
         transfer = origin.artifacts.receive(manifest, publisher.address)
         async with asyncio.timeout(90.0):
@@ -144,7 +145,7 @@ async def test_an_upload_whose_publisher_is_gone_ends_and_the_next_goes_on(tmp_p
     manifest = theirs.ingest(path)
     ours.begin(manifest, None)
     ours.put(manifest.id, 0, theirs.read(manifest.id, 0))
-    async with open_guest(settings_in(tmp_path / "ours"), ours, KEY) as origin:
+    async with running_node(settings_in(tmp_path / "ours"), ours, KEY) as origin:
         async with open_guest(settings_in(tmp_path / "none"), theirs, KEY) as gone:
             nobody = gone.address
         ended = origin.artifacts.receive(manifest, nobody)
@@ -216,7 +217,7 @@ async def test_who_was_referred_in_vain_is_answered(tmp_path: Path) -> None:
     manifest = DiskStore(tmp_path / "made").ingest(_write(tmp_path / "input/file", bytes(300_000)))
     async with (
         open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as other,
-        open_guest(settings_in(tmp_path / "ours"), ours, KEY) as node,
+        running_node(settings_in(tmp_path / "ours"), ours, KEY) as node,
     ):
         busy = Holder(manifest, to=Address("127.0.0.1", other.port.port))
         busy.may_answer.set()
@@ -247,7 +248,7 @@ async def test_a_holder_that_calls_the_question_wrong_keeps_nobody_from_asking_o
     odd, good = OddHolder(manifest), Holder(manifest)
     good.may_answer.set()
     async with (
-        open_guest(settings_in(tmp_path / "ours"), store, KEY) as node,
+        running_node(settings_in(tmp_path / "ours"), store, KEY) as node,
         odd.listening() as at_odd,
         good.listening() as at_good,
     ):
@@ -263,7 +264,7 @@ async def test_a_holder_that_calls_the_question_wrong_keeps_nobody_from_asking_o
 async def test_only_what_the_user_named_is_asked_where_that_is_wanted(tmp_path: Path) -> None:
     manifest = DiskStore(tmp_path / "made").ingest(_write(tmp_path / "input/file", bytes(300_000)))
     store = DiskStore(tmp_path / "ours")
-    async with open_guest(settings_in(tmp_path / "ours"), store, KEY) as node:
+    async with running_node(settings_in(tmp_path / "ours"), store, KEY) as node:
         busy = Holder(manifest, to=Address("127.0.0.1", 9))
         busy.may_answer.set()
         async with busy.listening() as at_busy:
@@ -283,7 +284,7 @@ async def test_published_content_that_nobody_has_is_missed_once(
     store = DiskStore(tmp_path / "store")
     manifest = store.take(_write(tmp_path / "source/file", b"content"))
     (published,) = store.artifacts()
-    async with open_guest(settings_in(tmp_path / "node"), store, KEY) as node:
+    async with running_node(settings_in(tmp_path / "node"), store, KEY) as node:
         monkeypatch.setattr(store, "manifest", mock.Mock(side_effect=NotFoundError("gone")))
         node.artifacts.stop_serving(manifest.id)
         with capture_logs() as logs:
@@ -302,7 +303,7 @@ async def test_an_unfinished_installation_is_left_to_who_installs(tmp_path: Path
     store.drop(manifest.id)
     store.begin(manifest, tmp_path / "file")
     store.pin(manifest.id)
-    async with open_guest(settings_in(tmp_path / "node"), store, KEY) as node:
+    async with running_node(settings_in(tmp_path / "node"), store, KEY) as node:
         assert not node.artifacts.transfers
 
 
@@ -315,7 +316,7 @@ async def test_a_version_that_is_replaced_before_it_was_reported_is_not(
     old, new = [theirs.ingest(_write(tmp_path / f"{n}/file", b"%d" % n)) for n in (1, 2)]
     async with (
         open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as publisher,
-        open_guest(settings_in(tmp_path / "ours"), ours, KEY) as node,
+        running_node(settings_in(tmp_path / "ours"), ours, KEY) as node,
     ):
 
         def fetch(manifest: Manifest) -> Wish:
@@ -332,7 +333,7 @@ async def test_a_version_that_is_replaced_before_it_was_reported_is_not(
 
         monkeypatch.setattr(node.space, "keep_limits", keep_limit)
         monkeypatch.setattr(
-            node._folder,
+            node.follower,
             "installed",
             lambda record, path: bool(reported.append(record.artifact)),
         )

@@ -126,7 +126,8 @@ async def test_versions_of_a_name_grow_whatever_the_clock_says(
             manifest = agent.store.ingest(tmp_path / f"{number}.in")
             agent.artifacts.serve(manifest, origin=True)
             versions.append((await client.publish(parse_name("app:1"), manifest.id)).version)
-        assert versions == [2 * 10**12, 2 * 10**12 + 1, 2 * 10**12 + 2]
+        # the record of its author follows each version
+        assert versions == [2 * 10**12, 2 * 10**12 + 2, 2 * 10**12 + 4]
 
 
 async def test_what_is_not_here_is_given_no_name_and_what_nobody_knows_is_not_found(
@@ -243,7 +244,7 @@ async def test_names_outlive_all_members(tmp_path: Path) -> None:
     for number in ("0", "1"):
         async with fleet_of_one(tmp_path / number) as agent, client_of(agent) as client:
             assert await client.names() == [given]
-            [named] = agent.node.gossip.names()  # type: ignore[union-attr]
+            named = agent.node.gossip.named("app:1")
             own = agent.identity.node == named.holders[0].id
             assert (named.holders[0].port == agent.address[1]) is own
 

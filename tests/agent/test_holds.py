@@ -80,7 +80,7 @@ async def test_retention_leaves_a_download_that_begins_after_it_has_decided(tmp_
         node.store.begin(manifest, None)
         seen_s, stored = node.now(), node.store.find(manifest.id)
         wish = node.artifacts.want(manifest.id, HoldKind.REQUEST)
-        assert not await node._deleter.delete(stored, seen_s, "it was not resumed")
+        assert not await node._storage.deleter.delete(stored, seen_s, "it was not resumed")
         await wish.joined()
         receive_all(node, manifest)
         assert (await wish.finished).read_bytes() == DATA
@@ -90,7 +90,9 @@ async def test_a_lookup_during_a_deletion_waits_and_finds_nothing(tmp_path):
     async with member(tmp_path / "node", store=Stalling) as node:
         artifact = node.store.cache.add("file", DATA).id
         node.store.stall("uninstall")
-        freeing = asyncio.ensure_future(node._deleter.free([node.store.find(artifact)], node.now()))
+        freeing = asyncio.ensure_future(
+            node._storage.deleter.free([node.store.find(artifact)], node.now())
+        )
         await until(node.store.has_stalled.is_set)
         securing = asyncio.ensure_future(node.artifacts.secure(artifact))
         await until(lambda: artifact in node.artifacts.held)

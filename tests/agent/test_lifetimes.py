@@ -5,7 +5,8 @@ from pathlib import Path
 
 import msgspec
 
-from strew.agent.observe.lifetimes import authority_ends_s, ending_signatures, ending_tokens
+from strew.agent.observe.lifetimes import ending_signatures, ending_tokens
+from strew.agent.observe.own_certificate import authority_ends_s
 from strew.api.formats.lifetimes import DAY_S
 from strew.cli.views.lifetimes import time_left
 from strew.protocol.publication import Publication

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from strew.agent import process
+from strew.agent import parts
 from strew.net.payload_loops import Threads
 from strew.store.disk import DiskStore
 from tests.agent import test_early, test_feeding, test_reloading
@@ -21,7 +21,7 @@ def on_threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         writers.add(threading.current_thread().name)
         return put(store, *arguments)
 
-    monkeypatch.setattr(process, "threads_for", lambda wanted: Threads(2))
+    monkeypatch.setattr(parts, "threads_for", lambda wanted: Threads(2))
     monkeypatch.setattr(DiskStore, "put", record)
     yield
     assert "strew-payload" in writers, "no chunk was received on a thread"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent import process
+from strew.agent import parts
 from strew.agent.links.runs import pieces_of
 from strew.agent.packs import speed
 from strew.agent.process import Process
@@ -56,7 +56,7 @@ async def followers(folder: Path, origin: Process, *names: str, **settings) -> A
 
 @pytest.mark.parametrize("threads", [0, 2])
 async def test_an_upload_and_its_push_travel_in_runs(tmp_path, runs, threads, monkeypatch) -> None:
-    monkeypatch.setattr(process, "threads_for", lambda wanted: Threads(threads))
+    monkeypatch.setattr(parts, "threads_for", lambda wanted: Threads(threads))
     data = noise(SIZE_BYTES)
     async with serving(tmp_path / "serve") as origin, followers(tmp_path, origin, "a", "b"):
         async with uploading(origin, write(tmp_path / "in/app", data), "app:1") as upload:

@@ -21,7 +21,7 @@ SIZE_BYTES = 4_000_000
 RATE = "1M"
 
 LEAVES_WITHIN_S = 15.0
-"""The bound of strew.agent.links.links, HAND_OVER_MAX_S."""
+"""The bound of strew.agent.member, HAND_OVER_MAX_S."""
 
 AT_ONCE_S = 2.0
 

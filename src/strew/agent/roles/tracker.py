@@ -17,7 +17,7 @@ from strew.agent.fleet.trackers import Trackers
 from strew.agent.install.installer import NoInstaller
 from strew.agent.member import MemberProcess, member_certificate, member_core
 from strew.agent.observe.lifetimes import TrackerLifetimes
-from strew.agent.observe.release_metrics import FleetReleases
+from strew.agent.observe.release_metrics import ActiveVersions, FleetReleases, MountedVersions
 from strew.agent.origin import FleetService, OriginStorage
 from strew.agent.parts import Core, Network
 from strew.agent.process import OnTransfer
@@ -140,6 +140,8 @@ class TrackerProcess(MemberProcess):
         releases = FleetReleases(self.driver, tracker.fleet.names, machines)
         self.metrics.watch(releases, releases.refresh)
         self.metrics.watch_tracker(tracker)
+        for empty in ActiveVersions(tuple, lambda _: ()), MountedVersions(tuple):
+            self.metrics.watch(empty)  # a tracker has every metric of a node
         self._turning.on_key.append(tracker.share)
         custody.on_authority.append(self._on_authority)
 
