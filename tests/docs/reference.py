@@ -4,6 +4,7 @@
 """
 
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -21,6 +22,9 @@ FOLDER = Path(__file__).parents[2] / "docs/reference"
 
 SETTING_FLAGS = {setting.flag for setting in KEYS.values()} | {"--config"}
 
+FOR_DEVELOPERS = ("lab", "sim")
+"""Commands of which the page has only the summary."""
+
 FORMS = {"s": "time", "bytes": "size", "bytes or %": "size or %", "bytes/s": "rate"}
 """Units, as the page's table of the forms of values calls them."""
 
@@ -35,8 +39,7 @@ class Markdown:
 
     def __init__(self) -> None:
         self.text: list[str] = []
-        self.rows: list[str] = []
-        self.settings: list[str] = []
+        self.rows: list[tuple[str, str]] = []
 
     def render_usage(self, console: Console, options: ConsoleOptions, usage: Any) -> None:
         self.text += ["", f"    {text_of(console, usage).removeprefix('Usage: ')}"]
@@ -57,29 +60,51 @@ class Markdown:
         for entry in panel.entries:
             label = " ".join(entry.display_labels_with_metavar)
             if panel.title in ("Settings", "Advanced") and label.split()[0] in SETTING_FLAGS:
-                self.settings.append(f"`{label.split()[0]}`")
-            else:
-                about = escaped(text_of(console, entry.description))
-                self.rows.append("| `{}` | {} |".format(label.replace("|", r"\|"), about))
+                continue
+            self.rows.append((label, escaped(text_of(console, entry.description))))
 
-    def lines(self) -> Iterator[str]:
+    def lines(self, name: str, explained: dict[tuple[str, str], str]) -> Iterator[str]:
+        """Format the section of one command, with links to the flags that another one explains.
+
+        `explained` has the first command of each row, and gets the new rows of this one.
+        """
         yield from self.text
-        if self.rows:
-            yield from ("", "| argument or flag | meaning |", "|---|---|", *self.rows)
-        if self.settings:
-            yield from ("", f"Settings: {', '.join(self.settings)}.")
+        own: list[str] = []
+        shared: dict[str, list[str]] = defaultdict(list)
+        for label, about in self.rows:
+            first = explained.setdefault((label, about), name)
+            if first == name:
+                own.append("| `{}` | {} |".format(label.replace("|", r"\|"), about))
+            else:
+                shared[first].append(f"`{label.split()[0]}`")
+        if own:
+            yield from ("", "| argument | meaning |", "|---|---|", *own)
+        for first, labels in shared.items():
+            link = f"[{first}](#strew-{first.replace(' ', '-')})"
+            yield from ("", f"As for {link}: {', '.join(labels)}.")
+
+    def summary(self, name: str) -> Iterator[str]:
+        """Format only the usage, the example and the first paragraph of one command."""
+        usage, example, paragraph, *_ = filter(None, self.text)
+        yield from ("", usage, "", example, "", f"{paragraph} See `strew {name} --help`.")
 
 
 def commands() -> Iterator[str]:
     console = Console(width=10_000, color_system=None, force_terminal=False)
     root = root_app(COMMANDS.values())
+    explained: dict[tuple[str, str], str] = {}
     for title, group in GROUPS.items():
         yield f"## {title}"
         for command in group:
             for words in with_subcommands((command.name,), root[command.name]):
                 root.help_formatter = section = Markdown()
                 root.help_print(words, console=console)
-                yield from ("", f"### strew {' '.join(words)}", *section.lines())
+                name = " ".join(words)
+                yield from ("", f"### strew {name}")
+                if name in FOR_DEVELOPERS:
+                    yield from section.summary(name)
+                else:
+                    yield from section.lines(name, explained)
         yield ""
 
 
