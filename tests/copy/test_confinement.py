@@ -19,6 +19,7 @@ from strew.client.tickets.fleet import NAME, joined
 from strew.client.tickets.ticket import Ticket
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
+from strew.discovery.announce.naming import withdrawal_of
 from strew.errors import DeniedError, NotFoundError
 from strew.library.calls import Reporter
 from strew.lifecycle.holds import HoldKind
@@ -95,7 +96,9 @@ async def test_only_the_routes_for_reading_the_artifact_answer(machines: Machine
                 async with session.request(row.method, url, headers=headers, ssl=tls) as answer:
                     if answer.status not in (401, 403, 404, 405):
                         answered.add((row.op, "{id}" not in row.path or artifact))
-        own = {(op, machines.manifest.id) for op in ("manifest", "swarm", "files")}
+        own = {(op, machines.manifest.id) for op in ("manifest", "files")}
+        if victim is machines.victims[0]:  # only the sharer is asked who has the artifact
+            own.add(("swarm", machines.manifest.id))
         assert answered == own | {(op, True) for op in ("healthz", "readyz", "node", "gossip")}
         client = machines.holder.clients.at(Address(*victim.address))
         assert (await client.node()).machine is None
@@ -113,8 +116,9 @@ async def test_no_name_of_a_holder_counts(machines: Machines, tmp_path: Path) ->
     records = [
         signatory.sign(structs.replace(later, artifact=machines.private.id), time.time()),
         signatory.sign(structs.replace(later, reference="other:1"), time.time()),
-        await holder.publisher.withdraw(str(NAME)),
+        signatory.sign_withdrawal(withdrawal_of(original, original.version, time.time())),
     ]
+    holder.tell(PublishedHere(records[2]))
     for victim in machines.victims:
         reference = reference_for(Eviction, victim.identity.node)
         eviction = structs.replace(records[2], reference=reference)

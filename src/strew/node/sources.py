@@ -1,5 +1,7 @@
 """The sources of peers: trackers, gossip and the distributed hash table, used side by side.
 
+A fallback would start late, at a different moment on each node, and without data.
+
 The node reports to all of them what it holds, and takes peers from all. Any may be missing or fail;
 the peers that it named stay known.
 

@@ -1,6 +1,9 @@
 """The history of a NAME: its last activations with their results, and where a rollback leads.
 
 The history is saved as a record (strew.protocol.records), so nothing is downloaded for it.
+A tag for each activation would have released nodes install old versions, and a new field would be
+unsigned. `NAME:previous` follows from the history, because it holds the files on released nodes.
+Of two records that are saved at once without a shared database, the later replaces the other.
 
 That record may lag behind. What is active now follows from the other names
 (strew.protocol.releases), and `history_of` adds it. So a command may be killed at any point,

@@ -1,6 +1,8 @@
 """How a host of a copy gets to the files: from the sender, else from other hosts, else through its
 tunnel. The sender's part is strew.client.copy.introductions.
 
+A tunnel needs no window of its own, because the gateway's requests bound what is buffered.
+
 A link through a tunnel is far, so hosts that are linked elect one of those that have a tunnel as
 their gateway (strew.swarm.sites), and only that one fetches. A host to which nothing comes any more
 opens its own tunnel. That is all it takes to replace a host that has failed.
