@@ -171,7 +171,6 @@ def _environment(key: FleetKey, folder: Path, program: str) -> dict[str, str]:
     own["AWS_CONFIG_FILE"] = own["AWS_SHARED_CREDENTIALS_FILE"] = os.devnull
     own["XDG_CONFIG_HOME"] = own["XDG_DATA_HOME"] = own["TMPDIR"] = str(folder)
     own["STREW_FLEET_KEY"] = key.text
-    own["STREW_PAYLOAD_THREADS"] = "0"  # all nodes share the cores of this machine
     return own
 
 
