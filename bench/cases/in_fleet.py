@@ -1,8 +1,8 @@
 """One real node at full speed, in the place that it would have among 1000 machines.
 
-It follows a plan for that many, and has 40 neighbours (bench.cases.neighbours). With payload
-threads from the start, the main thread moves no payload. So the run gives the costs for
-`strew sim --cpu-chunk` and `--cpu-gib`. The gossip of 1000 members is not included.
+It follows a plan for that many, and has encrypted links to 40 neighbours (bench.cases.neighbours).
+With payload threads from the start, the main thread moves no payload. So the run gives the costs
+for `strew sim --cpu-chunk` and `--cpu-gib`. The gossip of 1000 members is not included.
 """
 
 import asyncio
@@ -12,17 +12,20 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.cases.relay import Spent, fetch, start_node
+from bench.cases.relay import Spent, fetch, running_tracker, start_node
 from bench.harness.figures import GIB, MIB, Figure
 from bench.harness.processes import Processes
 from bench.harness.scratch import Bench, write_noise
-from bench.tracker import announce
 from strew.content.manifest import Manifest
 from strew.net.payload_loops import threads_for
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import scan
 
 CASE = "in_fleet"
+
+RECEIVED = "received"
+MAIN_THREAD = "sim --cpu-chunk: main thread"
+OTHER_THREADS = "sim --cpu-gib: other threads"
 
 
 class Run(NamedTuple):
@@ -43,20 +46,20 @@ def run(bench: Bench) -> Iterator[Figure]:
         for number in range(bench.rounds):
             bench.say(f"{CASE}: round {number + 1} of {bench.rounds}")
             runs.append(_transfer(processes, folder, manifest))
-    chunk_mib = manifest.size_bytes / manifest.chunk_count / MIB
+    note = f"chunks of {manifest.size_bytes / manifest.chunk_count / MIB:.2f} MiB"
     rows = (
-        ("received", "Gbit/s"),
+        (RECEIVED, "Gbit/s"),
         ("sent meanwhile, over received", "ratio"),
-        (f"sim --cpu-chunk: main thread, chunks of {chunk_mib:.2f} MiB", "CPU ms/chunk"),
-        ("sim --cpu-gib: other threads", "CPU s/GiB"),
+        (MAIN_THREAD, "CPU ms/chunk"),
+        (OTHER_THREADS, "CPU s/GiB"),
     )
     for (what, unit), samples in zip(rows, zip(*runs, strict=True), strict=True):
-        yield Figure(case=CASE, what=what, unit=unit, samples=samples)
+        yield Figure(case=CASE, what=what, unit=unit, samples=samples, note=note)
 
 
 def _transfer(processes: Processes, folder: Path, manifest: Manifest) -> Run:
     threads = str(threads_for(None).count or 1)
-    with announce.tracker_process() as (_, tracker):
+    with running_tracker(processes, folder) as tracker:
         settings = {"STREW_PAYLOAD_THREADS": threads}
         node = start_node(processes, folder, tracker, sys.executable, settings)
         port = node.wait_for("listening")["port"]

@@ -16,7 +16,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from bench.cases.peers import Link, drop, push
+from bench.cases.peers import Link
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.node.dialling import NEIGHBOURS_DEFAULT
@@ -96,14 +96,14 @@ class Neighbours:
 
     def _receive(self, link: Link) -> None:
         with suppress(OSError):
-            drop(link.data, sys.maxsize, lambda index: self._received.append(time.monotonic()))
+            link.data.drop(sys.maxsize, lambda index: self._received.append(time.monotonic()))
 
     def _push(self, stripe: int, link: Link) -> None:
         count = self._manifest.chunk_count
         for index in (i for i in range(count) if self._route.stripe_of[i] == stripe):
             self._wait_for_turn(stripe, index)
             role = Role.OWNED if self._route.is_inner(index) else Role.COPIED
-            push(link.data, self._fd, self._manifest, range(index, index + 1), role)
+            link.data.push(self._fd, self._manifest, range(index, index + 1), role)
             self._announce(index)
         self._wait_for_turn(stripe, count)
 

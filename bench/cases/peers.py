@@ -2,15 +2,17 @@
 
     python -m bench.cases.peers sources|sinks strew|bare PORT COUNT MANIFEST FILE
 
-Sources push their chunks from a file with sendfile. Sinks request chunks and let the kernel discard
-them. With `bare` there are no messages, only the frames of data connections.
+Sources push their chunks from a file. Sinks request chunks and let the kernel discard them. With
+`bare` there are no messages and no encryption, only the frames of data connections.
 """
 
 import json
 import os
 import secrets
+import select
 import signal
 import socket
+import ssl
 import sys
 import threading
 import time
@@ -18,13 +20,17 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
-from bench.tracker.announce import KEY
+from bench.harness.fleet import KEY
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.net.handshake import Handshake
+from strew.net.sealed_slices import TAG_BYTES, Secrets, SliceOpener, SliceSealer
+from strew.net.secured import RECORD_BYTES_MAX
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     CONTROL_FRAME_BYTES_MAX,
+    MUST_ENCRYPT,
+    PAYLOAD_SEALED,
     SLICE_BYTES_MAX,
     TYPE_CHUNK,
     ChunkHeader,
@@ -48,8 +54,10 @@ from strew.protocol.messages import (
     Wire,
     swarm_key_of,
 )
+from strew.security.certificates.keyring import Keyring
 
-DROPPED = bytearray(SLICE_BYTES_MAX)
+FRAME_BYTES_MAX = CHUNK_HEADER_BYTES + SLICE_BYTES_MAX + 2 * TAG_BYTES
+DROPPED = bytearray(FRAME_BYTES_MAX)
 
 
 def connect(port: int) -> socket.socket:
@@ -58,28 +66,103 @@ def connect(port: int) -> socket.socket:
     return connection
 
 
+class Frames:
+    """A data connection without encryption, for the bare threads that strew is compared with."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self._connection = connection
+
+    def push(self, fd: int, manifest: Manifest, indexes: range, role: Role = Role.COPIED) -> None:
+        """Send chunks, one after the other."""
+        swarm = swarm_key_of(manifest.id)
+        for index in indexes:
+            total, start = manifest.lengths[index], manifest.offset(index)
+            for offset in range(0, total, SLICE_BYTES_MAX):
+                size = min(SLICE_BYTES_MAX, total - offset)
+                header = ChunkHeader(TYPE_CHUNK, swarm, index, offset, total, role, 0, size)
+                self._send_frame(header, fd, start + offset)
+
+    def drop(self, count: int, begun: Callable[[int], None]) -> None:
+        """Receive `count` chunks and discard them."""
+        while count:
+            header, left = self._receive_header()
+            if header.offset == 0:
+                begun(header.chunk)
+            while left:
+                received_bytes = self._connection.recv_into(DROPPED, left, socket.MSG_TRUNC)
+                if not received_bytes:
+                    raise ConnectionResetError("the relay closed the connection")
+                left -= received_bytes
+            count -= header.offset + header.slice_bytes == header.total
+
+    def _send_frame(self, header: ChunkHeader, fd: int, start: int) -> None:
+        self._connection.sendall(pack_chunk_header(header), socket.MSG_MORE)
+        end = start + header.slice_bytes
+        while start < end:
+            start += os.sendfile(self._connection.fileno(), fd, start, end - start)
+
+    def _receive_header(self) -> tuple[ChunkHeader, int]:
+        """Return the next header, and the number of bytes that follow it in its frame."""
+        header = unpack_chunk_header(self._connection.recv(CHUNK_HEADER_BYTES, socket.MSG_WAITALL))
+        return header, header.slice_bytes
+
+
+class EncryptedFrames(Frames):
+    """A data connection to a node. Of the frames that it receives, it decrypts only the headers."""
+
+    def __init__(self, connection: socket.socket, keys: Secrets) -> None:
+        super().__init__(connection)
+        self._sending, self._receiving = SliceSealer(keys.sending), SliceOpener(keys.receiving)
+        self._plain = memoryview(bytearray(FRAME_BYTES_MAX))
+        self._encrypted = memoryview(bytearray(FRAME_BYTES_MAX))
+
+    def _send_frame(self, header: ChunkHeader, fd: int, start: int) -> None:
+        frame = self._plain[: CHUNK_HEADER_BYTES + header.slice_bytes]
+        frame[:CHUNK_HEADER_BYTES] = pack_chunk_header(header)
+        os.preadv(fd, [frame[CHUNK_HEADER_BYTES:]], start)
+        length_bytes = self._sending.seal_frame(frame, self._encrypted)
+        self._connection.sendall(self._encrypted[:length_bytes])
+
+    def _receive_header(self) -> tuple[ChunkHeader, int]:
+        raw = self._connection.recv(CHUNK_HEADER_BYTES + TAG_BYTES, socket.MSG_WAITALL)
+        header = unpack_chunk_header(self._receiving.open_header(raw))
+        if not header.slice_bytes:
+            return header, 0
+        self._receiving.begin_slice(header.slice_bytes)
+        return header, header.slice_bytes + TAG_BYTES
+
+
 class Link:
-    """Both connections to a node. `on_message` is called in a thread with each message."""
+    """Both connections to a node, encrypted as in a new fleet. `on_message` is called in a thread
+    with each message."""
 
     def __init__(self, port: int, on_message: Callable[[Wire], None]) -> None:
         self._on_message = on_message
         self.node, self._epoch, self._session = (secrets.token_hex(16) for _ in range(3))
-        self._control, rest = self._dial(port, "control")
-        self.data, _ = self._dial(port, "data")
-        self._sending = threading.Lock()
-        threading.Thread(target=self._listen, args=(rest,), daemon=True).start()
+        self._control, control = self._dial(port, "control")
+        connection, data = self._dial(port, "data")
+        assert data.peer is not None and data.peer.payload == PAYLOAD_SEALED
+        self.other = data.peer.node
+        """The id of the node."""
+        keys = Secrets.of(data.own.nonce, data.peer.nonce, dialled=True)
+        self.data = EncryptedFrames(socket.socket(fileno=connection.detach()), keys)
+        self._using_tls = threading.Lock()
+        """OpenSSL does not let one thread read a connection while another one writes to it."""
+        threading.Thread(target=self._listen, args=(control.rest,), daemon=True).start()
 
-    def _dial(self, port: int, channel: str) -> tuple[socket.socket, bytes]:
-        connection, nonce = connect(port), secrets.token_bytes(32)
+    def _dial(self, port: int, channel: str) -> tuple[ssl.SSLSocket, Handshake]:
+        keyring = Keyring(KEY)
+        connection = keyring.client.wrap_socket(connect(port), server_hostname=keyring.server_name)
         me = (PROTOCOL_VERSION, self.node, self._epoch, self._session)
-        handshake = Handshake(KEY, Hello(*me, channel, 0, "", nonce))
+        nonce = secrets.token_bytes(32)
+        hello = Hello(*me, channel, 0, "", nonce, encryption=MUST_ENCRYPT, payload=PAYLOAD_SEALED)
+        handshake = Handshake(KEY, hello)
         connection.sendall(handshake.start())
         while not handshake.done:
-            connection.sendall(handshake.feed(connection.recv(4096)))
-        assert handshake.peer is not None
-        self.other = handshake.peer.node
-        """The id of the node."""
-        return connection, handshake.rest
+            if not (received := connection.recv(RECORD_BYTES_MAX)):
+                raise ConnectionResetError("the node closed the connection during the handshake")
+            connection.sendall(handshake.feed(received))
+        return connection, handshake
 
     def _listen(self, data: bytes) -> None:
         reader = FrameReader(CONTROL_FRAME_BYTES_MAX)
@@ -88,44 +171,15 @@ class Link:
                 message = decode(kind, body)
                 if message is not None:
                     self._on_message(message)
-            data = self._control.recv(65536)
+            select.select([self._control], [], [])
+            with self._using_tls:
+                data = self._control.recv(RECORD_BYTES_MAX)
             if not data:
                 return
 
     def send(self, message: Wire) -> None:
-        with self._sending:
+        with self._using_tls:
             self._control.sendall(encode(message))
-
-
-def push(
-    data: socket.socket, fd: int, manifest: Manifest, indexes: range, role: Role = Role.COPIED
-) -> None:
-    """Send chunks, one after the other."""
-    swarm = swarm_key_of(manifest.id)
-    for index in indexes:
-        total, start = manifest.lengths[index], manifest.offset(index)
-        for offset in range(0, total, SLICE_BYTES_MAX):
-            size = min(SLICE_BYTES_MAX, total - offset)
-            header = ChunkHeader(TYPE_CHUNK, swarm, index, offset, total, role, 0, size)
-            data.sendall(pack_chunk_header(header), socket.MSG_MORE)
-            done = 0
-            while done < size:
-                done += os.sendfile(data.fileno(), fd, start + offset + done, size - done)
-
-
-def drop(data: socket.socket, count: int, begun: Callable[[int], None]) -> None:
-    """Receive `count` chunks and discard them."""
-    while count:
-        header = unpack_chunk_header(data.recv(CHUNK_HEADER_BYTES, socket.MSG_WAITALL))
-        if header.offset == 0:
-            begun(header.chunk)
-        left = header.slice_bytes
-        while left:
-            received_bytes = data.recv_into(DROPPED, left, socket.MSG_TRUNC)
-            if not received_bytes:
-                raise ConnectionResetError("the relay closed the connection")
-            left -= received_bytes
-        count -= header.offset + header.slice_bytes == header.total
 
 
 def source(port: int, fd: int, manifest: Manifest, mine: range) -> float:
@@ -141,7 +195,7 @@ def source(port: int, fd: int, manifest: Manifest, mine: range) -> float:
     link.send(Join(swarm_key_of(manifest.id), manifest.id, have, manifest.chunk_count))
     joined.wait()
     began_s = time.monotonic()
-    push(link.data, fd, manifest, mine)
+    link.data.push(fd, manifest, mine)
     return began_s
 
 
@@ -179,7 +233,7 @@ def sink(port: int, manifest: Manifest, mine: range) -> None:
     for index in mine:
         have.discard(index)
     link.send(Join(swarm, manifest.id, have.to_wire(), manifest.chunk_count))
-    drop(link.data, len(mine), begun)
+    link.data.drop(len(mine), begun)
 
 
 def main() -> None:
@@ -201,9 +255,9 @@ def main() -> None:
         data.recv(1)  # all are connected
         began_s.append(time.monotonic())
         if kind == "sources":
-            push(data, fd, manifest, mine)
+            Frames(data).push(fd, manifest, mine)
         else:
-            drop(data, len(mine), lambda index: None)
+            Frames(data).drop(len(mine), lambda index: None)
 
     began_s: list[float] = []
     threads = [threading.Thread(target=work, args=(mine,)) for mine in shares]

@@ -2,7 +2,7 @@
 
 The peers (bench.cases.peers) are counted separately. The floor is the same work in bare threads,
 two for each pair of connections: one receives, hashes and writes, and one sends from the file. Its
-file is allocated before the clock starts, which strew cannot do.
+file is allocated before the clock starts, which strew cannot do, and it does not encrypt.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ import socket
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple, Self
@@ -22,8 +23,9 @@ from typing import NamedTuple, Self
 import aiohttp
 from blake3 import blake3
 
-from bench.cases.peers import push
+from bench.cases.peers import Frames
 from bench.harness.figures import GIB, MIB, Figure
+from bench.harness.fleet import KEY, Fleet
 from bench.harness.processes import Process, Processes
 from bench.harness.scratch import Bench, write_noise
 from bench.tracker import announce
@@ -161,8 +163,9 @@ def _strew(
     processes: Processes, folder: Path, manifest: Manifest, python: str, settings: dict[str, str]
 ) -> Run:
     """A node that fetches the artifact, with a tracker in a process of its own."""
-    with announce.tracker_process() as (_, tracker):
-        relay = start_node(processes, folder, tracker, python, settings)
+    with running_tracker(processes, folder) as tracker:
+        slots = {"STREW_UPLOAD_SLOTS": str(PAIRS), "STREW_DOWNLOAD_CREDIT": str(PAIRS)}
+        relay = start_node(processes, folder, tracker, python, settings | slots)
         port = relay.wait_for("listening")["port"]
         before = Spent.by(relay)
         ends = _ends(processes, folder, "strew", port)
@@ -174,6 +177,15 @@ def _strew(
     return found
 
 
+@contextmanager
+def running_tracker(processes: Processes, folder: Path) -> Iterator[int]:
+    """Run the tracker of a new fleet, and yield its port."""
+    fleet = Fleet(processes, folder)
+    yield fleet.address.port
+    processes.stop(fleet.serve)
+    shutil.rmtree(folder / "serve")
+
+
 def start_node(
     processes: Processes, folder: Path, tracker: int, python: str, settings: dict[str, str]
 ) -> Process:
@@ -181,8 +193,8 @@ def start_node(
     return processes.start(
         *(python, "-m", "strew", "node", "--listen", "127.0.0.1:0"),
         *("--join", f"127.0.0.1:{tracker}", "--data", str(folder / "data")),
-        *("--upload-slots", str(PAIRS), "--download-credit", str(PAIRS), "--json"),
-        STREW_FLEET_KEY=announce.KEY.text,
+        "--json",
+        STREW_FLEET_KEY=KEY.text,
         **settings,
     )
 
@@ -190,11 +202,11 @@ def start_node(
 async def fetch(manifest: Manifest, tracker: int, port: int) -> None:
     """Upload the manifest to the tracker, and let the node fetch the artifact."""
     asker = await announce.Asker.to(tracker)
-    path, token = f"/api/v1/artifacts/{manifest.id}/manifest", announce.KEY.publish_token()
+    path, token = f"/api/v1/artifacts/{manifest.id}/manifest", KEY.publish_token()
     await asker.ask(announce.request("PUT", path, token, manifest.raw))
     asker.close()
     async with aiohttp.ClientSession() as session:
-        client = NodeClient(session, Address("127.0.0.1", port), announce.KEY)
+        client = NodeClient(session, Address("127.0.0.1", port), KEY)
         await client.fetch(manifest.id)
 
 
@@ -246,7 +258,7 @@ def send(end: socket.socket, fd: int, manifest: Manifest, count: int, written: W
     """Send what `receive` has written."""
     for _ in range(count):
         index = written.get().chunk
-        push(end, fd, manifest, range(index, index + 1))
+        Frames(end).push(fd, manifest, range(index, index + 1))
 
 
 if __name__ == "__main__":
