@@ -15,13 +15,12 @@ from bench.cases.trees import wait_for_deletion
 from bench.harness.figures import GB, Figure
 from bench.harness.fleet import Fleet, Node
 from bench.harness.processes import Ended, Processes
-from bench.harness.scratch import Bench, write_noise
+from bench.harness.scratch import Bench, change, write_noise
 from strew.store.chunks import loans
 from strew.store.reuse.borrowing import COPY_AFTER_S
 
 CASE = "update"
 NODES = 2
-CHANGED_BYTES = 1_000_000
 MARK = 1.3
 
 
@@ -54,13 +53,6 @@ def run(bench: Bench) -> Iterator[Figure]:
     ):
         what = f"{bench.size_bytes / GB:.1f} GB, {what}"
         yield Figure(case=CASE, what=what, unit=unit, samples=tuple(samples), mark=mark)
-
-
-def change(file: Path, rng: random.Random) -> None:
-    """Overwrite a part of the file."""
-    with file.open("r+b") as opened:
-        opened.seek(rng.randrange(max(1, file.stat().st_size - CHANGED_BYTES)))
-        opened.write(rng.randbytes(CHANGED_BYTES))
 
 
 def copied_s(file: Path) -> float:

@@ -2,6 +2,7 @@
 
 import mmap
 import os
+import random
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,6 +16,7 @@ from bench.harness.figures import GIB
 from strew_experiments.lab.memory import warmed
 
 BLOCK_BYTES = 4 << 20
+CHANGED_BYTES = 1_000_000
 WARM_FACTOR = 2
 """Warm memory over what a case writes, as other processes use some of it."""
 
@@ -71,6 +73,13 @@ class Bench:
 
 class NoRoomError(Exception):
     """The folder's disk is too full for a case."""
+
+
+def change(file: Path, rng: random.Random) -> None:
+    """Overwrite a part of the file."""
+    with file.open("r+b") as opened:
+        opened.seek(rng.randrange(max(1, file.stat().st_size - CHANGED_BYTES)))
+        opened.write(rng.randbytes(CHANGED_BYTES))
 
 
 def write_noise(path: Path, size_bytes: int, seed: int = 1) -> None:

@@ -9,13 +9,17 @@ from the start of `strew push --wait` to its end, packing included. F is the siz
 import argparse
 import asyncio
 import json
+import random
 import shlex
+import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from bench.harness.figures import MIB, Figure, table
+from bench.harness.scratch import change
 from strew.fleet_key import FleetKey
 from strew.settings.quantity import parse_rate
 from strew.store.ingest.scanning import size_of
@@ -103,22 +107,36 @@ async def _start_rsync(bench: Bench) -> str:
     return f"rsync://{host.address}:{RSYNC_PORT}/to/"
 
 
-def _print(bench: Bench, what: str, size_bytes: int, seconds: float) -> None:
+def _figures(bench: Bench, what: str, size_bytes: int, seconds: float) -> Iterator[Figure]:
+    """Yield the figures of the transfer that has just ended."""
     hosts = [*bench.hosts, *filter(None, [bench.outside])]
     most_bytes = max(max(bench.sent_bytes(host), bench.received_bytes(host)) for host in hosts)
-    rate = bench.goodput_bytes_per_s
-    over = f"{seconds * rate / size_bytes:5.3f} F/B" if rate else ""
-    uploaded = f"{bench.sent_bytes(bench.outside) / size_bytes:6.4f} F" if bench.outside else ""
-    print(
-        f"{what:44} busiest link {most_bytes / size_bytes:6.4f} F  {seconds:6.1f} s  {over}  "
-        f"CPU {bench.cpu_s():5.1f} s  {bench.rss_peak_bytes() >> 20} MiB  "
-        f"{uploaded and 'publisher'} {uploaded}",
-        flush=True,
-    )
+    rows = [
+        ("content", "MB", size_bytes / 1e6),
+        ("busiest link", "MB", most_bytes / 1e6),
+        ("time", "s", seconds),
+        ("processors", "CPU s", bench.cpu_s()),
+        ("peak memory", "MiB", bench.rss_peak_bytes() / MIB),
+    ]
+    if rate := bench.goodput_bytes_per_s:
+        rows.append(("time over F/B", "times", seconds * rate / size_bytes))
+    if bench.outside:
+        rows.append(("publisher's link", "MB", bench.sent_bytes(bench.outside) / 1e6))
+    for name, unit, value in rows:
+        yield Figure(case="packing", what=f"{what}: {name}", unit=unit, samples=(value,))
 
 
-async def measure(options: argparse.Namespace, program: str, folder: Path) -> None:
-    """One fleet of one build gets all versions."""
+def _changed_copy(path: Path, folder: Path) -> Path:
+    """Copy a file or folder into `folder`, and overwrite a part of the copy's largest file."""
+    subprocess.run(["cp", "-a", path, folder], check=True)
+    files = (file for file in folder.rglob("*") if file.is_file() and not file.is_symlink())
+    change(max(files, key=lambda file: file.stat().st_size), random.Random(0))
+    return folder / path.name
+
+
+async def measure(options: argparse.Namespace, program: str, folder: Path) -> list[Figure]:
+    """Push all versions to one fleet of one build."""
+    figures: list[Figure] = []
     config = LabConfig(
         nodes=options.nodes,
         size_bytes=3 * sum(size_of(path) or 0 for path in options.version),
@@ -132,7 +150,7 @@ async def measure(options: argparse.Namespace, program: str, folder: Path) -> No
         for tag, path in enumerate(options.version, 1):
             size_bytes = size_of(path) or 1
             seconds = await pushes.push(path, tag, shlex.split(options.push_flags))
-            _print(bench, f"{Path(program).name}: version {tag}", size_bytes, seconds)
+            figures += _figures(bench, f"{program}, version {tag}", size_bytes, seconds)
             await pushes.check(path)
             if target:
                 bench.count_traffic()
@@ -140,7 +158,8 @@ async def measure(options: argparse.Namespace, program: str, folder: Path) -> No
                 began_s = time.monotonic()
                 await _run(bench, bench.origin, "rsync", "-azI", "--delete", str(path), target)
                 seconds = time.monotonic() - began_s
-                _print(bench, "rsync -z to one machine", size_bytes, seconds)
+                figures += _figures(bench, f"rsync, version {tag}", size_bytes, seconds)
+    return figures
 
 
 def main() -> None:
@@ -155,10 +174,17 @@ def main() -> None:
         "--build", default="this", help="strew programs to run in turns, with commas"
     )
     parser.add_argument("--rounds", type=int, default=1)
+    parser.add_argument("--change", action="store_true", help="add a version with 1 MB changed")
+    parser.add_argument("--json", action="store_true", help="print JSON lines")
     options = parser.parse_args()
-    for program in options.rounds * options.build.split(","):
-        with tempfile.TemporaryDirectory(prefix="strew-bench-") as folder:
-            asyncio.run(measure(options, program, Path(folder)))
+    with tempfile.TemporaryDirectory(prefix="strew-bench-") as changed:
+        if options.change:
+            options.version.append(_changed_copy(options.version[-1], Path(changed)))
+        for program in options.rounds * options.build.split(","):
+            with tempfile.TemporaryDirectory(prefix="strew-bench-") as folder:
+                figures = asyncio.run(measure(options, program, Path(folder)))
+            objects = (json.dumps(figure.facts()) for figure in figures)
+            print(*(objects if options.json else table(figures)), sep="\n", flush=True)
 
 
 if __name__ == "__main__":
