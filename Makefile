@@ -12,7 +12,8 @@
 #   make test-faults  what breaks real processes, sockets or disks, the long tests too
 #   make test-cluster the Helm chart in a real Kubernetes cluster (Debian, root, micromamba)
 #   make fuzz         every reader of bytes from outside under a fuzzer, FUZZ_SECONDS=60 each
-#   make bench        what strew costs on this machine (docs/performance.md)
+#   make bench        what strew costs on this machine
+#   make figures      measures and writes the tables of docs/performance.md (Debian, root)
 #   make packages     an apt and a dnf repository in dist, for this machine's architecture
 #   make compiled     strew and the simulator compiled in build/compiled, for PYTHONPATH
 #   make fmt          formats and fixes what can be fixed
@@ -31,6 +32,7 @@ DEMO_ARGS ?= --size 32M --rate 16M
 # With these three rounds of all contenders take about six minutes.
 LAB_ARGS ?= --contender all --repeat 3
 BENCH_ARGS ?=
+FIGURES_ARGS ?=
 TEST_ARGS ?=
 # The pure packages (docs/architecture.md), without the tests there that open sockets or start strew.
 QUICK_TESTS ?= tests/content tests/protocol tests/limits tests/telemetry tests/swarm \
@@ -129,7 +131,7 @@ SUDO := $(shell [ "$$(id -u)" -eq 0 ] || echo sudo)
 .PHONY: help demo lab lab-tools checks quick test test-minimum test-tools test-faults fuzz bench \
 	test-cluster test-free-threaded packages package-tools fleet-tools compiled fmt clean \
 	test-compiled test-bytecode compiler-tools test-guards test-seeds test-general-seeds \
-	test-release-seeds test-lasting-seeds soak
+	test-release-seeds test-lasting-seeds soak figures
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -306,6 +308,19 @@ fuzz: $(VENV)/.tools-stamp
 
 bench: $(VENV)/.tools-stamp
 	@$(BIN)/python -m bench $(BENCH_ARGS)
+
+# strew as the README installs it. The extra only adds libtorrent.
+build/figures/venv/.stamp: $(VENV)/.run-stamp hatch_build.py \
+		$(shell find src -name __pycache__ -prune -o -print)
+	@echo "installing strew into $(@D)"
+	@$(BIN)/python -m venv --clear $(@D)
+	@env -u PYTHONPATH -u STREW_COMPILE $(@D)/bin/python -m pip install -qq \
+		--disable-pip-version-check -c constraints.txt '.[lab]'
+	@touch $@
+
+# FIGURES_ARGS=--trial runs each measurement in a tiny form, and writes nothing.
+figures: build/figures/venv/.stamp lab-tools
+	@$(SUDO) env -u PYTHONPATH build/figures/venv/bin/python -m bench.manual $(FIGURES_ARGS)
 
 # PACKAGES_ARGS='--machine aarch64' makes those for another architecture, and
 # PACKAGES_ARGS='--sign-with KEY' signs the repository with a key of GnuPG.

@@ -1,0 +1,1 @@
+"""`make figures`: measures strew, and writes the tables of docs/performance.md and the README."""

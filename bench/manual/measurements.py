@@ -1,0 +1,80 @@
+"""The commands whose figures the manual shows, in the order in which they run."""
+
+import shlex
+import sysconfig
+from collections.abc import Mapping
+from statistics import median
+from typing import NamedTuple
+
+from bench.cases import in_fleet
+from bench.manual.running import ROOT, FiguresError, Samples
+
+ROUNDS = 3
+
+Results = Mapping[str, Samples]
+"""By the name of the measurement."""
+
+
+class Measurement(NamedTuple):
+    """A module with its arguments. The word ENVIRONMENT stands for the installed packages, and
+    COSTS for the simulator's flags with the processor time of the measurement `in-fleet`."""
+
+    command: str
+    trial: str
+    """Flags of the command, with the values that they have in a trial."""
+
+    def text(self, results: Results) -> str:
+        """Return the command with its COSTS. Raises FiguresError if these are not measured."""
+        if "COSTS" not in self.command:
+            return self.command
+        if "in-fleet" not in results:
+            raise FiguresError("the measurement in-fleet must succeed first")
+        chunk_ms = median(results["in-fleet"][in_fleet.MAIN_THREAD].values)
+        gib_s = median(results["in-fleet"][in_fleet.OTHER_THREADS].values)
+        return self.command.replace("COSTS", f"--cpu-chunk {chunk_ms:.3f}ms --cpu-gib {gib_s:.2f}s")
+
+    def words(self, results: Results, *, is_trial: bool) -> list[str]:
+        """Return the arguments of `python -m`."""
+        content = str(ROOT / "docs") if is_trial else sysconfig.get_path("purelib")
+        words = shlex.split(self.text(results).replace("ENVIRONMENT", shlex.quote(content)))
+        smaller = self.trial.split() if is_trial else []
+        for flag, value in zip(smaller[::2], smaller[1::2], strict=True):
+            words[words.index(flag) + 1] = value
+        return words
+
+
+def _lab(flags: str, *, nodes: int = 8, size: str = "128M", trial_nodes: int = 2) -> Measurement:
+    return Measurement(
+        f"strew lab --nodes {nodes} --size {size} {flags} --repeat {ROUNDS}",
+        f"--nodes {trial_nodes} --size 1M --repeat 1",
+    )
+
+
+MEASUREMENTS = {
+    # a round of this case has three samples
+    "startup": Measurement("bench startup --rounds 1", ""),
+    "in-fleet": Measurement(f"bench in_fleet --size 1G --rounds {ROUNDS}", "--size 64M --rounds 1"),
+    "packing": Measurement(
+        "bench.networks.packing ENVIRONMENT --change --rsync --nodes 4 --rate 50Mbit "
+        f"--rounds {ROUNDS}",
+        "--nodes 1 --rounds 1",
+    ),
+    "small-copy": _lab("--unshaped --contender cp,rsync", size="8M"),
+    "copy": _lab("--rate 50Mbit --contender cp,rsync", size="32M"),
+    "published": _lab("--rate 50Mbit --contender strew,libtorrent", size="64M"),
+    "push": _lab("--rate 50Mbit --way push-outside"),
+    "model": _lab("--rate 50Mbit --way push-hf"),
+    "url": _lab("--rate 50Mbit --way mirror-url"),
+    "image": _lab("--rate 50Mbit --way mirror-oci"),
+    "sites": _lab(
+        "--sites 3 --site-rate 20Mbit --site-rtt 60ms --way push-node",
+        nodes=9,
+        size="48M",
+        trial_nodes=3,
+    ),
+    "larger-fleet": _lab("--rate 4Mbit --way push-origin", nodes=24, size="12M"),
+    # It comes last, because its clock is virtual and so other work does not disturb it.
+    "simulation": Measurement(
+        "strew sim --nodes 1000 --size 1G --rate 5Gbit COSTS --cpu-cores 4", "--nodes 4 --size 8M"
+    ),
+}
