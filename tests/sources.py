@@ -136,7 +136,7 @@ def _watching(ingested: Any) -> Any:
 
 @pytest.fixture(autouse=True)
 def sources_stay_as_they_are(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    for name in ("strew.client.push.push", "strew.client.share"):
+    for name in ("strew.client.push.sources", "strew.client.share"):
         if (module := sys.modules.get(name)) is not None:
             monkeypatch.setattr(module, "ingested", _watching(module.ingested))
     harmed.clear()

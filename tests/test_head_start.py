@@ -53,7 +53,7 @@ def fleet(virtual, monkeypatch):
         return read(source, on_progress, known)
 
     read, fleet = disk.read_manifest, Fleet(virtual)
-    monkeypatch.setattr("strew.client.push.push.LARGE_BYTES", SIZE)
+    monkeypatch.setattr("strew.client.push.sources.LARGE_BYTES", SIZE)
     monkeypatch.setattr("strew.client.push.notice.LARGE_BYTES", SIZE)
     monkeypatch.setattr(disk, "read_manifest", slowly)
     yield fleet

@@ -10,8 +10,9 @@ from structlog.testing import capture_logs
 
 from strew.agent.process import Process
 from strew.agent.requests import transfers
+from strew.client.push.local_input import ingested
 from strew.client.push.notice import UploadNotice
-from strew.client.push.upload import Uploaded, ingested, upload
+from strew.client.push.upload import Uploaded, upload
 from strew.content.reference import Address, Name
 from strew.errors import NotFoundError
 from tests.agent.gossiping_fleet import content, member, publish, serving, until, write

@@ -13,7 +13,7 @@ import pytest
 from msgspec import structs
 
 from strew.agent.process import Process
-from strew.client.push.push import Push
+from strew.client.push.request import Push
 from strew.client.share import Share, shared
 from strew.client.tickets.fleet import NAME, joined
 from strew.client.tickets.ticket import Ticket

@@ -19,7 +19,7 @@ from strew.client.copy.shells import Shell
 from strew.client.copy.ssh import Ssh
 from strew.client.copy.tunnel import frame
 from strew.client.get.download import Downloaded
-from strew.client.push.push import Push
+from strew.client.push.request import Push
 from strew.client.share import Share
 from strew.client.tickets.ticket import parse_ticket
 from strew.content.reference import Address

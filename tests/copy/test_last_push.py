@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from strew.client.machine.kept import PUSHED
 from strew.client.push.last_push import DISK_SHARE, KEPT_S, last_push
 from strew.client.push.last_push_file import GROWTH_MAX
-from strew.client.push.push import Push
-from strew.client.push.upload import LocalInput
+from strew.client.push.local_input import LocalInput
+from strew.client.push.request import Push
 from strew.errors import UnavailableError
 from strew.packing.records import BaseRange
 from strew.store.disk import DiskStore

@@ -16,7 +16,7 @@ from strew.client.copy.introductions import Introduction, Node
 from strew.client.copy.receiver import Order, receive
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
-from strew.client.push.push import Push
+from strew.client.push.request import Push
 from strew.client.share import Share, own_address, shared
 from strew.content.reference import Address
 from strew.content.selection import EVERYTHING, Selection

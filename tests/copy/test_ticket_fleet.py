@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from strew.client.push.push import Push
+from strew.client.push.request import Push
 from strew.client.share import Share, shared
 from strew.client.tickets.fleet import (
     NAME,

@@ -4,7 +4,7 @@ origin. The usual checkers judge the outcome."""
 import time
 from typing import Any
 
-from strew.client.push import notice, push
+from strew.client.push import notice, sources
 from strew.store import disk
 from strew.store.chunks.copy import LocalCopy
 from strew.store.reuse import borrowing
@@ -33,6 +33,6 @@ def scale_thresholds(fleet: Fleet) -> None:
         fleet.judged("a chunk is borrowed", is_borrowed := borrow(*arguments))
         return is_borrowed
 
-    push.LARGE_BYTES = notice.LARGE_BYTES = borrowing.BORROWED_BYTES_MIN = large_bytes
+    sources.LARGE_BYTES = notice.LARGE_BYTES = borrowing.BORROWED_BYTES_MIN = large_bytes
     borrowing.COPY_AFTER_S = COPY_AFTER_S
     disk.read_manifest, LocalCopy.borrow = read_slowly, counted

@@ -20,7 +20,8 @@ import pytest
 
 from strew.cli.views.transfer import state_of
 from strew.client.connection import Deadline
-from strew.client.push.push import Push, run_push
+from strew.client.push.push import run_push
+from strew.client.push.request import Push
 from strew.client.release import rollout
 from strew.client.release.activate import Activate, run_activate
 from strew.client.release.rollback import run_rollback

@@ -15,7 +15,7 @@ import strew
 from strew.client.access import Access
 from strew.client.get.get import Get, getting_by
 from strew.client.get.ways import TicketWay
-from strew.client.push.push import Push
+from strew.client.push.request import Push
 from strew.client.share import Share, shared
 from strew.client.tickets.fleet import NAME, joined
 from strew.client.tickets.ticket import parse_ticket

@@ -11,21 +11,35 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final, Never
+from typing import Final, Never
 from urllib.parse import urlsplit
 
 from msgspec import structs
 
 from strew.agent.process import Process
-from strew.client.connection import Deadline
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import PriorityRequest
+from strew.client.connection import Deadline, connected
+from strew.client.fleet.waiting import for_restart
 from strew.client.get.get import Get, getting_patiently
 from strew.client.machine.data_folders import from_this_machine
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.listener import Listener
+from strew.client.push.destination import PushDestination
+from strew.client.push.goals import ActivationGoal
 from strew.client.push.known_digests import known_digests
 from strew.client.push.last_push import LastPush, last_push
-from strew.client.push.push import Push, is_path, run_push, spool_input
-from strew.client.push.upload import LocalInput, ingested, require_unchanged, without_own_folders
+from strew.client.push.local_input import (
+    LocalInput,
+    ingested,
+    require_unchanged,
+    spool_input,
+    without_own_folders,
+)
+from strew.client.push.notice import UploadNotice
+from strew.client.push.request import Push, is_path
+from strew.client.push.sources import hand_over_address
+from strew.client.push.tracker_steps import HandedOver, Pushing
 from strew.client.remote_sources import check_scheme, is_address
 from strew.client.tickets.fleet import NAME, TicketFleet, all_interfaces, fleet_settings, hosts_of
 from strew.client.tickets.ticket import Ticket
@@ -138,7 +152,7 @@ async def shared(request: Share, own: Settings, out: Listener) -> AsyncIterator[
                 known = await in_thread(known_digests, own, path, reads_all=request.reads_all)
             kept = await in_thread(without_own_folders, push.kept, own)
             reading = ingested(path, folder / "store", out, kept, known=known)
-            local = structs.replace(await stack.enter_async_context(reading), is_at_origin=True)
+            local = await stack.enter_async_context(reading)
             store, push = local.store, Push(source=str(path), name=push.name, kept=kept)
             store.pin(local.manifest.id)  # this process is the origin
         vault = await in_thread(Vault, folder)
@@ -194,36 +208,23 @@ async def _publish(
     """Push to the node of this process."""
     _, token = await in_thread(vault.make, "publish")
     settings = structs.replace(process.settings, at=(own_address(process),), token=token)
-    report = _PushReport(out)
-    await run_push(push, settings, report, Deadline(), local)
-    return ArtifactId(report.facts["artifact"])
+    async with connected(settings, waits=for_restart(out)) as node:
+        to = PushDestination(node, NAME, None, out)
+
+        async def hand_over(tracker: NodeClient, notice: UploadNotice) -> HandedOver:
+            if local is not None:
+                return HandedOver(local.manifest.id, local.manifest.raw, 0)
+            return await hand_over_address(str(push.source), push, to, Deadline(), tracker, notice)
+
+        priority = PriorityRequest(background=False, pack=settings.pack)
+        pushed = await Pushing(to, hand_over, priority, [ActivationGoal(to, settings)]).run()
+        return pushed.handed.artifact
 
 
 def own_address(process: Process) -> Address:
     """Where this machine reaches its own node. Loopback may lack IPv6 though others have it."""
     host, port = process.address
     return from_this_machine(Address(ALL_V4 if host == ALL_V6 else host, port))
-
-
-class _PushReport:
-    """Passes on the progress and the warnings of a push, and keeps its result. Its other messages
-    are about a name that the user never sees."""
-
-    def __init__(self, out: Listener) -> None:
-        self.progress, self.watch = out.progress, out.watch
-        self.warn, self.failure = out.warn, out.failure
-        self.facts: dict[str, Any] = {}
-
-    def event(self, kind: str, **fields: Any) -> None:
-        pass
-
-    def note(self, text: str) -> None:
-        pass
-
-    line = note
-
-    def result(self, **fields: Any) -> None:
-        self.facts = fields
 
 
 async def _allowing(address: str, settings: Settings) -> Settings:

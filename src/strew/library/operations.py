@@ -22,7 +22,8 @@ from strew.client.fleet.volumes import ask_for_pods, warn_of_pods
 from strew.client.get.arrival import arrival, published
 from strew.client.get.get import Get, Wording, getting_patiently
 from strew.client.naming import own_signatory, withdraw
-from strew.client.push.push import Push, is_path, run_push, times_of
+from strew.client.push.push import run_push
+from strew.client.push.request import Push, is_path, times_of
 from strew.client.release.activate import Activate, run_activate
 from strew.client.release.waves import parse_share, parse_waves
 from strew.client.versions.finding import find_newest, patiently

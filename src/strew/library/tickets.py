@@ -8,7 +8,7 @@ from typing import Generic, TypeVar, Unpack
 
 from strew.client.connection import Deadline
 from strew.client.get.get import Get
-from strew.client.push.push import Push, is_path, times_of
+from strew.client.push.request import Push, is_path, times_of
 from strew.content.selection import Patterns
 from strew.library.calls import Call, OnProgress, Operation, Reporter
 from strew.library.operations import absolute, fetching

@@ -24,7 +24,8 @@ from strew.cli.signals import interruptible
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.client.connection import deadline
-from strew.client.push.push import Push, run_push, times_of
+from strew.client.push.push import run_push
+from strew.client.push.request import Push, times_of
 from strew.errors import UsageError, quoted
 from strew.settings.quantity import parse_size
 from strew.store.ingest.scanning import KeptAttributes

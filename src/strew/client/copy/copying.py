@@ -30,7 +30,7 @@ from strew.client.get.download import Downloaded
 from strew.client.output.listener import Listener, TransferListener, TransferState
 from strew.client.output.text import counted, first_few
 from strew.client.push.last_push import LastPush
-from strew.client.push.push import is_path
+from strew.client.push.request import is_path
 from strew.client.share import Share, Shared, own_address, shared
 from strew.content.manifest import Manifest
 from strew.content.selection import EVERYTHING

@@ -17,25 +17,27 @@ from strew.client.connection import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
 from strew.client.fleet.away import Retirements, away_from, finish
-from strew.client.fleet.of_name import report_for, with_failed_hooks, without_hooks
+from strew.client.fleet.of_name import report_for
 from strew.client.fleet.sites import limit_lines
 from strew.client.fleet.status import limited_sites
 from strew.client.naming import PublishedName
 from strew.client.output.listener import TransferListener, TransferState
 from strew.client.output.text import counted, travelled
 from strew.client.push.expected_nodes import SILENT, ExpectedNode, ExpectedNodes
+from strew.client.push.goals import PushGoal
+from strew.client.push.reporting import (
+    OriginTraffic,
+)
 from strew.client.push.tracker_steps import Pushing
-from strew.client.release.history import returning_text, save_result
+from strew.client.release.history import returning_text
 from strew.client.release.rollout import pauses_for
-from strew.client.release.wave_progress import WAIT_FOR_ALL, WaveProgress, overtaken_error
+from strew.client.release.wave_progress import WAIT_FOR_ALL, overtaken_error
 from strew.client.release.waves import keeps_versions
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.discovery.announce.patterns import follower_of, follows
 from strew.errors import NotFoundError, PartialError, ProtocolError, UnavailableError
 from strew.limits.backoff import Backoff
-from strew.protocol.prefetches import is_image_name
-from strew.protocol.releases import CURRENT, is_active_name
 from strew.settings.quantity import format_duration
 from strew.tasks import Tasks
 
@@ -66,28 +68,42 @@ class _Received(NamedTuple):
 
 
 class FleetWait:
-    """The wait of one push. `expected` is the number given by --expect."""
+    """The wait of one push. `expected` is the number given by --expect. A wait that
+    `has_deadline` never gives up on a tracker or a machine that is away."""
 
-    def __init__(self, pushing: Pushing, published: PublishedName, expected: int | None) -> None:
-        self._tracker_s = math.inf if pushing.is_patient else None
+    def __init__(
+        self,
+        pushing: Pushing,
+        published: PublishedName,
+        goal: PushGoal,
+        origin: OriginTraffic,
+        expected: int | None,
+        *,
+        has_deadline: bool,
+    ) -> None:
+        self._tracker_s = math.inf if has_deadline else None
         """How long a tracker that does not answer is waited for; None is the usual time."""
         self._pushing = pushing
+        self._goal = goal
+        self._origin = origin
+        self._tracker = pushing.destination.tracker
         self._publication = published.publication
         self._artifact = published.publication.artifact
-        self._name = pushing.name
-        self._out = pushing.out
+        self._name = pushing.destination.name
+        self._out = pushing.destination.out
         self._expected = expected or 0
-        self._pointer = pushing.activation.record.reference if pushing.activation else ""
+        self._pointer = goal.activation.record.reference if goal.activation else ""
         """The name that has activated the version, if any has."""
         self._now = asyncio.get_running_loop().time
         self._updated_s = self._now()
         self._limits_due_s = self._updated_s + LIMITS_AFTER_S
+        away_s = math.inf if has_deadline else WAIT_FOR_ALL.away_s
         self._nodes = ExpectedNodes(
             self._updated_s,
             published.requested_s,
             expected,
-            has_deadline=pushing.is_patient,
-            activation=self._activation(),
+            has_deadline=has_deadline,
+            activation=goal.wave_progress(self._publication, self._updated_s, away_s),
         )
         self._retirements = Retirements()
         self._rows_s = self._updated_s
@@ -100,39 +116,21 @@ class FleetWait:
         self._replaced = ""
         """What happened to the name in the meantime, if it no longer means the artifact."""
 
-    def _activation(self) -> WaveProgress | None:
-        """What judges the rows of the machines; None if no machine is to run the version."""
-        pushing, pushed = self._pushing, self._publication
-        if pushing.stages or is_image_name(pushed.reference):
-            return None
-        away_s = math.inf if pushing.is_patient else WAIT_FOR_ALL.away_s
-        tolerance = WAIT_FOR_ALL._replace(away_s=away_s, may_leave=True)
-        record = pushing.activation.record if pushing.activation is not None else pushed
-        tag = record.reference.rpartition(":")[2] if is_active_name(record.reference) else CURRENT
-        return WaveProgress(record, (), self._updated_s, tolerance, tag=tag, pushed=pushed)
-
-    async def run(self, facts: dict[str, Any], *, fails_if_away: bool, to_count: int = 0) -> int:
+    async def run(self, facts: dict[str, Any], *, fails_if_away: bool) -> int:
         """Wait, and finish the command with its result. Exit code 8 if a node does not have it or
-        failed to activate it, and with `fails_if_away` also if a follower is away. `to_count`: see
-        strew.client.push.images.ImageName."""
+        failed to activate it, and with `fails_if_away` also if a follower is away."""
         nodes, name, out = self._nodes, str(self._name), self._out
         nodes.away = {machine.id for machine in await self._away()}
         report, sent_ratio = await self._show_transfer()
         away = await self._away()  # at once: nobody waits for a machine that returns from now on
         nodes.judge(self._now())
-        failure, activation = self._failure(), self._pushing.activation
+        failure, activation = self._failure(), self._goal.activation
         if not self._replaced:
             self._warn_of_missing()
-        if nodes.total < to_count and not self._replaced:
-            out.warn(
-                f"only {nodes.total} of {to_count} mirrors were waited for, and the others may "
-                "still fetch: a tracker of an earlier build does not count those in narrower zones"
-            )
-        if activation is not None and nodes.activation is not None and not self._replaced:
-            activation.rollout.warn_of_unknown(out)
-            facts = facts | {"activation": nodes.activation.facts()}
-        if failure is not None and not (self._replaced or self._pushing.stages):
-            await self._save_failure()
+            if activation is not None and nodes.activation is not None:
+                activation.rollout.warn_of_unknown(out)
+                facts = facts | {"activation": nodes.activation.facts()}
+            await self._goal.after_wait(nodes.total, has_failed=failure is not None)
         noted = [machine for machine in nodes.machines.values() if machine.is_done and machine.why]
         timed = self._timed_nodes(report)
         done_s = sorted(node.done_s for node in timed if node.done_s is not None)
@@ -140,12 +138,9 @@ class FleetWait:
         waiting.tell_of(noted, out.note, "have messages")
         if nodes.total:
             traffic = _traffic(received, self._publication.size_bytes, sent_ratio)
-            out.note(_summary(nodes, done_s) + ("" if is_image_name(name) else traffic))
-        elif not (self._replaced or away or is_image_name(name)):  # its push has said so
-            out.warn(
-                f"no node follows {name}: check the name; 'strew status' lists what the nodes "
-                "follow"
-            )
+            self._goal.note_summary(_summary(nodes, done_s), traffic)
+        elif not (self._replaced or away):
+            self._goal.warn_of_no_followers()
         facts = facts | {
             "nodes_done": nodes.done,
             "nodes_failed": len(nodes.missing),
@@ -178,12 +173,6 @@ class FleetWait:
             lambda tracker: waiting.retrying(partial(request, tracker))
         )
 
-    async def _save_failure(self) -> None:
-        """Save the result in the history now: machines may be away when the next version comes."""
-        name, pushing = self._name, self._pushing
-        if not is_image_name(str(name)):
-            await save_result(pushing.tracker, name.name, pushing.signatory, self._out)
-
     def reached(self) -> Reached:
         """How far the wait has come."""
         nodes = self._nodes
@@ -193,9 +182,7 @@ class FleetWait:
         silent_s = self._now() - self._updated_s
         remedy = self._remedy()
         if silent_s > waiting.RESTART_S:
-            remedy = (
-                f"tracker {self._pushing.tracker.address} has not answered for {silent_s:.0f} s"
-            )
+            remedy = f"tracker {self._tracker.address} has not answered for {silent_s:.0f} s"
         return Reached(f"{nodes.done} of {nodes.total} expected nodes have it", remedy)
 
     async def _show_transfer(self) -> tuple[SwarmReport, float]:
@@ -206,11 +193,9 @@ class FleetWait:
         if first.returning_s:
             out.note(returning_text(first.returning_s))
         try:
-            async with out.watch(
-                pushing.tracker, artifact, str(self._name), self._expected
-            ) as watch:
+            async with out.watch(self._tracker, artifact, str(self._name), self._expected) as watch:
                 report = await pushing.at_tracker(partial(self._wait, progress=watch.progress))
-                sent_bytes = await pushing.sent_bytes(
+                sent_bytes = await self._origin.sent_bytes(
                     artifact, [machine.node for machine in nodes.machines.values()]
                 )
                 size_bytes = self._publication.size_bytes
@@ -310,9 +295,7 @@ class FleetWait:
     async def _update_downloads(self, client: NodeClient) -> SwarmReport:
         """Ask for a report of the swarm, and apply it as of the time of the request."""
         nodes, asked_s = self._nodes, self._now()
-        report = await client.swarm(self._artifact)
-        if self._pushing.stages:  # the files may be active already, by an earlier activation
-            report = without_hooks(await with_failed_hooks(report, client))
+        report = await self._goal.swarm_report(client, self._artifact)
         report = await report_for(str(self._name), report, client, pointer=self._pointer)
         listed = [node for node in report.nodes if node.follows or node.id in nodes.machines]
         await self._retirements.update(client, listed)
@@ -323,7 +306,7 @@ class FleetWait:
 
     async def _update_rows(self, client: NodeClient) -> None:
         reports, activating = await client.nodes(deployments=True), {}
-        if (activation := self._pushing.activation) is not None:
+        if (activation := self._goal.activation) is not None:
             await waiting.retrying(activation.rollout.pointing.keep_names, waiting.FAILOVER)
             gets_name = follower_of([str(self._name)])
             activating = {

@@ -22,6 +22,8 @@ from typing import TYPE_CHECKING
 from strew import clocks
 from strew.client.machine.kept import PUSHED
 from strew.client.push.last_push_file import GROWTH_MAX, PushedCopy, whole
+from strew.client.push.local_input import LocalInput
+from strew.client.push.request import Push
 from strew.content.manifest import Manifest
 from strew.content.sizes import format_size
 from strew.errors import StrewError
@@ -35,8 +37,6 @@ from strew.tasks import Step, Tasks, in_thread, stoppable
 if TYPE_CHECKING:
     from strew.agent.packs.packs import Packs
     from strew.client.output.listener import Listener
-    from strew.client.push.push import Push
-    from strew.client.push.upload import LocalInput
     from strew.packing.bases import Base
     from strew.store.disk import DiskStore
 

@@ -1,40 +1,17 @@
 """The steps of `strew push` at a tracker, which begin again at another one if it dies."""
 
-import asyncio
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from pathlib import Path
 from typing import NamedTuple, TypeVar
 
-from msgspec.structs import replace
-
 from strew.api.client.client import NodeClient
-from strew.api.client.connection import NoAnswerError, StoppingError
-from strew.api.client.failover import MovedError, bound
-from strew.api.formats.values import PriorityRequest, SwarmNode
+from strew.api.client.connection import NoAnswerError
+from strew.api.formats.values import CheckReport, PriorityRequest
 from strew.client.fleet import waiting
 from strew.client.naming import PublishedName, keep_published, publish
-from strew.client.output.listener import Listener
-from strew.client.output.text import counted
+from strew.client.push.destination import PushDestination, check_name
 from strew.client.push.notice import UploadNotice
-from strew.client.push.upload import check
-from strew.client.release.history import save_history
-from strew.client.release.rollout import PushActivation, activate_pushed
 from strew.content.digest import ArtifactId
-from strew.content.reference import Address, Name
-from strew.errors import DeniedError, UnavailableError
-from strew.protocol.history import History
-from strew.security.trust.signing import Signatory
-from strew.settings.settings import Settings
-
-RESTARTS_MAX = 2
-"""Outages that one step of a push outlasts. Higher: a path that loses large requests is reported
-later."""
-
-STOPPING_PAUSE_S = 0.5
-"""The pause before a tracker is asked again that has said that it is stopping."""
 
 _T = TypeVar("_T")
 
@@ -48,136 +25,98 @@ class HandedOver(NamedTuple):
     """The bytes of the artifact's manifest."""
     new_bytes: int
     saved_bytes: int = 0
+    is_by_id: bool = False
+    """Whether no files were offered, so that none of their bytes count as reused."""
 
 
-@dataclass(slots=True)
+HandOver = Callable[[NodeClient, UploadNotice], Awaitable[HandedOver]]
+"""Has a tracker store the artifact of a push. It may give the notice meanwhile."""
+
+
+class Pushed(NamedTuple):
+    """A published name, and what was handed over for it."""
+
+    name: PublishedName
+    handed: HandedOver
+
+
+class PushStep:
+    """Work that a push does before or after it publishes its name. Both methods may be called
+    again after an outage, also with another tracker."""
+
+    async def before_name(
+        self, tracker: NodeClient, handed: HandedOver, notice: UploadNotice
+    ) -> None:
+        """Act when the tracker stores the artifact, and the name is not yet published."""
+
+    async def after_name(
+        self, tracker: NodeClient, artifact: ArtifactId, checked: CheckReport
+    ) -> None:
+        """Act when the name is published. `checked` describes the machines that follow it."""
+
+
 class Pushing:
-    """One push. `hand_over` has a tracker store what is published, and may give notice."""
+    """Hands an artifact over to a tracker and publishes its name, with `steps` in their order."""
 
-    tracker: NodeClient
-    settings: Settings
-    name: Name
-    signatory: Signatory | None
-    hand_over: Callable[[NodeClient, UploadNotice], Awaitable[HandedOver]]
-    out: Listener
-    activates: bool = True
-    """Whether the version is still to be activated."""
-    stages: bool = False
-    """Whether the push is of a version that is not to be activated. An image is neither."""
-    waits: bool = False
-    """Whether the command also waits for nodes."""
-    is_patient: bool = False
-    """Whether a tracker that stops answering is waited for. The user's deadline ends that."""
-    background: bool = False
-    is_model: bool = False
-    """Whether the artifact comes from a hub, where many owners use the same names."""
-    second_name: Name | None = None
-    """Another name for the same artifact, which is published first."""
-    published: PublishedName | None = None
-    activation: PushActivation | None = None
-    new_bytes: int = 0
-    saved_bytes: int = 0
-    origin: Address | None = None
-    """The tracker at which the name was first published."""
-    earlier_bytes: int = 0
-    """What the origin had sent of this artifact before this push."""
-    begun_s: float | None = None
-    """When the first notice was given, by the event loop's clock."""
+    def __init__(
+        self,
+        destination: PushDestination,
+        hand_over: HandOver,
+        priority: PriorityRequest,
+        steps: Sequence[PushStep] = (),
+    ) -> None:
+        self.destination = destination
+        self._hand_over = hand_over
+        self._priority = priority
+        self._steps = steps
+        self._pushed: Pushed | None = None
+        self._begun_s: float | None = None
+        """When the first notice was given, by the event loop's clock."""
+
+    async def run(self) -> Pushed:
+        """Hand the artifact over and publish its name. A later call brings the present tracker to
+        the same state."""
+        to = self.destination
+        attempt = partial(to.at_one_tracker, self._run_at)
+        return await to.outlast_failovers(
+            lambda: to.outlast_restarts(attempt, has_waited=lambda: self._pushed is not None)
+        )
 
     async def at_tracker(self, work: Callable[[NodeClient], Awaitable[_T]]) -> _T:
-        """The result of `work` at a tracker that knows and stores what was published."""
-        while True:
-            try:
-                return await self.patiently(work)
-            except MovedError as moved:
-                self._warn(moved)
+        """Run `work` at a tracker that knows and stores what was published."""
+        is_repeated = False
+
+        async def attempt() -> _T:
+            nonlocal is_repeated
+            if is_repeated:  # another tracker has taken over
                 await self.run()
+            is_repeated = True
+            return await self.destination.at_one_tracker(work)
 
-    async def sent_bytes(self, artifact: ArtifactId, nodes: Iterable[SwarmNode]) -> int:
-        """Payload that the origin sent for this publication, by its own counter, as that is newest.
-        If one died, by what these nodes have reported."""
-        origin = bound(self.tracker)
-        if origin.address == self.origin:
-            with suppress(UnavailableError, MovedError):
-                return max(0, await _sent_bytes(origin, artifact) - self.earlier_bytes)
-        return sum(node.received_origin_bytes for node in nodes)
+        return await self.destination.outlast_failovers(attempt)
 
-    async def run(self) -> PublishedName:
-        """Hand over, publish and activate. A later call brings the present tracker to the same
-        state."""
-        run_once = partial(self.patiently, self._run_at)
-        while True:
-            try:
-                return await outlasting(
-                    run_once, self.tracker, self.name, self.out, lambda: self.published
-                )
-            except MovedError as moved:
-                self._warn(moved)
-
-    async def patiently(self, work: Callable[[NodeClient], Awaitable[_T]]) -> _T:
-        """The result of `work`, which begins again after an outage if the push is patient."""
-        if self.is_patient:
-            return await waiting.until_answered(lambda: work(bound(self.tracker)), self.out)
-        return await work(bound(self.tracker))
-
-    async def _save_history(self, tracker: NodeClient) -> None:
-        """Save the history, with the result of the version that is active now."""
-
-        def change(history: History) -> History:
-            if self.stages:
-                return replace(history, staging=True)
-            return replace(history, staging=False, trial=False)
-
-        await save_history(tracker, self.name.name, change, self.signatory, self.out)
-
-    def _warn(self, moved: MovedError) -> None:
-        self.out.warn(f"{moved.message}: continuing at {self.tracker.address}")
-
-    def _warn_of_namesake(self, other: str, machines: int) -> None:
-        where = counted(machines, "machine") if machines else "machines that follow both"
-        remedy = "with --file-name" if self.is_model else "it under another file name"
-        self.out.warn(
-            f"{self.name} has the same file name as {other}, and replaces it on {where} "
-            f"(to keep both, push {remedy})"
-        )
-
-    def _warn_of_distrust(self, machines: int, tracker: Address) -> None:
-        signer = "the key of --sign-with" if self.signatory else f"the signing key of {tracker}"
-        self.out.warn(
-            f"{signer} is not trusted on {counted(machines, 'machine')} that should get "
-            f"{self.name} (push again with --sign-with and a key that is trusted there, or run "
-            f"'strew key trust KEY' there; 'strew status {self.name}' names the machines)"
-        )
-
-    async def _run_at(self, tracker: NodeClient) -> PublishedName:
-        priority = PriorityRequest(self.background, self.settings.pack)
-        notice = UploadNotice(tracker, self.name, self.signatory, priority)
+    async def _run_at(self, tracker: NodeClient) -> Pushed:
+        to = self.destination
+        notice = UploadNotice(tracker, to.name, to.signatory, self._priority)
         try:
-            artifact, raw, new_bytes, saved_bytes = await self.hand_over(tracker, notice)
+            handed = await self._hand_over(tracker, notice)
         finally:
-            self.begun_s = self.begun_s or notice.given_s
+            self._begun_s = self._begun_s or notice.given_s
+        artifact, raw = handed.artifact, handed.raw
         await notice.before_sending(artifact)
-        if self.background and notice.is_priority_refused:
-            self.out.warn(f"{tracker.address} is an earlier release: --background has no effect")
-        if self.published is not None:
-            await keep_published(tracker, self.published.publication, raw, self.signatory)
+        if self._priority.background and notice.is_priority_refused:
+            to.out.warn(f"{tracker.address} is an earlier release: --background has no effect")
+        if self._pushed is not None:
+            await keep_published(tracker, self._pushed.name.publication, raw, to.signatory)
         else:
-            if self.waits and self.origin is None:
-                self.origin = tracker.address
-                if notice.given_s is None:
-                    self.earlier_bytes = await _sent_bytes(tracker, artifact)
-            if self.second_name is not None:
-                await publish(tracker, self.second_name, artifact, raw, self.signatory, self.out)
-            if self.activates or self.stages:
-                await self._save_history(tracker)
-            begun_s = self.begun_s if notice.given_s is not None else None
-            published = await publish(
-                tracker, self.name, artifact, raw, self.signatory, self.out, begun_s
-            )
-            self.published, self.new_bytes, self.saved_bytes = published, new_bytes, saved_bytes
-        # machines have heard of the version, so the push must not end half-way
+            for step in self._steps:
+                await step.before_name(tracker, handed, notice)
+            begun_s = self._begun_s if notice.given_s is not None else None
+            name = await publish(tracker, to.name, artifact, raw, to.signatory, to.out, begun_s)
+            self._pushed = Pushed(name, handed)
+        # machines have heard of the version, so the push must not end unfinished
         await waiting.retrying(partial(self._conclude, tracker, notice, artifact), (NoAnswerError,))
-        return self.published
+        return self._pushed
 
     async def _conclude(
         self, tracker: NodeClient, notice: UploadNotice, artifact: ArtifactId
@@ -185,50 +124,6 @@ class Pushing:
         """Do the steps after the publication, which can be repeated."""
         await notice.give_priority(artifact)  # it may have been pushed in the background before
         # asked again: a machine that came during the upload would activate no version by itself
-        checked = await check(tracker, self.name, Path(self.name.name), 0, self.signatory)
-        if checked.distrusting and not self.waits:  # waiting reports each machine that refuses
-            self._warn_of_distrust(checked.distrusting, tracker.address)
-        if checked.replacing or (checked.namesake and self.is_model):
-            self._warn_of_namesake(checked.namesake, checked.replacing)
-        if self.activates:
-            if checked.may_activate:
-                self.activation = await activate_pushed(
-                    tracker, self.settings, self.name, artifact, self.out
-                )
-            if self.activation is not None:
-                self.activation.rollout.pointing.client = self.tracker
-            self.activates = False
-
-
-async def outlasting(
-    work: Callable[[], Awaitable[_T]],
-    tracker: NodeClient,
-    name: Name,
-    out: Listener,
-    has_waited: Callable[[], object] = bool,
-) -> _T:
-    """The result of a step of the push of `name`, which begins again after its tracker has
-    restarted. Raises NoAnswerError if that stays away for TRACKER_S, or goes too often, or if
-    the step `has_waited` for it already."""
-
-    async def is_back() -> None:
-        with suppress(DeniedError):  # that is an answer, and `work` may sign with another key
-            await check(tracker, name, Path(name.name), 0, None)
-
-    restarts, paused_s = 0, 0.0
-    while True:
-        try:
-            return await work()
-        except NoAnswerError as error:
-            if has_waited() or restarts == RESTARTS_MAX or paused_s >= waiting.TRACKER_S:
-                raise
-            if isinstance(error, StoppingError):
-                await asyncio.sleep(STOPPING_PAUSE_S)
-                paused_s += STOPPING_PAUSE_S
-            else:
-                restarts += 1
-            await waiting.until_answered(is_back, out, waiting.TRACKER_S)
-
-
-async def _sent_bytes(origin: NodeClient, artifact: ArtifactId) -> int:
-    return int((await origin.node()).swarms.get(artifact, {}).get("sent_bytes", 0))
+        checked = await check_name(tracker, self.destination.name, self.destination.signatory)
+        for step in self._steps:
+            await step.after_name(tracker, artifact, checked)

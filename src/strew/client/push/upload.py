@@ -7,41 +7,33 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import replace
-from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import StoppingError
-from strew.api.formats.values import CheckReport, CheckRequest, ProbeRequest, TransferReport
+from strew.api.formats.values import ProbeRequest, TransferReport
 from strew.client.access import member_key
 from strew.client.connection import listen_towards, warn_of_node_certificate
 from strew.client.fleet import waiting
 from strew.client.keyring import keyring_for
 from strew.client.loading import without_collection
-from strew.client.machine.kept import KEPT
-from strew.client.machine.state_folder import state_folder
 from strew.client.output.listener import (
     Listener,
     TransferListener,
     TransferState,
-    run_with_progress,
 )
 from strew.client.push.last_push import LastPush
+from strew.client.push.local_input import LocalInput, require_unchanged
 from strew.client.push.notice import UploadNotice
 from strew.content.digest import ArtifactId
-from strew.content.manifest import Manifest
-from strew.content.paths import display_name
 from strew.content.reference import Address, Name
 from strew.errors import (
     DiskError,
-    InputChangedError,
     IntegrityError,
     NotFoundError,
     ProtocolError,
@@ -52,17 +44,11 @@ from strew.errors import (
 from strew.limits.backoff import Backoff
 from strew.net.paths import is_own_address
 from strew.protocol.messages import Dial
-from strew.settings.config import default_data_folder
 from strew.settings.settings import Settings
-from strew.store.ingest.own_folders import OwnFolders
-from strew.store.ingest.scanning import PLAIN, KeptAttributes, pattern_warnings
-from strew.tasks import in_thread
 
 if TYPE_CHECKING:
     from strew.agent.process import Process
-    from strew.security.trust.signing import Signatory
     from strew.store.disk import DiskStore
-    from strew.store.ingest.known import KnownDigests
 
 REDIAL_S, DIAL_S = 0.5, 5.0
 """Without a link for this long, as after the fleet was locked, this side dials again; and how long
@@ -87,18 +73,6 @@ _ERRORS: dict[str, type[StrewError]] = {
 }
 
 
-class LocalInput(msgspec.Struct, frozen=True):
-    """A file or folder to publish. The store serves it from its original place."""
-
-    manifest: Manifest
-    store: DiskStore
-    last: LastPush | None = None
-    begun_s: float | None = None
-    """When the file began to travel unhashed (`head_start`), by the event loop's clock."""
-    is_at_origin: bool = False
-    """Whether the store is the origin's own, so that there is nothing to upload."""
-
-
 class Uploaded(NamedTuple):
     """The size of the chunks that an origin downloaded, and what packing saved of it."""
 
@@ -106,89 +80,21 @@ class Uploaded(NamedTuple):
     saved_bytes: int = 0
 
 
-async def check(
-    client: NodeClient, name: Name, path: Path, size_bytes: int, signatory: Signatory | None
-) -> CheckReport:
-    """Ask whether a file or folder of that size may be pushed under that name, before any of it is
-    read. Raises DeniedError, DiskError or UnavailableError."""
-    keys = tuple(key.id for key in signatory.keys) if signatory is not None else ()
-    request = CheckRequest(size_bytes, display_name(path.name), keys)
-    try:
-        return await client.check(name, request)
-    except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
-        await client.node()
-        return CheckReport(free_bytes=0)
-
-
-def without_own_folders(kept: KeptAttributes, settings: Settings) -> KeptAttributes:
-    """How a command with these settings reads its source."""
-    default, data = default_data_folder(os.environ, "client"), settings.data
-    folders = [default and default.parent, data, state_folder(data)]
-    folders += [data and data / name for name in KEPT]  # the source may be the data folder
-    return replace(kept, own_folders=OwnFolders(filter(None, folders)))
-
-
-@asynccontextmanager
-async def ingested(
-    path: Path,
-    folder: Path,
-    out: Listener,
-    kept: KeptAttributes = PLAIN,
-    known: KnownDigests | None = None,
-) -> AsyncIterator[LocalInput]:
-    """Cut and hash a file or folder, into a store in `folder`. Raises UsageError,
-    InputChangedError, NotFoundError or DiskError."""
-    with without_collection():
-        from strew.store.disk import DiskStore
-
-    store = DiskStore(folder)
-    progress = out.progress()
-    try:
-        manifest = await run_with_progress(
-            lambda step: store.ingest(path, on_progress=step, kept=kept, known=known),
-            progress,
-            path.name,
-            "reading",
-        )
-        store.unpin(manifest.id)  # only the origin pins the artifact
-        progress.close()
-        for note in store.notes(manifest.id):
-            out.note(note)
-        for own in sorted(kept.own_folders.found if kept.own_folders else ()):
-            out.warn(f"{own!r} is left out: it is a data folder of strew")
-        if kept.selection:
-            for warning in await in_thread(pattern_warnings, path, manifest.name, kept):
-                out.warn(warning)
-        if known is not None and known.failure:
-            out.warn(
-                f"cannot write {str(known.path)!r}: {known.failure}; the next copy reads all files"
-            )
-        elif known is not None and known.is_new:
-            out.note(
-                f"kept the digests of {manifest.name} in {known.path}; 'strew gc' deletes them"
-            )
-        yield LocalInput(manifest, store)
-    except InputChangedError:
-        if known is not None:
-            known.forget()
-        raise
-    finally:
-        progress.close()
-        await in_thread(store.close)
-
-
 async def upload(
-    settings: Settings, client: NodeClient, source: LocalInput, out: Listener, notice: UploadNotice
+    settings: Settings,
+    client: NodeClient,
+    source: LocalInput,
+    out: Listener,
+    notice: UploadNotice,
+    last_push: LastPush | None = None,
 ) -> Uploaded:
     """Let the origin download the chunks it lacks or has lost. `notice` is given if it is worth
-    it.
+    it. `last_push` has the bases for patches.
 
     Raises UnavailableError if it cannot connect to this machine; DiskError if it has no space;
     InputChangedError.
     """
     manifest = source.manifest
-    if source.is_at_origin:
-        return Uploaded()
     known = (await client.node()).swarms.get(manifest.id, {})
     if known.get("complete") and known.get("state") != "fetching":
         if not await is_intact_at(client, manifest.id, manifest.size_bytes, notice.name, out):
@@ -203,14 +109,14 @@ async def upload(
     try:
         async with publishing_process(settings, client, source.store) as agent:
             warn_of_node_certificate(agent, out)
-            if source.last is not None:
-                source.last.attach(agent.packs)
+            if last_push is not None:
+                last_push.attach(agent.packs)
             first = await client.upload(manifest, agent.address[1], notice.name)
             # the origin connects to this machine; if a firewall prevents it, use this connection
             agent.driver.carry_out([Dial(*client.address)])
             last = await _wait_for_origin(client, source, first, progress, agent, notice)
-            if source.last and source.last.given and agent.packs.lacks_base(manifest.id):
-                out.warn(f"--base {source.last.given!r} is not the origin's last version: no patch")
+            if last_push and last_push.given and agent.packs.lacks_base(manifest.id):
+                out.warn(f"--base {last_push.given!r} is not the origin's last version: no patch")
             for fallback in agent.fallbacks:
                 out.warn(f"{fallback.cause} ({fallback.remedy})")
             # the origin's transfer may have begun with a push that was interrupted
@@ -316,14 +222,6 @@ async def _wait_for_origin(
     )
     progress.update(manifest.name, whole)
     return report
-
-
-async def require_unchanged(store: DiskStore, artifact: ArtifactId) -> None:
-    """Raises InputChangedError if a source has lost a chunk because a file was modified, and
-    DiskError if one cannot be read any more. No machine could complete the artifact then."""
-    if not store.bitfield(artifact).complete:
-        await in_thread(store.require_source, artifact)
-        raise InputChangedError(f"the stored copy of {artifact} was damaged", hint="try again")
 
 
 def _pauses(report: TransferReport) -> Backoff:

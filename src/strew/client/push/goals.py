@@ -1,0 +1,146 @@
+"""What a push is to achieve on the machines: an active version, a staged version, or an image in
+their mirrors. A goal does its part of publishing, and tells `FleetWait` what to wait for."""
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import CheckReport, SwarmReport
+from strew.client.fleet.of_name import with_failed_hooks, without_hooks
+from strew.client.naming import publish
+from strew.client.push.destination import PushDestination
+from strew.client.push.notice import UploadNotice
+from strew.client.push.tracker_steps import HandedOver, PushStep
+from strew.client.release.history import save_history, save_result
+from strew.client.release.rollout import PushActivation, activate_pushed
+from strew.client.release.wave_progress import WAIT_FOR_ALL, WaveProgress
+from strew.content.digest import ArtifactId
+from strew.content.reference import Name
+from strew.protocol.publication import Publication
+from strew.protocol.releases import CURRENT, is_active_name
+from strew.settings.settings import Settings
+
+
+class PushGoal(PushStep):
+    """The goal that all followers of a name have its artifact. Subclasses add to it."""
+
+    def __init__(self, destination: PushDestination) -> None:
+        self._to = destination
+        self.activation: PushActivation | None = None
+        """The activation that the push has made, if it has made one."""
+
+    def wave_progress(self, pushed: Publication, now: float, away_s: float) -> WaveProgress | None:
+        """Build the judge of the machines' activations, which waits `away_s` for a machine that is
+        away. Returns None if no machine is to run the version."""
+        return None
+
+    async def swarm_report(self, tracker: NodeClient, artifact: ArtifactId) -> SwarmReport:
+        """Ask for the report by which the downloads are judged."""
+        return await tracker.swarm(artifact)
+
+    async def after_wait(self, awaited: int, *, has_failed: bool) -> None:
+        """Act on the end of a wait for this many machines, if the name still means the artifact."""
+
+    def note_summary(self, summary: str, traffic: str) -> None:
+        """Tell the user how many machines have the artifact, and what has travelled."""
+        self._to.out.note(summary + traffic)
+
+    def warn_of_no_followers(self) -> None:
+        """Tell the user that there was no machine to wait for."""
+        self._to.out.warn(
+            f"no node follows {self._to.name}: check the name; 'strew status' lists what the nodes "
+            "follow"
+        )
+
+
+class ActivationGoal(PushGoal):
+    """The machines install the version and run it."""
+
+    def __init__(self, destination: PushDestination, settings: Settings) -> None:
+        super().__init__(destination)
+        self._settings = settings
+        self._is_due = True
+        """Whether the version is still to be activated."""
+
+    async def before_name(
+        self, tracker: NodeClient, handed: HandedOver, notice: UploadNotice
+    ) -> None:
+        """Save the history, with the result of the version that is active now."""
+        to, change = self._to, partial(replace, staging=False, trial=False)
+        await save_history(tracker, to.name.name, change, to.signatory, to.out)
+
+    async def after_name(
+        self, tracker: NodeClient, artifact: ArtifactId, checked: CheckReport
+    ) -> None:
+        """Activate the version, once."""
+        to = self._to
+        if self._is_due and checked.may_activate:
+            self.activation = await activate_pushed(
+                tracker, self._settings, to.name, artifact, to.out
+            )
+            if self.activation is not None:  # the wait may go on at another tracker
+                self.activation.rollout.pointing.client = to.tracker
+        self._is_due = False
+
+    def wave_progress(self, pushed: Publication, now: float, away_s: float) -> WaveProgress:
+        tolerance = WAIT_FOR_ALL._replace(away_s=away_s, may_leave=True)
+        record = self.activation.record if self.activation is not None else pushed
+        tag = record.reference.rpartition(":")[2] if is_active_name(record.reference) else CURRENT
+        return WaveProgress(record, (), now, tolerance, tag=tag, pushed=pushed)
+
+    async def after_wait(self, awaited: int, *, has_failed: bool) -> None:
+        """Save a failure in the history now: machines may be away when the next version comes."""
+        to = self._to
+        if has_failed:
+            await save_result(to.tracker, to.name.name, to.signatory, to.out)
+
+
+class StagingGoal(PushGoal):
+    """The machines put the version on their disks, for a later `strew activate`."""
+
+    async def before_name(
+        self, tracker: NodeClient, handed: HandedOver, notice: UploadNotice
+    ) -> None:
+        """Save the history, which says from now on that versions are staged."""
+        to, change = self._to, partial(replace, staging=True)
+        await save_history(tracker, to.name.name, change, to.signatory, to.out)
+
+    async def swarm_report(self, tracker: NodeClient, artifact: ArtifactId) -> SwarmReport:
+        """Ask for a report without hooks: an earlier activation may have run them on the files."""
+        return without_hooks(await with_failed_hooks(await tracker.swarm(artifact), tracker))
+
+
+class ImageGoal(PushGoal):
+    """The mirrors fetch the layers of a container image. `second_name` is the user's own name for
+    the image. For `to_count` see strew.client.push.images.ImageName."""
+
+    def __init__(
+        self, destination: PushDestination, second_name: Name | None, to_count: int
+    ) -> None:
+        super().__init__(destination)
+        self._second_name = second_name
+        self._to_count = to_count
+
+    async def before_name(
+        self, tracker: NodeClient, handed: HandedOver, notice: UploadNotice
+    ) -> None:
+        """Publish the user's own name for the image."""
+        to, name = self._to, self._second_name
+        if name is not None:
+            await publish(tracker, name, handed.artifact, handed.raw, to.signatory, to.out)
+
+    async def after_wait(self, awaited: int, *, has_failed: bool) -> None:
+        """Warn if the tracker has overlooked mirrors."""
+        if awaited < self._to_count:
+            self._to.out.warn(
+                f"only {awaited} of {self._to_count} mirrors were waited for, and the others may "
+                "still fetch: a tracker of an earlier build does not count those in narrower zones"
+            )
+
+    def note_summary(self, summary: str, traffic: str) -> None:
+        """Give the summary without the traffic, which does not include the image's layers."""
+        self._to.out.note(summary)
+
+    def warn_of_no_followers(self) -> None:
+        """Give no second warning: `images.name_for` has warned of a fleet without mirrors."""

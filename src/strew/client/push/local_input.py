@@ -1,0 +1,138 @@
+"""Reads a path or standard input into a temporary store, from which it is uploaded or shared."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO
+
+import msgspec
+
+from strew.client.loading import without_collection
+from strew.client.machine.kept import KEPT
+from strew.client.machine.state_folder import state_folder
+from strew.client.machine.temp_folder import BLOCK_BYTES, spool
+from strew.client.output.listener import (
+    Listener,
+    run_with_progress,
+)
+from strew.client.push.request import Push
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.errors import (
+    InputChangedError,
+    IntegrityError,
+)
+from strew.settings.config import default_data_folder
+from strew.settings.settings import Settings
+from strew.store.ingest.own_folders import OwnFolders
+from strew.store.ingest.scanning import PLAIN, KeptAttributes, pattern_warnings
+from strew.tasks import Step, in_thread, stoppable
+
+if TYPE_CHECKING:
+    from strew.store.disk import DiskStore
+    from strew.store.ingest.known import KnownDigests
+
+
+class LocalInput(msgspec.Struct, frozen=True):
+    """A file or folder to publish. The store serves it from its original place."""
+
+    manifest: Manifest
+    store: DiskStore
+
+
+def without_own_folders(kept: KeptAttributes, settings: Settings) -> KeptAttributes:
+    """How a command with these settings reads its source."""
+    default, data = default_data_folder(os.environ, "client"), settings.data
+    folders = [default and default.parent, data, state_folder(data)]
+    folders += [data and data / name for name in KEPT]  # the source may be the data folder
+    return replace(kept, own_folders=OwnFolders(filter(None, folders)))
+
+
+@asynccontextmanager
+async def ingested(
+    path: Path,
+    folder: Path,
+    out: Listener,
+    kept: KeptAttributes = PLAIN,
+    known: KnownDigests | None = None,
+) -> AsyncIterator[LocalInput]:
+    """Cut and hash a file or folder, into a store in `folder`. Raises UsageError,
+    InputChangedError, NotFoundError or DiskError."""
+    with without_collection():
+        from strew.store.disk import DiskStore
+
+    store = DiskStore(folder)
+    progress = out.progress()
+    try:
+        manifest = await run_with_progress(
+            lambda step: store.ingest(path, on_progress=step, kept=kept, known=known),
+            progress,
+            path.name,
+            "reading",
+        )
+        store.unpin(manifest.id)  # only the origin pins the artifact
+        progress.close()
+        for note in store.notes(manifest.id):
+            out.note(note)
+        for own in sorted(kept.own_folders.found if kept.own_folders else ()):
+            out.warn(f"{own!r} is left out: it is a data folder of strew")
+        if kept.selection:
+            for warning in await in_thread(pattern_warnings, path, manifest.name, kept):
+                out.warn(warning)
+        if known is not None and known.failure:
+            out.warn(
+                f"cannot write {str(known.path)!r}: {known.failure}; the next copy reads all files"
+            )
+        elif known is not None and known.is_new:
+            out.note(
+                f"kept the digests of {manifest.name} in {known.path}; 'strew gc' deletes them"
+            )
+        yield LocalInput(manifest, store)
+    except InputChangedError:
+        if known is not None:
+            known.forget()
+        raise
+    finally:
+        progress.close()
+        await in_thread(store.close)
+
+
+async def require_unchanged(store: DiskStore, artifact: ArtifactId) -> None:
+    """Raises InputChangedError if a source has lost a chunk because a file was modified, and
+    DiskError if one cannot be read any more. No machine could complete the artifact then."""
+    if not store.bitfield(artifact).complete:
+        await in_thread(store.require_source, artifact)
+        raise InputChangedError(f"the stored copy of {artifact} was damaged", hint="try again")
+
+
+async def spool_input(source: BinaryIO, path: Path, request: Push, settings: Settings) -> None:
+    """Save standard input as a file. Raises DiskError, and IntegrityError if it is incomplete."""
+    await stoppable(lambda step: spool(source, path, step, settings.keep_free))
+    await stoppable(partial(_require_complete, path, request))
+
+
+def _require_complete(path: Path, request: Push, step: Step) -> None:
+    """Raises IntegrityError if standard input, which is in `path`, lacks the given size or digest.
+    Nothing else tells its end from the death of the program that wrote it."""
+    size_bytes = path.stat().st_size
+    hint = "nothing was sent; check whether the program that wrote it was interrupted"
+    if request.size_bytes not in (None, size_bytes):
+        raise IntegrityError(
+            f"standard input has {size_bytes} bytes, but --size is {request.size_bytes}", hint=hint
+        )
+    if request.sha256:
+        digest = hashlib.sha256()
+        with path.open("rb") as file:
+            while block := file.read(BLOCK_BYTES):
+                step()
+                digest.update(block)
+        if digest.hexdigest() != request.sha256:
+            raise IntegrityError(
+                f"the {size_bytes} bytes of standard input do not match --digest", hint=hint
+            )

@@ -1,0 +1,176 @@
+"""How each kind of source reaches a tracker. Each is a `HandOver` once it has its arguments."""
+
+import secrets
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from strew.api.client.client import NodeClient
+from strew.api.client.failover import bound
+from strew.api.formats.values import CheckReport, PriorityRequest
+from strew.client.access import member_key
+from strew.client.connection import Deadline
+from strew.client.machine.temp_folder import size_of_input, temporary_folder
+from strew.client.output.listener import Listener
+from strew.client.push.destination import PushDestination, check, check_name
+from strew.client.push.head_start import LARGE_BYTES, upload_unhashed
+from strew.client.push.last_push import LastPush, last_push
+from strew.client.push.local_input import LocalInput, ingested, spool_input, without_own_folders
+from strew.client.push.notice import UploadNotice
+from strew.client.push.request import Push
+from strew.client.push.tracker_steps import HandedOver, HandOver
+from strew.client.push.upload import UPLOADING, is_intact_at, upload
+from strew.client.remote_sources import (
+    Import,
+    name_in,
+)
+from strew.content.digest import ArtifactId
+from strew.content.image import Image
+from strew.content.manifest import NEWEST_FORMAT
+from strew.content.reference import Name
+from strew.errors import NotFoundError
+from strew.settings.settings import Settings
+from strew.store.ingest.scanning import size_of
+from strew.store.system.textfile import expanded
+from strew.tasks import Tasks, in_detached_thread
+
+
+async def hand_over_stored(
+    artifact: ArtifactId, out: Listener, tracker: NodeClient, notice: UploadNotice
+) -> HandedOver:
+    """Check an artifact that the tracker knows already. Copies on other machines are enough. Raises
+    NotFoundError if its files were deleted everywhere."""
+    known = await tracker.artifact(artifact)
+    if not await is_intact_at(tracker, known.artifact, known.size_bytes, notice.name, out):
+        if (await tracker.artifact(artifact)).is_gone:
+            raise NotFoundError(
+                f"{known.artifact} has no name, and no machine has its files", hint="push the files"
+            )
+        out.warn(
+            f"origin {tracker.address} has no intact copy of {known.artifact}: {notice.name} "
+            "depends on the copies of other machines (push the files to give the origin a copy)"
+        )
+    return HandedOver(known.artifact, await tracker.manifest(known.artifact), 0, is_by_id=True)
+
+
+async def hand_over_address(
+    address: str,
+    request: Push,
+    to: PushDestination,
+    limit: Deadline,
+    tracker: NodeClient,
+    notice: UploadNotice,
+) -> HandedOver:
+    """Have the tracker read the artifact from an address, and spread it meanwhile."""
+    path = Path(request.file_name or name_in(address))
+    await check(tracker, notice.name, path, 0, to.signatory)
+    read = Import(
+        tracker,
+        address,
+        name=notice.name,
+        sha256=request.sha256,
+        hf_cache=request.hf_cache,
+        file_name=request.file_name or "",
+        selection=request.kept.selection,
+        is_patient=limit.within_s is not None,
+        out=to.out,
+    )
+    limit.reached = read.reached
+    with closing(to.out.progress()) as progress:
+        while (artifact := read.artifact) is None:
+            await read.poll(progress)
+            is_due = read.report.provisional and notice.is_due(read.report.size_bytes)
+            if is_due and (manifest := await read.provisional()) is not None:
+                await notice.give(manifest)
+    read.warn(to.out)
+    new_bytes = read.report.size_bytes if read.report.is_new else 0
+    return HandedOver(artifact, await tracker.manifest(artifact), new_bytes)
+
+
+class ImageSource:
+    """Has the tracker describe a container image, whose layers the mirrors fetch by themselves."""
+
+    def __init__(
+        self, image: Image, second_name: Name | None, to: PushDestination, limit: Deadline
+    ) -> None:
+        self._image = image
+        self._second_name = second_name
+        self._to = to
+        self._limit = limit
+        self._push_id = secrets.token_hex(16)
+        self.digest = ""
+        """The digest of the image, once the tracker has described it."""
+
+    async def __call__(self, tracker: NodeClient, notice: UploadNotice) -> HandedOver:
+        for name in filter(None, (notice.name, self._second_name)):
+            await check_name(tracker, name, self._to.signatory)
+        read = Import(
+            tracker,
+            f"oci://{self._image}",
+            name=notice.name,
+            file_name=self._push_id,
+            is_patient=self._limit.within_s is not None,
+            out=self._to.out,
+        )
+        artifact, self.digest = await read.finish(), read.report.digest
+        return HandedOver(artifact, await tracker.manifest(artifact), 0)
+
+
+@asynccontextmanager
+async def local_source(
+    request: Push, settings: Settings, to: PushDestination
+) -> AsyncIterator[HandOver]:
+    """Read a path or standard input, which can be uploaded while the context is open."""
+    tracker, name, signatory, out = to.tracker, to.name, to.signatory, to.out
+
+    async def allowed(path: Path, size_bytes: int) -> CheckReport:
+        async def ask() -> CheckReport:
+            report = await check(tracker, name, path, size_bytes, signatory)
+            await member_key(settings, tracker, UPLOADING)
+            return report
+
+        return await to.outlast_restarts(ask)
+
+    source = request.source
+    need_bytes = 0 if isinstance(source, str) else request.size_bytes or size_of_input(source)
+    with temporary_folder(settings.data, need_bytes, settings.keep_free) as folder:
+        if isinstance(source, str):
+            path = expanded(source)
+        else:
+            path = folder / "input" / name.name.rpartition("/")[2]
+            await allowed(path, 0)
+            await spool_input(source, path, request, settings)
+        kept = await in_detached_thread(without_own_folders, request.kept, settings)
+        size_bytes, starts_early = await in_detached_thread(size_of, path, kept), False
+        if size_bytes is not None:
+            checked = await allowed(path.absolute(), size_bytes)
+            reads_newest = checked.manifest_format >= NEWEST_FORMAT
+            kept = replace(kept, format=NEWEST_FORMAT if reads_newest else 1)
+            starts_early = checked.is_new and size_bytes >= LARGE_BYTES and path.is_file()
+        priority = PriorityRequest(request.background, settings.pack)
+        notice = UploadNotice(bound(tracker), name, signatory, priority)
+        async with Tasks() as early:
+            if starts_early:
+                early.start(upload_unhashed(settings, notice, path, kept, folder / "unhashed"))
+            async with ingested(path, folder / "store", out, kept) as ingest:
+                await early.aclose()
+                async with last_push(settings, name.name, ingest, request, kept) as last:
+                    yield partial(_hand_over_local, settings, ingest, last, notice.given_s, out)
+
+
+async def _hand_over_local(
+    settings: Settings,
+    source: LocalInput,
+    last: LastPush,
+    begun_s: float | None,
+    out: Listener,
+    tracker: NodeClient,
+    notice: UploadNotice,
+) -> HandedOver:
+    """Upload the artifact from this machine. `begun_s` is when the file began to travel unhashed
+    (`head_start`), by the event loop's clock."""
+    uploaded = await upload(settings, tracker, source, out, notice, last)
+    notice.given_s = begun_s or notice.given_s
+    return HandedOver(source.manifest.id, source.manifest.raw, *uploaded)
