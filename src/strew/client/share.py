@@ -10,6 +10,7 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final, Never
 from urllib.parse import urlsplit
@@ -21,16 +22,13 @@ from strew.api.client.client import NodeClient
 from strew.api.formats.values import PriorityRequest
 from strew.client.connection import Deadline, connected
 from strew.client.fleet.waiting import for_restart
-from strew.client.get.get import Get, getting_patiently
 from strew.client.machine.data_folders import from_this_machine
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.listener import Listener
 from strew.client.push.destination import PushDestination
-from strew.client.push.goals import ActivationGoal
 from strew.client.push.known_digests import known_digests
 from strew.client.push.last_push import LastPush, last_push
 from strew.client.push.local_input import (
-    LocalInput,
     ingested,
     require_unchanged,
     spool_input,
@@ -38,8 +36,7 @@ from strew.client.push.local_input import (
 )
 from strew.client.push.notice import UploadNotice
 from strew.client.push.request import Push, is_path
-from strew.client.push.sources import hand_over_address
-from strew.client.push.tracker_steps import HandedOver, Pushing
+from strew.client.push.tracker_steps import HandedOver, HandOver, Pushing
 from strew.client.remote_sources import check_scheme, is_address
 from strew.client.tickets.fleet import NAME, TicketFleet, all_interfaces, fleet_settings, hosts_of
 from strew.client.tickets.ticket import Ticket
@@ -126,49 +123,77 @@ class Shared:
 
 @asynccontextmanager
 async def shared(request: Share, own: Settings, out: Listener) -> AsyncIterator[Shared]:
-    """Share the source while the context is open. Raises what `run_push` raises, and
+    """Share the source while the context is open. Raises what a push of that source raises, and
     UnavailableError if the port cannot be used."""
-    key, push = FleetKey(secrets.token_bytes(SECRET_BYTES)), replace(request.push, name=str(NAME))
-    source = push.source if isinstance(push.source, str) else ""
+    key = FleetKey(secrets.token_bytes(SECRET_BYTES))
+    source = request.push.source if isinstance(request.push.source, str) else ""
     check_scheme(source)
-    async with AsyncExitStack() as stack:
-        need_bytes = 0 if is_path(source) else None
-        folder = stack.enter_context(temporary_folder(own.data, need_bytes, own.keep_free))
+    need_bytes = 0 if is_path(source) else None
+    with temporary_folder(own.data, need_bytes, own.keep_free) as folder:
         listen = await _resolved(request.listen)
         hosts = hosts_of(listen)
         certified = tuple(dict.fromkeys((*hosts, LOCALHOST)))  # where tunnels begin
         settings = await in_thread(
             fleet_settings, own, key, folder, listen, certified, encrypts=request.encrypts
         )
-        local: LocalInput | None = None
-        if is_address(source):
-            store = DiskStore(folder / "store", keep_free=own.keep_free)
-            stack.push_async_callback(in_thread, store.close)
-            settings = await _allowing(source, settings)
-        else:
-            path = await _local_path(request, own, folder, out)
-            known = None
-            if request.remembers and is_path(source):
-                known = await in_thread(known_digests, own, path, reads_all=request.reads_all)
-            kept = await in_thread(without_own_folders, push.kept, own)
-            reading = ingested(path, folder / "store", out, kept, known=known)
-            local = await stack.enter_async_context(reading)
-            store, push = local.store, Push(source=str(path), name=push.name, kept=kept)
-            store.pin(local.manifest.id)  # this process is the origin
-        vault = await in_thread(Vault, folder)
         fleet = TicketFleet(key, settings, Confinement(str(NAME)))
-        process = await stack.enter_async_context(
-            _first_node(fleet, store, vault, reads_addresses=local is None)
-        )
-        last = None
-        if local is not None:
-            process.artifacts.hold(local.manifest.id)  # it has no name yet
-            keeping = last_push(own, f"/{local.manifest.name}", local, request.push, push.kept, out)
-            last = await stack.enter_async_context(keeping)
-            last.attach(process.packs)
-        artifact = fleet.confinement.artifact = await _publish(push, local, process, vault, out)
-        ticket = Ticket(key, artifact, hosts, process.address[1], request.encrypts)
-        yield Shared(ticket, await in_thread(store.manifest, artifact), process, last)
+        if is_address(source):
+            serving = _serving_address(source, request.push, fleet, folder, out)
+        else:
+            serving = _serving_files(request, own, fleet, folder, out)
+        async with serving as (process, artifact, last):
+            fleet.confinement.artifact = artifact
+            ticket = Ticket(key, artifact, hosts, process.address[1], request.encrypts)
+            yield Shared(ticket, await in_thread(process.store.manifest, artifact), process, last)
+
+
+@asynccontextmanager
+async def _serving_files(
+    request: Share, own: Settings, fleet: TicketFleet, folder: Path, out: Listener
+) -> AsyncIterator[tuple[Process, ArtifactId, LastPush | None]]:
+    """Run the sharer's node on files of this machine, and publish them there."""
+    push, path = request.push, await _local_path(request, own, folder, out)
+    known = None
+    if request.remembers and isinstance(push.source, str) and is_path(push.source):
+        known = await in_thread(known_digests, own, path, reads_all=request.reads_all)
+    kept = await in_thread(without_own_folders, push.kept, own)
+    async with ingested(path, folder / "store", out, kept, known=known) as local:
+        manifest = local.manifest
+        local.store.pin(manifest.id)  # this process is the origin
+        vault = await in_thread(Vault, folder)
+        async with fleet.node(local.store, vault) as process:
+            process.artifacts.hold(manifest.id)  # it has no name yet
+            async with last_push(own, f"/{manifest.name}", local, push, kept, out) as last:
+                last.attach(process.packs)
+                hand_over = partial(_already_stored, manifest)
+                yield process, await _publish(hand_over, process, vault, out), last
+
+
+async def _already_stored(manifest: Manifest, node: NodeClient, notice: UploadNotice) -> HandedOver:
+    """Hand over an artifact that is in the node's own store, which takes no upload."""
+    return HandedOver(manifest.id, manifest.raw, 0)
+
+
+@asynccontextmanager
+async def _serving_address(
+    address: str, push: Push, fleet: TicketFleet, folder: Path, out: Listener
+) -> AsyncIterator[tuple[Process, ArtifactId, LastPush | None]]:
+    """Run the sharer's node with a mirror, and have it read and publish what is at an address."""
+    from strew.client.push.sources import hand_over_address
+    from strew.mirrors.service import Mirrors  # takes long to import
+
+    async with AsyncExitStack() as stack:
+        store = DiskStore(folder / "store", keep_free=fleet.settings.keep_free)
+        stack.push_async_callback(in_thread, store.close)
+        fleet = replace(fleet, settings=await _allowing(address, fleet.settings))
+        vault = await in_thread(Vault, folder)
+        mirrors = Mirrors(fleet.settings)
+        async with (
+            fleet.node(store, vault, mirrors.handlers()) as process,
+            mirrors.running(process),
+        ):
+            hand_over = partial(hand_over_address, address, push, None, Deadline(), out)
+            yield process, await _publish(hand_over, process, vault, out), None
 
 
 async def _local_path(request: Share, own: Settings, folder: Path, out: Listener) -> Path:
@@ -181,44 +206,24 @@ async def _local_path(request: Share, own: Settings, folder: Path, out: Listener
         return path
     if is_path(source):
         return expanded(source)
+    from strew.client.get.get import Get, getting_patiently  # takes long to import
+
     fetch = Get(reference=source, output=f"{folder}/input/")
     async with getting_patiently(fetch, own, out) as got:
         return Path(got.outcome.path)
 
 
-@asynccontextmanager
-async def _first_node(
-    fleet: TicketFleet, store: DiskStore, vault: Vault, *, reads_addresses: bool
-) -> AsyncIterator[Process]:
-    """The sharer's node."""
-    if not reads_addresses:
-        async with fleet.node(store, vault) as process:
-            yield process
-        return
-    from strew.mirrors.service import Mirrors  # takes long to import
-
-    mirrors = Mirrors(fleet.settings)
-    async with fleet.node(store, vault, mirrors.handlers()) as process, mirrors.running(process):
-        yield process
-
-
 async def _publish(
-    push: Push, local: LocalInput | None, process: Process, vault: Vault, out: Listener
+    hand_over: HandOver, process: Process, vault: Vault, out: Listener
 ) -> ArtifactId:
-    """Push to the node of this process."""
+    """Push to the node of this process. No machine has the ticket yet, so the push has no steps
+    that activate a version or warn of machines."""
     _, token = await in_thread(vault.make, "publish")
     settings = structs.replace(process.settings, at=(own_address(process),), token=token)
+    priority = PriorityRequest(background=False, pack=settings.pack)
     async with connected(settings, waits=for_restart(out)) as node:
-        to = PushDestination(node, NAME, None, out)
-
-        async def hand_over(tracker: NodeClient, notice: UploadNotice) -> HandedOver:
-            if local is not None:
-                return HandedOver(local.manifest.id, local.manifest.raw, 0)
-            return await hand_over_address(str(push.source), push, to, Deadline(), tracker, notice)
-
-        priority = PriorityRequest(background=False, pack=settings.pack)
-        pushed = await Pushing(to, hand_over, priority, [ActivationGoal(to, settings)]).run()
-        return pushed.handed.artifact
+        pushed = await Pushing(PushDestination(node, NAME, None, out), hand_over, priority).run()
+    return pushed.handed.artifact
 
 
 def own_address(process: Process) -> Address:

@@ -159,7 +159,7 @@ async def _open_source(
         return partial(hand_over_stored, _artifact(source), to.out), NamesakeWarning(to)
     if isinstance(source, str) and is_address(source):
         warning = ModelNamesakeWarning if source.lower().startswith("hf://") else NamesakeWarning
-        return partial(hand_over_address, source, request, to, limit), warning(to)
+        return partial(hand_over_address, source, request, to.signatory, limit, to.out), warning(to)
     return await stack.enter_async_context(local_source(request, settings, to)), NamesakeWarning(to)
 
 

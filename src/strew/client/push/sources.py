@@ -31,6 +31,7 @@ from strew.content.image import Image
 from strew.content.manifest import NEWEST_FORMAT
 from strew.content.reference import Name
 from strew.errors import NotFoundError
+from strew.security.trust.signing import Signatory
 from strew.settings.settings import Settings
 from strew.store.ingest.scanning import size_of
 from strew.store.system.textfile import expanded
@@ -58,14 +59,15 @@ async def hand_over_stored(
 async def hand_over_address(
     address: str,
     request: Push,
-    to: PushDestination,
+    signatory: Signatory | None,
     limit: Deadline,
+    out: Listener,
     tracker: NodeClient,
     notice: UploadNotice,
 ) -> HandedOver:
     """Have the tracker read the artifact from an address, and spread it meanwhile."""
     path = Path(request.file_name or name_in(address))
-    await check(tracker, notice.name, path, 0, to.signatory)
+    await check(tracker, notice.name, path, 0, signatory)
     read = Import(
         tracker,
         address,
@@ -75,16 +77,16 @@ async def hand_over_address(
         file_name=request.file_name or "",
         selection=request.kept.selection,
         is_patient=limit.within_s is not None,
-        out=to.out,
+        out=out,
     )
     limit.reached = read.reached
-    with closing(to.out.progress()) as progress:
+    with closing(out.progress()) as progress:
         while (artifact := read.artifact) is None:
             await read.poll(progress)
             is_due = read.report.provisional and notice.is_due(read.report.size_bytes)
             if is_due and (manifest := await read.provisional()) is not None:
                 await notice.give(manifest)
-    read.warn(to.out)
+    read.warn(out)
     new_bytes = read.report.size_bytes if read.report.is_new else 0
     return HandedOver(artifact, await tracker.manifest(artifact), new_bytes)
 
