@@ -51,8 +51,8 @@ _T = TypeVar("_T")
 
 
 def own_signatory(settings: Settings) -> Signatory | None:
-    """The key of --sign-with; None if the process at --at signs. With only a token, the key of all
-    members does not sign beside it."""
+    """Read the key of --sign-with; None if the process at --at signs. With only a token, the key of
+    all members does not sign beside it."""
     if settings.sign_with is None:
         return None
     from strew.agent.trust.trusting import signatory_of
@@ -110,7 +110,7 @@ async def publish(
 
 
 async def until_accepted(attempt: Callable[[], Awaitable[_T]], out: Listener | None) -> _T:
-    """The result of a change of names. It is tried for PUBLISH_WITHIN_S, and for as long as the
+    """Repeat a change of names until it is accepted: for PUBLISH_WITHIN_S, and for as long as the
     tracker has no database. Raises UnavailableError."""
     has_warned = False
 

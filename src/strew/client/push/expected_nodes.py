@@ -214,7 +214,7 @@ class ExpectedNodes(Roster[ExpectedNode]):
             if is_due and node.id not in activation.machines:
                 activation.add(node, now)
             elif node.deployment and not (is_due or has_row or node.id in by_pointer):
-                activation.machines.pop(node.id, None)  # a later version has taken the place
+                activation.machines.pop(node.id, None)  # a later version has replaced this one
         activation.update(reports, (expected.node for expected in self.machines.values()), now)
         self.judge(now)
 

@@ -47,9 +47,9 @@ async def name_for(
     second_name: Name | None,
     out: Listener,
 ) -> ImageName:
-    """The name that is meant for the mirrors of a zone and a wave. Warns if there are none: they
-    may join later. A share is one of those that are there now. Raises UsageError if it
-    means no machine."""
+    """Choose the name that the mirrors of a zone and a wave follow. Warns if there are none: they
+    may join later. A wave such as 10% is a share of the present mirrors. Raises UsageError if that
+    share means no machine."""
     name, nodes = Group(zone, wave.label if wave else "").name_for(image), await client.nodes()
     mirrors = [node for node in nodes if follows(node.follows, str(name))]
     where = f" in the zone {zone}" if zone else ""

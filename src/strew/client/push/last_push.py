@@ -90,7 +90,7 @@ class LastPush:
             try:
                 await in_thread(self._put, self._part, self._path)
             except OSError:
-                return  # there was no room, or it is in place already
+                return  # the disk was too full, or the copy is kept already
             if self._out is not None:
                 self._out.note(
                     f"kept a copy ({format_size(self._source.manifest.size_bytes)}) in "
@@ -120,7 +120,7 @@ class LastPush:
         if pieces is None:
             self._earlier, pieces = None, whole(manifest, read_chunk)
         make_private_folder(part.parent)
-        if not _make_room(part.parent, manifest, store, is_new=self._earlier is None):
+        if not _free_disk_space(part.parent, manifest, store, is_new=self._earlier is None):
             return
         try:
             with part.open("xb") as file:
@@ -132,7 +132,7 @@ class LastPush:
             raise
 
     def _put(self, part: Path, path: Path) -> None:
-        """Put a new copy in place, or append an update to the earlier copy. Raises OSError if there
+        """Rename a new copy to `path`, or append an update to the last one. Raises OSError if there
         is no part, or the earlier copy has gone."""
         if self._earlier is None:
             part.replace(path)
@@ -202,8 +202,8 @@ def _as_base(copy: PushedCopy) -> Base:
     return Base(copy.manifest, copy.read)
 
 
-def _make_room(folder: Path, manifest: Manifest, store: DiskStore, *, is_new: bool) -> bool:
-    """Whether a copy, or an update of one, may be written. Older copies give way to a new one."""
+def _free_disk_space(folder: Path, manifest: Manifest, store: DiskStore, *, is_new: bool) -> bool:
+    """Delete older copies for a new one. Returns whether the copy or its update may be written."""
     need_bytes = (2 if is_new else GROWTH_MAX - 1) * manifest.size_bytes
     if is_new:
         bytes_left = DISK_SHARE * shutil.disk_usage(folder).total - manifest.size_bytes

@@ -50,12 +50,12 @@ class PushedCopy:
         return data
 
     def update(self, new: Manifest, read_chunk: ReadChunk) -> Iterator[bytes] | None:
-        """What must be appended for another version; None if the file would grow too much."""
-        places = dict(zip(self.manifest.digests(), self._offsets, strict=True))
+        """Give the pieces to append for another version; None if the file would grow too much."""
+        offset_by_digest = dict(zip(self.manifest.digests(), self._offsets, strict=True))
         end_bytes, added = self.status.st_size, []
         for index, digest in enumerate(new.digests()):
-            if digest not in places:
-                places[digest] = end_bytes
+            if digest not in offset_by_digest:
+                offset_by_digest[digest] = end_bytes
                 end_bytes += new.lengths[index]
                 added.append(index)
         if end_bytes + len(new.raw) > GROWTH_MAX * (new.size_bytes + len(new.raw)):
@@ -63,7 +63,7 @@ class PushedCopy:
 
         def pieces() -> Iterator[bytes]:
             yield from map(read_chunk, added)
-            offsets = array("Q", map(places.__getitem__, new.digests()))
+            offsets = array("Q", map(offset_by_digest.__getitem__, new.digests()))
             yield new.raw + offsets.tobytes() + _word(len(offsets)) + _word(len(new.raw)) + _END
 
         return pieces()

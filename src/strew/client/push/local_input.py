@@ -40,14 +40,14 @@ if TYPE_CHECKING:
 
 
 class LocalInput(msgspec.Struct, frozen=True):
-    """A file or folder to publish. The store serves it from its original place."""
+    """A file or folder to publish. The store serves it from its original path."""
 
     manifest: Manifest
     store: DiskStore
 
 
 def without_own_folders(kept: KeptAttributes, settings: Settings) -> KeptAttributes:
-    """How a command with these settings reads its source."""
+    """Leave strew's own data folders out of what is read of a source."""
     default, data = default_data_folder(os.environ, "client"), settings.data
     folders = [default and default.parent, data, state_folder(data)]
     folders += [data and data / name for name in KEPT]  # the source may be the data folder
@@ -104,8 +104,8 @@ async def ingested(
 
 
 async def require_unchanged(store: DiskStore, artifact: ArtifactId) -> None:
-    """Raises InputChangedError if a source has lost a chunk because a file was modified, and
-    DiskError if one cannot be read any more. No machine could complete the artifact then."""
+    """Check that a source still has all chunks of its artifact. Raises InputChangedError if a file
+    was modified, and DiskError if one cannot be read any more."""
     if not store.bitfield(artifact).complete:
         await in_thread(store.require_source, artifact)
         raise InputChangedError(f"the stored copy of {artifact} was damaged", hint="try again")
@@ -118,8 +118,8 @@ async def spool_input(source: BinaryIO, path: Path, request: Push, settings: Set
 
 
 def _require_complete(path: Path, request: Push, step: Step) -> None:
-    """Raises IntegrityError if standard input, which is in `path`, lacks the given size or digest.
-    Nothing else tells its end from the death of the program that wrote it."""
+    """Check standard input, which is in `path`, against the given size and digest. Nothing else
+    tells its end from the death of the program that wrote it. Raises IntegrityError."""
     size_bytes = path.stat().st_size
     hint = "nothing was sent; check whether the program that wrote it was interrupted"
     if request.size_bytes not in (None, size_bytes):

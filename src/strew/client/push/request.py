@@ -80,7 +80,7 @@ class Push:
 
 
 def times_of(text: str) -> bool | int:
-    """What `--times` says, see strew.store.ingest.scanning.KeptAttributes. Raises UsageError if
+    """Parse `--times`, see strew.store.ingest.scanning.KeptAttributes. Raises UsageError if
     it is not a time that a manifest can have."""
     word = text.strip().lower()
     if word in ("keep", ""):
