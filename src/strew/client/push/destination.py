@@ -4,9 +4,10 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, TypeVar
+
+import msgspec
 
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError, StoppingError
@@ -47,8 +48,7 @@ def try_once(work: Callable[[], Awaitable[_T]]) -> Awaitable[_T]:
     return work()
 
 
-@dataclass(frozen=True, slots=True)
-class PushDestination:
+class PushDestination(msgspec.Struct, frozen=True):
     """The name that a push publishes, and the tracker at which it does so."""
 
     tracker: NodeClient

@@ -10,9 +10,10 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
+
+import msgspec
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import PriorityRequest
@@ -163,8 +164,7 @@ async def _open_source(
     return await stack.enter_async_context(local_source(request, settings, to)), NamesakeWarning(to)
 
 
-@dataclass(frozen=True, slots=True)
-class _ImmediateEnding:
+class _ImmediateEnding(msgspec.Struct, frozen=True):
     """Gives the result as soon as the name is published."""
 
     step: DistrustWarning
@@ -175,8 +175,7 @@ class _ImmediateEnding:
         return 0
 
 
-@dataclass(frozen=True, slots=True)
-class _WaitingEnding:
+class _WaitingEnding(msgspec.Struct, frozen=True):
     """Gives the result when the machines have reached the goal, or have failed."""
 
     step: OriginTraffic

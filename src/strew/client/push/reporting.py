@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
 
 from strew.api.client.client import NodeClient
 from strew.api.client.failover import MovedError, bound
@@ -16,16 +15,16 @@ from strew.content.reference import Address
 from strew.errors import UnavailableError
 
 
-@dataclass(frozen=True)
 class DistrustWarning(PushStep):
     """Warns of machines that do not trust the key that has signed the name."""
 
-    destination: PushDestination
+    def __init__(self, destination: PushDestination) -> None:
+        self._to = destination
 
     async def after_name(
         self, tracker: NodeClient, artifact: ArtifactId, checked: CheckReport
     ) -> None:
-        to = self.destination
+        to = self._to
         if not checked.distrusting:
             return
         signer = (
@@ -38,11 +37,11 @@ class DistrustWarning(PushStep):
         )
 
 
-@dataclass(frozen=True)
 class NamesakeWarning(PushStep):
     """Warns if machines replace the files of another name, which has the same file name."""
 
-    destination: PushDestination
+    def __init__(self, destination: PushDestination) -> None:
+        self._to = destination
 
     async def after_name(
         self, tracker: NodeClient, artifact: ArtifactId, checked: CheckReport
@@ -51,7 +50,7 @@ class NamesakeWarning(PushStep):
             self._warn(checked, "push it under another file name")
 
     def _warn(self, checked: CheckReport, remedy: str) -> None:
-        to, machines = self.destination, checked.replacing
+        to, machines = self._to, checked.replacing
         where = counted(machines, "machine") if machines else "machines that follow both"
         to.out.warn(
             f"{to.name} has the same file name as {checked.namesake}, and replaces it on {where} "
