@@ -14,7 +14,7 @@ from strew.client.connection import Deadline
 from strew.client.copy import copying
 from strew.client.copy.copying import DESCRIPTORS_EACH, DESCRIPTORS_OWN, Copy, run_copy
 from strew.client.copy.introductions import UNSHARED
-from strew.client.copy.receiver import ORDER_BYTES_MAX, Order
+from strew.client.copy.messages import ORDER_BYTES_MAX, Order
 from strew.client.copy.shells import Shell
 from strew.client.copy.ssh import Ssh
 from strew.client.copy.tunnel import frame

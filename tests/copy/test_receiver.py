@@ -12,8 +12,8 @@ import msgspec
 import pytest
 
 import strew
-from strew.client.copy.introductions import Introduction, Node
-from strew.client.copy.receiver import Order, receive
+from strew.client.copy.messages import HostAddresses, Introduction, Order
+from strew.client.copy.receiver import receive
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
 from strew.client.push.push import Push
@@ -178,7 +178,7 @@ async def test_a_host_tries_the_sender_then_other_hosts_and_then_its_tunnel(
         unheard.bind((LOCAL, 0))
         async with sharing() as order:
             ticket, rules = order.offer.ticket, MergeRules(is_dry_run=folder == "dry run")
-            nodes = (Node((LOCAL,), ticket.port),) * knows_others
+            nodes = (HostAddresses((LOCAL,), ticket.port),) * knows_others
             if is_cut_off:
                 ticket = msgspec.structs.replace(ticket, port=unheard.getsockname()[1])
             line = order(folder, ticket=ticket.text, has_tunnel=True, rules=rules)

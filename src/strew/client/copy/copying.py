@@ -19,9 +19,9 @@ import msgspec
 from strew.agent.process import raise_descriptor_limit
 from strew.api.formats.problem import error_kind
 from strew.client.connection import Deadline
-from strew.client.copy.introductions import UNSHARED, Guest, Introduction, Introductions, Node
+from strew.client.copy.introductions import UNSHARED, Guest, Introductions
 from strew.client.copy.logins import Logins
-from strew.client.copy.receiver import ORDER_BYTES_MAX, Order
+from strew.client.copy.messages import ORDER_BYTES_MAX, HostAddresses, Introduction, Order
 from strew.client.copy.results import Host, Sent, reached, report
 from strew.client.copy.shells import Session, Shell
 from strew.client.copy.source import Source
@@ -42,7 +42,7 @@ from strew.tasks import Tasks, in_thread, together
 
 DESCRIPTORS_OWN, DESCRIPTORS_EACH = 128, 8
 """Descriptors for this process itself, and for each host: four for its shell, and two for a link,
-or four through a tunnel. With a lower limit than all hosts need, they take turns."""
+or four through a tunnel. With a lower limit than all hosts need, some hosts wait for others."""
 
 SHOW_EVERY_S: Final = 0.2
 
@@ -63,7 +63,7 @@ class Copy:
     """Whether `folder` is the path of the copy itself."""
 
     def flag_beyond(self, revision: int) -> str:
-        """A flag that was given, and that a host of this revision (strew.client.copy.receiver)
+        """A flag that was given, and that a host of this revision (strew.client.copy.messages)
         would not carry out; empty if there is none."""
         if revision < 1 and self.rules.flag:
             return self.rules.flag
@@ -178,7 +178,9 @@ class _Copying:
                     case {"type": "cut-off"}:
                         tasks.start(self._introductions.on_cut_off(guest, introduce))
                     case {"type": "serving"}:
-                        introduce(self._introductions.on_serving(guest, _read(event, Node)))
+                        introduce(
+                            self._introductions.on_serving(guest, _read(event, HostAddresses))
+                        )
                     case {"type": "met"}:
                         guest.on_met(event.get("place"))
                     case {"type": "tunnel", "stream": int(stream), "data": str(data)}:

@@ -81,8 +81,8 @@ def read_hosts(path: Path, warn: Callable[[str], None], group: str | None = None
 
 def _at(path: Path, line: int, error: UsageError) -> UsageError:
     """Add the file and the line to an error. Line 0 stands for the whole file."""
-    place = f"{path}, line {line}" if line else path
-    return UsageError(f"{place}: {error.message}", hint=error.hint)
+    location = f"{path}, line {line}" if line else path
+    return UsageError(f"{location}: {error.message}", hint=error.hint)
 
 
 def _lines_of(path: Path) -> dict[int, str]:
@@ -164,7 +164,7 @@ def _before_attributes(words: list[str]) -> list[str]:
     if not any("=" in word for word in words):
         return words
     words = re.sub(r" ?= ?", "=", " ".join("_".join(word.split()) for word in words)).split()
-    count = next(place for place, word in enumerate(words) if "=" in word)
+    count = next(index for index, word in enumerate(words) if "=" in word)
     if count == 0:
         raise UsageError("it does not begin with a host", hint=_ONE_ON_A_LINE)
     for word in words[count:]:

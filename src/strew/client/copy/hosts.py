@@ -119,8 +119,8 @@ def _expand(pattern: str) -> Iterator[str]:
         pattern = f"{user}{at}{name[1:-1]}"
     choices: list[Sequence[str]] = []
     count, chars = 1, 0
-    for place, part in enumerate(_BRACKETS.split(pattern)):  # every second one was in brackets
-        choices.append(_members(part, pattern) if place % 2 else [part])
+    for index, part in enumerate(_BRACKETS.split(pattern)):  # every second one was in brackets
+        choices.append(_members(part, pattern) if index % 2 else [part])
         count, chars = count * len(choices[-1]), chars + len(choices[-1][0])
         if count > HOSTS_MAX:
             raise UsageError(f"{quoted(pattern)} has more than {HOSTS_MAX} hosts")

@@ -3,7 +3,7 @@
 A host that cannot reach the sender says `cut-off`, and is told of hosts whose nodes run. If there
 is none yet, the first is told of nobody, and so uses its tunnel; the others wait for its node. Each
 host says `serving` when its node runs, is told of others again, and says whether it has `met` one.
-The hosts' part is strew.client.copy.way.
+The hosts' part is strew.client.copy.joining.
 """
 
 import asyncio
@@ -11,14 +11,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count, islice
-from typing import Annotated, Final
+from typing import Final
 
-import msgspec
-
+from strew.client.copy.messages import HostAddresses, Introduction
 from strew.client.copy.results import Host
-from strew.client.tickets.ticket import HOSTS_MAX
-from strew.content.reference import Address
-from strew.protocol.publication import HostText, Port
 
 NEWEST_NAMED: Final = 2
 """A host is told of the oldest node, and of this many of the newest: the oldest may be in another
@@ -37,25 +33,6 @@ UNSHARED: Final = (
 )
 
 
-class Node(msgspec.Struct, frozen=True):
-    """Where the node of a host listens; the fields of the event `serving`."""
-
-    hosts: Annotated[tuple[HostText, ...], msgspec.Meta(max_length=HOSTS_MAX)]
-    port: Port
-
-    @property
-    def addresses(self) -> list[Address]:
-        return [Address(host, self.port) for host in self.hosts]
-
-
-class Introduction(msgspec.Struct, frozen=True):
-    """The answer to `cut-off` and to `serving`. `rank` counts the hosts that were cut off before
-    this one."""
-
-    nodes: tuple[Node, ...]
-    rank: int = 0
-
-
 @dataclass(slots=True, eq=False)
 class Guest:
     """What is known of the connections of one host."""
@@ -68,11 +45,11 @@ class Guest:
     """Whether the host has reached another host or was reached by one; None if that was not
     tried."""
 
-    def on_met(self, place: object) -> None:
-        """Note that the host has reached the node at this place of its introduction. None means
+    def on_met(self, index: object) -> None:
+        """Note that the host has reached the node at this index of its introduction. None means
         that it has reached no node."""
-        if isinstance(place, int) and 0 <= place < len(self.told_of):
-            self.has_met = self.told_of[place].has_met = True
+        if isinstance(index, int) and 0 <= index < len(self.told_of):
+            self.has_met = self.told_of[index].has_met = True
             return
         for guest in (self, *self.told_of):
             guest.has_met = bool(guest.has_met)
@@ -88,14 +65,14 @@ class Introductions:
     """The nodes of one copy."""
 
     def __init__(self) -> None:
-        self._nodes: dict[Guest, Node] = {}
+        self._nodes: dict[Guest, HostAddresses] = {}
         """The running nodes, the oldest first."""
         self._scouts = asyncio.Semaphore()
         self._failed_scouts = 0
         self._ranks = count()
 
     async def on_cut_off(self, guest: Guest, send: Callable[[Introduction], None]) -> None:
-        """Introduce a host as soon as a node runs, or it is its turn to go first. To be cancelled
+        """Introduce a host as soon as a node runs, or it may go first. To be cancelled
         when the host ends."""
         async with self._scouts:
             nodes = self._some()
@@ -111,7 +88,7 @@ class Introductions:
                 if self._failed_scouts > SINGLE_SCOUTS and not self._nodes:
                     self._scouts.release()
 
-    def on_serving(self, guest: Guest, node: Node) -> Introduction:
+    def on_serving(self, guest: Guest, node: HostAddresses) -> Introduction:
         """Note that the node of a host runs, and introduce other hosts to it."""
         others = self._some()
         self._nodes[guest], guest.told_of = node, list(others)
@@ -121,6 +98,6 @@ class Introductions:
     def on_left(self, guest: Guest) -> None:
         self._nodes.pop(guest, None)
 
-    def _some(self) -> dict[Guest, Node]:
+    def _some(self) -> dict[Guest, HostAddresses]:
         nodes = self._nodes.items()
         return dict((*islice(nodes, 1), *islice(reversed(nodes), NEWEST_NAMED)))

@@ -24,7 +24,7 @@ _GROUP = re.compile(r"([^:\]\s#]+)\s*(?:#.*)?")
 _WITH_PORT = re.compile(r"((?:[^:\[\]]|\[[^\[\]]*+\])++):([0-9]+)")
 _VALUE = re.compile(r"""(?:"([^"]*)"|'([^']*)'|(.*?))(?:(?<!\s)\s++#.*)?""")
 
-_PLACE = re.compile(r"ansible_(?:(?:ssh_|paramiko_)?(?:host|user|port)|connection)")
+_LOGIN = re.compile(r"ansible_(?:(?:ssh_|paramiko_)?(?:host|user|port)|connection)")
 """The variables that say which machine is reached, and as which user."""
 _ARGUMENTS = re.compile(r"ansible_(?:ssh_(?:common_|extra_)?args|paramiko_proxy_command)")
 _REDIRECTS = re.compile(
@@ -122,7 +122,7 @@ class Inventory:
                 self._hosts[host]["ansible_port"] = port
             elif port and port.text != self._hosts[host].get("ansible_port", ("",))[0]:
                 self._ignored.append(f"port {port.text} of {host} (line {number})")
-            for name in filter(_PLACE.fullmatch, variables.keys() & self._hosts[host].keys()):
+            for name in filter(_LOGIN.fullmatch, variables.keys() & self._hosts[host].keys()):
                 if (before := self._hosts[host][name]).text != variables[name].text:
                     self._ignored.append(f"{name} of {host} (line {before.line})")
             self._hosts[host] |= variables
@@ -169,7 +169,7 @@ class Inventory:
             variables = {name: value for _, name, value in ranked} | own
             logins.append(_login(host, variables))
             for name, value in variables.items():
-                if not _PLACE.fullmatch(name) and value.text.lower() not in _OFF:
+                if not _LOGIN.fullmatch(name) and value.text.lower() not in _OFF:
                     unapplied.setdefault(name, value.line)
         if unapplied:
             warn(_warning([f"{name} (line {line})" for name, line in unapplied.items()]))
@@ -224,7 +224,7 @@ class Inventory:
                             hint="set it in ~/.ssh/config or in a copy of the inventory in another "
                             "folder, and give that copy",
                         )
-                    if _is_about_logins(name) and not _PLACE.fullmatch(name) and value not in _OFF:
+                    if _is_about_logins(name) and not _LOGIN.fullmatch(name) and value not in _OFF:
                         unapplied.append(f"{name} ({path})")
         if unapplied:
             warn(_warning(unapplied))
@@ -290,7 +290,7 @@ def split_words(line: str) -> list[str]:
 
 
 def _is_about_logins(name: str) -> bool:
-    return any(kind.fullmatch(name) for kind in (_PLACE, _ARGUMENTS, _UNAPPLIED))
+    return any(kind.fullmatch(name) for kind in (_LOGIN, _ARGUMENTS, _UNAPPLIED))
 
 
 def _variable(name: str, text: str, line: int) -> _Variables:
@@ -320,7 +320,7 @@ def _leads_elsewhere(name: str, text: str) -> bool:
     if _ARGUMENTS.fullmatch(name):
         is_elsewhere = text[:1] in (">", "|") or name.endswith("_command")  # a block of YAML
         return is_elsewhere or bool(_REDIRECTS.search(text))
-    return bool(_PLACE.fullmatch(name))
+    return bool(_LOGIN.fullmatch(name))
 
 
 def _warning(unapplied: list[str]) -> str:

@@ -7,8 +7,8 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any, Final
 
 from strew.client.copy.bundle.bringing import Bringing, UnfitError
+from strew.client.copy.messages import REVISION
 from strew.client.copy.questions import Questions
-from strew.client.copy.receiver import REVISION
 from strew.client.copy.results import revision_in
 from strew.client.copy.shells import (
     LOOK_EVERY_S,
@@ -55,7 +55,7 @@ class Logins:
 
     def __init__(self, shell: Shell, rate: Rate, port: int) -> None:
         self._shell = shell
-        self._turns = asyncio.Semaphore(LOGINS_MAX)
+        self._slots = asyncio.Semaphore(LOGINS_MAX)
         self._rng = random.Random()
         self._questions = Questions()
         self._bringing = Bringing(rate, port)
@@ -146,7 +146,7 @@ class Logins:
         failures = 0
         while True:
             try:
-                async with self._turn_to_log_in():
+                async with self._login_slot():
                     login = session_with(self._shell, host, script, self._questions)
                     return await stack.enter_async_context(login)
             except BusyError as error:
@@ -156,15 +156,15 @@ class Logins:
             await asyncio.sleep(LOGIN_PAUSES.pause_s(failures, self._rng))
 
     @asynccontextmanager
-    async def _turn_to_log_in(self) -> AsyncIterator[None]:
-        await self._turns.acquire()
+    async def _login_slot(self) -> AsyncIterator[None]:
+        await self._slots.acquire()
         is_held, end_s = True, self._questions.clock() + LOGIN_COUNTS_S
 
         def release() -> None:
             nonlocal is_held
             if is_held:
                 is_held = False
-                self._turns.release()
+                self._slots.release()
 
         async def release_when_late() -> None:
             while (left_s := end_s - self._questions.clock()) > 0:

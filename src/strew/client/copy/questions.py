@@ -21,14 +21,14 @@ FOLLOWS_WITHIN_S: Final = 0.3
 READ_BYTES: Final = 4096
 
 _OUTPUT_MODES, _LOCAL_MODES, _KEYS = 1, 3, 6
-"""Places in the list of `termios.tcgetattr`."""
+"""Indexes in the list of `termios.tcgetattr`."""
 
 
 class Questions:
     """The user's terminal, as the shells of one copy share it."""
 
     def __init__(self) -> None:
-        self._turn = asyncio.Lock()
+        self._terminal_lock = asyncio.Lock()
         self._asked_s = 0.0
         self._asking_since_s: float | None = None
         self._modes: list[Any] | None = None
@@ -55,7 +55,7 @@ class Questions:
         with suppress(OSError, termios.error):
             while True:
                 await _readable([line.master], None)
-                async with self._turn:
+                async with self._terminal_lock:
                     with self._borrowed() as terminal:
                         await _converse(line, terminal, preface)
 

@@ -14,10 +14,11 @@ from typing import Final, Never
 import msgspec
 
 from strew.client.copy.bundle.serving import release_port
+from strew.client.copy.joining import Joining
+from strew.client.copy.messages import ORDER_BYTES_MAX, REVISION, Order
 from strew.client.copy.owners import give_owners, planned_owners, require_root
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import HostEnd
-from strew.client.copy.way import Way
 from strew.client.get.download import Downloaded
 from strew.client.get.get import Get, Wording, getting_by
 from strew.client.get.ways import TicketWay
@@ -25,56 +26,15 @@ from strew.client.output.listener import Listener
 from strew.client.tickets.fleet import is_free, joined
 from strew.client.tickets.ticket import parse_ticket
 from strew.content.manifest import Manifest
-from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD
 from strew.settings.settings import Settings
-from strew.store.merge.rules import MERGING, MergeRules
-from strew.store.system.textfile import expanded
 from strew.tasks import Tasks, in_thread, stoppable
 
 ALIVE_EVERY_S: Final = 5.0
 """The interval of the event `alive`. It must be well within strew.client.copy.shells.SILENT_S."""
 
-ORDER_BYTES_MAX: Final = 64 << 10
-
-REVISION: Final = 2
-"""The revision of `Order`, as the event `ready` tells it. A host ignores the fields that it does
-not know, so a field that changes what a host does needs a new revision. The event of revision 1 has
-only `merges`, and that of revision 0 has neither."""
-
 _WORDING: Final = Wording("the folder", "--replace")
-
-
-class Order(msgspec.Struct, frozen=True):
-    """What a host is to do; one line of JSON. Secret."""
-
-    ticket: str
-    folder: bytes
-    replace: bool = False
-    port: int = 0
-    """The port that the user has opened in the firewalls; 0 for any."""
-    selection: Selection = EVERYTHING
-    """The patterns that the sharer has applied."""
-    source: Source | None = None
-    """What identifies the source on a host; None if the source is no path."""
-    rules: MergeRules = MERGING
-    has_tunnel: bool = False
-    """Whether the sender answers the events of strew.client.copy.way. It sends nothing more to a
-    host that sends none of them: an older one would take that for the end."""
-    is_exact: bool = False
-    """Whether `folder` is the path of the copy itself (-T)."""
-    keeps_owners: bool = False
-    is_sudo: bool = False
-    """Whether the sender has started strew by sudo."""
-
-    def path(self) -> Path:
-        """`folder` on this host. Raises UsageError if it begins with an unknown name."""
-        text = os.fsdecode(self.folder)
-        if self.is_sudo and text.partition("/")[0] == "~":  # as with rsync, that of the login
-            text = f"~{os.environ.get('SUDO_USER', '')}{text[1:]}"
-        path = expanded(text)
-        return (path.resolve() if path.name in ("", "..") else path).absolute()
 
 
 async def receive(settings: Settings, out: Listener) -> None:
@@ -92,9 +52,9 @@ async def receive(settings: Settings, out: Listener) -> None:
                 out.event("ready", merges=True, revision=REVISION)
                 saying = tasks.submit(_say_alive(out))
                 if line := await reader.readline():
-                    way = Way(tunnel, out)
-                    fetching = tasks.submit(_fetch(_order_in(line), way, settings, out))
-                    ends = (saying, fetching, tasks.submit(tunnel.read(reader, way.on_message)))
+                    joining = Joining(tunnel, out)
+                    fetching = tasks.submit(_fetch(_order_in(line), joining, settings, out))
+                    ends = (saying, fetching, tasks.submit(tunnel.read(reader, joining.on_message)))
                     done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
                     for task in done:
                         task.result()
@@ -119,7 +79,7 @@ async def _say_alive(out: Listener) -> Never:
         out.event("alive")
 
 
-async def _fetch(order: Order, way: Way, settings: Settings, out: Listener) -> None:
+async def _fetch(order: Order, joining: Joining, settings: Settings, out: Listener) -> None:
     """Download, and serve the other hosts until cancelled."""
     if order.keeps_owners:
         require_root()
@@ -130,10 +90,10 @@ async def _fetch(order: Order, way: Way, settings: Settings, out: Listener) -> N
     port = order.port if is_free(order.port) else 0
     if order.has_tunnel:
         fetches = own is None and not order.rules.is_dry_run
-        joining = way.joined(ticket, settings, port, fetches=fetches)
+        membership = joining.joined(ticket, settings, port, fetches=fetches)
     else:
-        joining = joined(ticket, settings, port)
-    async with joining as (fleet, manifest), AsyncExitStack() as stack:
+        membership = joined(ticket, settings, port)
+    async with membership as (fleet, manifest), AsyncExitStack() as stack:
         if order.source is not None and own is not None:
             outcome = await _source_as_result(order.source, own, manifest)
         else:
@@ -156,7 +116,7 @@ async def _fetch(order: Order, way: Way, settings: Settings, out: Listener) -> N
             elif order.keeps_owners:
                 await stoppable(partial(give_owners, outcome.path, manifest))
             outcome = msgspec.structs.replace(outcome, notes=notes)
-        await way.settled()
+        await joining.settled()
         out.event("fetched", **outcome.facts())
         await asyncio.Event().wait()
 

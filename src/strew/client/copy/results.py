@@ -38,7 +38,7 @@ _OLDER: Final = (
 
 
 def revision_in(ready: Mapping[str, Any]) -> int:
-    """The revision that a host's event `ready` names; see strew.client.copy.receiver.REVISION."""
+    """The revision that a host's event `ready` names; see strew.client.copy.messages.REVISION."""
     revision = ready.get("revision")
     return revision if isinstance(revision, int) else int(bool(ready.get("merges")))
 
@@ -113,7 +113,7 @@ def report(hosts: Sequence[Host], sent: Sent, out: Listener, *, is_dry_run: bool
         out.warn(f"{_named(names)}: {one_line(text)}")
     seconds = max((host.after_s for host in copied), default=0.0)
     if is_dry_run:
-        for text, names in _by_text(copied, _plan_of).items():
+        for text, names in _by_text(copied, _dry_run_on).items():
             out.line(f"{_named(names)}: {text}")
     elif copied and manifest is not None:
         for text, names in _by_text(copied, _deletion_on).items():
@@ -188,8 +188,8 @@ def _named(names: Sequence[str]) -> str:
     return first_few(names, HOSTS_LISTED)
 
 
-def _plan_of(host: Host) -> list[str]:
-    """The plan of a host's dry run, as text. A host that is the source has no plan."""
+def _dry_run_on(host: Host) -> list[str]:
+    """Describe the changes that a host's dry run has found. A host that is the source has none."""
     assert host.outcome is not None
     return ["\n".join(plan_lines(host.outcome.path, host.outcome.merged or Merged()))]
 

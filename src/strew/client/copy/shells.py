@@ -160,17 +160,17 @@ class _Input(asyncio.BaseProtocol):
     """Tells when a pipe takes more."""
 
     def __init__(self) -> None:
-        self.has_room = asyncio.Event()
-        self.has_room.set()
+        self.is_writable = asyncio.Event()
+        self.is_writable.set()
 
     def pause_writing(self) -> None:
-        self.has_room.clear()
+        self.is_writable.clear()
 
     def resume_writing(self) -> None:
-        self.has_room.set()
+        self.is_writable.set()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.has_room.set()
+        self.is_writable.set()
 
 
 class Session:
@@ -261,7 +261,7 @@ class Session:
         data is queued whole before the wait, so calls of this and of `send` keep their order, also
         if they are cancelled. Raises UnavailableError if the shell has ended; `event` tells why."""
         self.send(data)
-        await self._flow.has_room.wait()
+        await self._flow.is_writable.wait()
         if self.has_ended:
             raise UnavailableError("the connection has ended")
 

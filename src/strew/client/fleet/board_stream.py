@@ -95,7 +95,7 @@ def board_of(artifact: ArtifactId, report: SwarmReport) -> BoardCopy:
     """Convert a report of the swarm to a board. Cells, causes and bound are missing; the ETA is
     calculated from the machines' rates."""
     zones = sorted({node.zone for node in report.nodes})
-    place = {zone: number for number, zone in enumerate(zones)}
+    zone_indexes = {zone: number for number, zone in enumerate(zones)}
     counted = [node for node in report.nodes if not node.origin]
     done_s = sorted(node.done_s for node in counted if node.done_s is not None)
     view = BoardView(
@@ -110,7 +110,7 @@ def board_of(artifact: ArtifactId, report: SwarmReport) -> BoardCopy:
         columns=0,
         progress=_progress(report, counted),
         zones=zones,
-        machines=[_row(node, place[node.zone]) for node in report.nodes],
+        machines=[_row(node, zone_indexes[node.zone]) for node in report.nodes],
         times_s=done_s,
         previous=None,
         rates=Rates([], [], [], []),

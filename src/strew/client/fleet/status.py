@@ -366,5 +366,5 @@ async def _conflicts(client: NodeClient) -> list[Publication]:
 
 def _lag(node: SwarmNode) -> tuple[int, int, float]:
     """Sort key: the origin, then nodes in the order in which they finished, the slowest last."""
-    place = -1 if node.origin else _ORDER[node.state]
-    return place, -node.have_chunks, node.done_s or 0.0
+    rank = -1 if node.origin else _ORDER[node.state]
+    return rank, -node.have_chunks, node.done_s or 0.0

@@ -54,7 +54,7 @@ NEXT_ADDRESS_S: Final = 0.25
 
 ACCEPT_WITHIN_S: Final = 2.0
 """After this time without a TCP connection a machine counts as out of reach, where there is another
-way. The kernel accepts one however busy the process is, and repeats a lost SYN after 1 s."""
+route. The kernel accepts one however busy the process is, and repeats a lost SYN after 1 s."""
 
 REACH_WITHIN_S: Final = 2 * CONNECT_WITHIN_S
 REACH_TRIES: Final = 4
@@ -227,7 +227,7 @@ async def reach_at_once(
     addresses: Sequence[Address], artifact: ArtifactId, clients: Clients
 ) -> Contact | None:
     """Try once to reach a member, at the addresses that accept a connection in time. None if it
-    fails: the caller has another way."""
+    fails: the caller has another route."""
     until_s = asyncio.get_running_loop().time() + ACCEPT_WITHIN_S
     reached = await _contact(addresses, artifact, clients, until_s)
     return reached if isinstance(reached, Contact) else None
@@ -272,20 +272,20 @@ async def _first(
     gap_s = min(NEXT_ADDRESS_S, ACCEPT_WITHIN_S / 2 / max(1, len(addresses)))
     errors: dict[int, StrewError] = {}
 
-    async def in_turn(place: int, address: Address) -> Address | None:
-        await asyncio.sleep(place * gap_s)
+    async def staggered(index: int, address: Address) -> Address | None:
+        await asyncio.sleep(index * gap_s)
         try:
             await attempt(address)
         except (PeerError, NotFoundError) as error:
-            errors[place] = error
+            errors[index] = error
         except OSError as error:
             reason = os.strerror(error.errno) if error.errno else str(error) or "no answer"
-            errors[place] = UnavailableError(f"{address}: {reason}")
-        return None if place in errors else address
+            errors[index] = UnavailableError(f"{address}: {reason}")
+        return None if index in errors else address
 
     async with Tasks() as tasks:
         for ended in asyncio.as_completed(
-            [tasks.submit(in_turn(*at)) for at in enumerate(addresses)]
+            [tasks.submit(staggered(*at)) for at in enumerate(addresses)]
         ):
             if (address := await ended) is not None:
                 return address

@@ -36,7 +36,7 @@ ADDRESSES_MAX: Final = 3
 seconds."""
 
 SPARE_BYTES: Final = 8 << 20
-"""Room that the bundle leaves for the temporary files of strew."""
+"""Disk space that the bundle leaves for the temporary files of strew."""
 
 _FITS: Final = f"""\
 import _ctypes, _sqlite3, _ssl, zlib{", _zstd" if sys.version_info >= (3, 14) else ""}
@@ -78,7 +78,7 @@ class _Holder:
 
 
 class _Seats:
-    """The places from which one part can be had. A host waits for a seat at a holder. If there is
+    """The machines that have one part. A host waits for a seat at a holder. If there is
     none, nor one in use, a single host gets the seat None, which stands for this machine."""
 
     def __init__(self) -> None:
@@ -138,7 +138,7 @@ class Bringing:
         self._begun += 1
         parts = await self._made(names)
         self._needed_bytes += sum(len(part.archive) for part in parts)
-        room_bytes = SPARE_BYTES + sum(part.room_bytes for part in parts)
+        disk_bytes = SPARE_BYTES + sum(part.disk_bytes for part in parts)
         seeded: list[_Seats] = []
         try:
             for part in parts:
@@ -148,7 +148,7 @@ class Bringing:
                 is_missed = False
                 try:
                     if part is parts[0]:  # late, so that a host has no folder while it waits
-                        await _settle(session, room_bytes)
+                        await _settle(session, disk_bytes)
                     is_missed = seat is not None and not await _fetch(session, part, seat)
                 finally:
                     if is_missed:
@@ -254,12 +254,12 @@ def _glibc(text: str) -> tuple[int, ...]:
     return tuple(map(int, found.groups())) if found else ()
 
 
-async def _settle(session: Session, room_bytes: int) -> None:
+async def _settle(session: Session, disk_bytes: int) -> None:
     try:
-        await _call(session, "settle", PREFIX + secrets.token_hex(4), room_bytes >> 10)
+        await _call(session, "settle", PREFIX + secrets.token_hex(4), disk_bytes >> 10)
     except UnfitError:
         raise UnfitError(
-            f"no temporary folder there has {format_size(room_bytes)} free, lets programs run, and "
+            f"no temporary folder there has {format_size(disk_bytes)} free, lets programs run, and "
             "is safe from other users",
             hint="set TMPDIR there to such a folder",
         ) from None
@@ -289,7 +289,7 @@ async def _answer(session: Session) -> dict[str, Any]:
         case {"type": "unfit"}:
             raise UnfitError(
                 f"the host cannot unpack it: {session.last_words()}",
-                hint="if it lacks room, set TMPDIR there to another folder",
+                hint="if it lacks disk space, set TMPDIR there to another folder",
             )
     return event
 

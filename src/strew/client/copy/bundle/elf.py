@@ -13,6 +13,8 @@ _DT_CHECKSUM: Final = 0x6FFFFDF8
 
 _IDENT_BYTES: Final = 16
 _HEADER: Final = struct.Struct("@HHILLLIHHHHHH")
+_E_PHOFF, _E_SHOFF, _E_PHENTSIZE, _E_PHNUM, _E_SHNUM, _E_SHSTRNDX = 4, 5, 8, 9, 11, 12
+"""Indexes of the fields of the header that locate the tables of segments and of sections."""
 _SEGMENT: Final = struct.Struct("@ILLLL")
 """Type, offset, address, physical address and size in the file. With 64 bits, the flags are where
 the alignment skips four bytes."""
@@ -34,9 +36,9 @@ def portable(path: Path) -> Binary:
     cannot be read."""
     data = bytearray(path.read_bytes())
     header = list(_HEADER.unpack_from(data, _IDENT_BYTES))
-    table, entry_bytes, count = header[4], header[8], header[9]
+    table, entry_bytes, count = header[_E_PHOFF], header[_E_PHENTSIZE], header[_E_PHNUM]
     segments = [_SEGMENT.unpack_from(data, table + n * entry_bytes) for n in range(count)]
-    header[5] = header[11] = header[12] = 0  # it has no table of sections any more
+    header[_E_SHOFF] = header[_E_SHNUM] = header[_E_SHSTRNDX] = 0  # the sections are dropped
     _HEADER.pack_into(data, _IDENT_BYTES, *header)
 
     def text_at(address: int) -> str:
@@ -50,8 +52,10 @@ def portable(path: Path) -> Binary:
     for kind, offset, address, _, size_bytes in segments:
         if kind == _PT_INTERP:
             loader = text_at(address)
-        for place in range(offset, offset + size_bytes, _ENTRY.size) if kind == _PT_DYNAMIC else ():
-            tag, value = _ENTRY.unpack_from(data, place)
+        for position in (
+            range(offset, offset + size_bytes, _ENTRY.size) if kind == _PT_DYNAMIC else ()
+        ):
+            tag, value = _ENTRY.unpack_from(data, position)
             if tag == _DT_NULL:
                 break
             if tag == _DT_STRTAB:
@@ -59,7 +63,7 @@ def portable(path: Path) -> Binary:
             elif tag == _DT_NEEDED:
                 needed.append(value)
             elif tag in (_DT_RPATH, _DT_RUNPATH):
-                _ENTRY.pack_into(data, place, _DT_CHECKSUM, 0)
+                _ENTRY.pack_into(data, position, _DT_CHECKSUM, 0)
     end = max(table + count * entry_bytes, *(each[1] + each[4] for each in segments))
     names = [os.path.basename(text_at(strings + value)) for value in needed]
     return Binary(bytes(data[:end]), names, loader)

@@ -128,8 +128,8 @@ def _modules(folder: str, names: Iterable[str]) -> Modules:
         except ValueError:
             continue  # an extension module has made it up
         if spec is not None and spec.submodule_search_locations is not None:
-            for place in spec.submodule_search_locations:
-                found.update(_below(Path(place), f"{folder}/{name}"))
+            for location in spec.submodule_search_locations:
+                found.update(_below(Path(location), f"{folder}/{name}"))
         elif spec is not None and spec.has_location and spec.origin:
             found[f"{folder}/{os.path.basename(spec.origin)}"] = Path(spec.origin)
     for name in [name for name in found if name.endswith(".so")]:
@@ -197,5 +197,5 @@ def _part(name: str, files: Mapping[str, bytes]) -> Part:
     pieces = (view[start : start + PIECE_BYTES] for start in range(0, len(view), PIECE_BYTES))
     with ThreadPoolExecutor() as pool:
         archive = b"".join(pool.map(partial(gzip.compress, compresslevel=LEVEL, mtime=0), pieces))
-    room_bytes = len(archive) + len(view) + BLOCK_BYTES * len(files)
-    return Part(name, archive, hashlib.sha256(archive).hexdigest(), room_bytes)
+    disk_bytes = len(archive) + len(view) + BLOCK_BYTES * len(files)
+    return Part(name, archive, hashlib.sha256(archive).hexdigest(), disk_bytes)

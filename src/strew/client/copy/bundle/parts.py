@@ -38,12 +38,12 @@ else is installed or in use here."""
 
 
 class Part(msgspec.Struct, frozen=True):
-    """A tar archive, compressed with gzip. `room_bytes`: the space for it and for its files."""
+    """A tar archive, compressed with gzip. `disk_bytes`: the space for it and for its files."""
 
     name: str
     archive: bytes
     sha256: str
-    room_bytes: int
+    disk_bytes: int
 
 
 async def make_parts(names: Sequence[str]) -> list[Part]:

@@ -50,17 +50,17 @@ is_safe() (
   done
 )
 
-# has_room FOLDER KIB
-has_room() (
+# has_space FOLDER KIB
+has_space() (
   set -f; need=$2; set -- $(df -Pk "$1" | tail -n 1); ! [ "$4" -lt "$need" ]
 )
 
-# settle NAME KIB: makes the private folder, where there is room and programs may run.
+# settle NAME KIB: makes the private folder, where there is space and programs may run.
 settle() {
   for each in "$TMPDIR" /tmp /var/tmp "$XDG_RUNTIME_DIR" /dev/shm "$HOME"; do
     case $each in /*) each=$(cd -P "$each" && pwd -P) || continue;; *) continue;; esac
     case $each in *[:\;\$]*) continue;; esac  # the loader would read these as syntax
-    is_safe "$each" && has_room "$each" "$2" && mkdir -m 700 "$each/$1" || continue
+    is_safe "$each" && has_space "$each" "$2" && mkdir -m 700 "$each/$1" || continue
     own=$each/$1
     if true >"$own/trial" && chmod 700 "$own/trial" && "$own/trial"; then say settled; return; fi
     rm -rf "$own"; own=

@@ -20,7 +20,7 @@ import msgspec
 
 from strew.agent.process import Process
 from strew.api.client.client import Clients
-from strew.client.copy.introductions import Introduction, Node
+from strew.client.copy.messages import HostAddresses, Introduction
 from strew.client.copy.tunnel import HostEnd
 from strew.client.output.listener import Listener
 from strew.client.tickets.fleet import (
@@ -53,8 +53,8 @@ SERVING_WITHIN_S, SERVING_LOOK_EVERY_S = 1.0, 0.01
 reads old files first is announced after this time."""
 
 
-class Way:
-    """The way of this host. `tunnel` must be read, with `on_message`."""
+class Joining:
+    """Joins this host to the fleet of a copy. `tunnel` must be read, with `on_message`."""
 
     def __init__(self, tunnel: HostEnd, out: Listener) -> None:
         self._tunnel = tunnel
@@ -77,7 +77,8 @@ class Way:
     async def joined(
         self, ticket: Ticket, settings: Settings, port: int, *, fetches: bool
     ) -> AsyncIterator[tuple[TicketFleet, Manifest]]:
-        """As strew.client.tickets.fleet.joined. A host that `fetches` nothing needs no others."""
+        """Join the fleet of a ticket, and get its manifest. A host that `fetches` nothing needs no
+        other hosts."""
         reach = partial(self._reach, fetches=fetches)
         async with joined(ticket, settings, port, reach) as (fleet, manifest):
             yield replace(fleet, escort=partial(self._escort, manifest.id)), manifest
@@ -125,17 +126,19 @@ class Way:
         while artifact not in process.swarms and process.now() < until_s:
             await asyncio.sleep(SERVING_LOOK_EVERY_S)
         listen = Address(*process.address)
-        self._out.event("serving", **msgspec.structs.asdict(Node(hosts_of(listen), listen.port)))
+        self._out.event(
+            "serving", **msgspec.structs.asdict(HostAddresses(hosts_of(listen), listen.port))
+        )
         if not (nodes := (await self._introductions.get()).nodes):
             return
-        places = {
-            address: place
-            for place, node in enumerate(nodes)
+        indexes = {
+            address: index
+            for index, node in enumerate(nodes)
             for address in node.addresses
             if address.port != listen.port or not is_own_address(address.host)  # as on docker0
         }
-        met = await first_to_accept(list(places))
-        self._out.event("met", place=places[met] if met is not None else None)
+        met = await first_to_accept(list(indexes))
+        self._out.event("met", place=indexes[met] if met is not None else None)
         if met is not None and self._tunnel.tunnels:
             process.driver.carry_out([Dial(*met)])
 
