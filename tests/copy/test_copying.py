@@ -13,8 +13,8 @@ import pytest
 from strew.client.connection import Deadline
 from strew.client.copy import copying
 from strew.client.copy.copying import DESCRIPTORS_EACH, DESCRIPTORS_OWN, Copy, run_copy
-from strew.client.copy.introductions import UNSHARED
 from strew.client.copy.messages import ORDER_BYTES_MAX, Order
+from strew.client.copy.roster import UNSHARED
 from strew.client.copy.shells import Shell
 from strew.client.copy.ssh import Ssh
 from strew.client.copy.tunnel import frame
@@ -45,6 +45,7 @@ class Session:
     def __init__(self):
         self.events, self.received, self.state = asyncio.Queue(), [], "waiting"
         self.send = self.received.append
+        self.at_end = lambda host: None
 
     async def write(self, data):
         self.send(data)
@@ -71,9 +72,10 @@ class Hosts(dict):
     """The sessions by host, in place of strew.client.copy.logins.Logins."""
 
     async def log_in(self, host, stack):
-        self[host].state = "open"
-        stack.callback(setattr, self[host], "state", "closed")
-        return self[host]
+        self[host.name].state = "open"
+        stack.callback(setattr, self[host.name], "state", "closed")
+        stack.callback(lambda: self[host.name].at_end(host))
+        return self[host.name]
 
     async def until_brought(self):
         await self.all_brought.wait()
@@ -149,6 +151,7 @@ async def test_a_host_that_has_the_files_leaves_only_for_one_that_needs_its_seat
         await hosts["a"].says(FETCHED)
         await hosts["d"].says(READY, FETCHED, {"type": "alive"})
         assert hosts.states() == ["closed", "open", "open", "open"]
+    assert "only 3 hosts at once" in hosts.out.warnings[0]
 
 
 async def test_each_host_that_fails_is_named_with_its_reason(hosts):
@@ -267,3 +270,14 @@ async def test_a_host_that_is_cut_off_gets_a_tunnel_of_which_the_user_is_told_on
     assert [note for note in hosts.out.notes if "cannot connect" in note] == [
         "a cannot connect to this machine: the copy goes through ssh"
     ]
+
+
+@pytest.mark.parametrize("last", [FETCHED, UnavailableError("no answer"), None])
+async def test_a_warning_at_the_end_of_a_shell_is_given_however_the_copy_ends(hosts, last):
+    async with hosts.copying("a") as task:
+        hosts["a"].at_end = lambda host: host.warn("killed")
+        await hosts["a"].order()
+        if last is not None:
+            await hosts["a"].says(last)
+            await task
+    assert hosts.out.warnings[0] == "a: killed"

@@ -132,11 +132,12 @@ IMPATIENT = """\
 import sys
 from strew.cli.main import main
 from strew.client.copy import shells, ssh
-log_in, usual_s = shells.Session.start, shells.SILENT_S
+from strew.client.fleet import waiting
+log_in, usual_s = shells.Session.start, waiting.SILENT_S
 async def start(*arguments):  # only the login is hurried: Python starts slowly on a busy host
-    shells.SILENT_S = 6.0
+    waiting.SILENT_S = 6.0
     await log_in(*arguments)
-    shells.SILENT_S = usual_s
+    waiting.SILENT_S = usual_s
 shells.Session.start, ssh._TIMEOUT = start, "-oConnectTimeout=2"
 sys.exit(main())
 """

@@ -3,6 +3,8 @@ sharer."""
 
 import os
 import socket
+import subprocess
+import sys
 from contextlib import aclosing, asynccontextmanager
 from itertools import count
 from pathlib import Path
@@ -195,3 +197,20 @@ async def test_a_host_that_waits_for_its_order_says_that_it_is_alive(monkeypatch
     monkeypatch.setattr("strew.client.copy.receiver.ALIVE_EVERY_S", 0.01)
     async with host_with(b"") as (out, task):
         assert await out.first("alive", task)
+
+
+def test_a_host_refuses_an_input_whose_end_it_could_not_wait_for():
+    words = [sys.executable, "-m", "strew", "cp", "--receive", "--json"]
+    done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=60)
+    assert done.returncode == UsageError.exit_code and b"is for the hosts" in done.stdout
+
+
+@pytest.mark.parametrize("is_sender", [False, True])
+async def test_a_host_says_that_its_port_is_taken_unless_it_is_the_sender(is_sender, monkeypatch):
+    monkeypatch.setattr("strew.client.copy.receiver.is_own_address", lambda host: is_sender)
+    async with (
+        sharing() as order,
+        host_with(order("host", port=order.offer.ticket.port)) as (out, task),
+    ):
+        notes = (await out.first("fetched", task))["notes"]
+    assert any("is taken" in note for note in notes) != is_sender

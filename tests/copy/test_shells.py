@@ -13,6 +13,7 @@ from strew.client.copy.bundle.script import FUNCTIONS
 from strew.client.copy.questions import Questions
 from strew.client.copy.shells import Shell, how_to_install, session_with, shell_for
 from strew.client.copy.ssh import Ssh, is_dropped
+from strew.client.fleet import waiting
 from strew.errors import UnavailableError
 
 HERE = "sh -c 'exec sh'"
@@ -80,15 +81,31 @@ async def test_a_host_that_deletes_the_bundle_slowly_is_waited_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The event `slow` follows `deleting`, so the short timeout cannot come too early."""
-    monkeypatch.setattr(shells, "END_WITHIN_S", 0.0)
+    monkeypatch.setattr(waiting, "EXIT_S", 0.0)
     monkeypatch.setattr(shells, "LOOK_EVERY_S", 0.1)
     (own := tmp_path / "bundle").mkdir()
     slow = 'rm() { sleep 1; command rm "$@"; }; wait() { say slow; command wait; }'
     script = f"{FUNCTIONS}\n{slow}; own={own}; exit\n".encode()
     shell = shell_for(HERE, None, is_job=False)
-    async with session_with(shell, "a", script, Questions()) as session:
+    async with session_with(shell, "a", script, Questions(), pytest.fail) as session:
         assert await session.event() == {"type": "slow"}
     assert not own.exists()
+
+
+@pytest.mark.parametrize(
+    ("event", "warning"), [("alive", "has not ended"), ("deleting", "is not deleted")]
+)
+async def test_a_shell_that_does_not_end_is_killed_with_a_warning(
+    event: str, warning: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(waiting, "EXIT_S", 0.0)
+    monkeypatch.setattr(waiting, "DELETE_S", 0.0)
+    script = f"{FUNCTIONS}\nsay {event}; say slow; exec sleep 600\n".encode()
+    shell, warnings = shell_for(HERE, None, is_job=False), list[str]()
+    async with session_with(shell, "a", script, Questions(), warnings.append) as session:
+        while await session.event() != {"type": "slow"}:
+            pass
+    assert [warning in text for text in warnings] == [True]
 
 
 async def test_what_is_written_arrives_in_order() -> None:
@@ -96,7 +113,7 @@ async def test_what_is_written_arrives_in_order() -> None:
     answer = """printf '{"type":"sum","of":"%s",' $(head -c 3145730 | sha256sum | cut -c-64)"""
     long = """echo noise >&2; printf '"more":"%0900000d"}\\n' 0"""
     shell = shell_for(HERE, f"""echo '{{"type":"ready"}}'; {answer}; {long}; :""", is_job=False)
-    async with session_with(shell, "a", shell.script(), Questions()) as session:
+    async with session_with(shell, "a", shell.script(), Questions(), pytest.fail) as session:
         await session.event()
         session.send(b"<")
         await session.write(data)

@@ -7,9 +7,9 @@ from contextlib import aclosing, asynccontextmanager
 
 import pytest
 
-from strew.client.copy.introductions import SINGLE_SCOUTS, Guest, Introductions
+from strew.client.copy.introductions import SINGLE_SCOUTS, Introductions
 from strew.client.copy.messages import HostAddresses
-from strew.client.copy.results import Host
+from strew.client.copy.roster import Host
 from strew.client.copy.tunnel import (
     FRAME_BYTES_MAX,
     MESSAGES,
@@ -130,19 +130,19 @@ def ports_in(introduction):
 
 
 def test_a_host_is_told_of_the_oldest_node_and_the_newest_that_still_run():
-    introductions, guests = Introductions(), [Guest(Host(str(port))) for port in range(7)]
-    for port, guest in enumerate(guests[:6]):
-        introductions.on_serving(guest, HostAddresses((LOCALHOST,), port))
-    introductions.on_left(guests[0]), introductions.on_left(guests[5])
-    assert ports_in(introductions.on_serving(guests[6], HostAddresses((LOCALHOST,), 6))) == [
+    introductions, hosts = Introductions(), [Host(str(port)) for port in range(7)]
+    for port, host in enumerate(hosts[:6]):
+        introductions.on_serving(host, HostAddresses((LOCALHOST,), port))
+    introductions.on_left(hosts[0]), introductions.on_left(hosts[5])
+    assert ports_in(introductions.on_serving(hosts[6], HostAddresses((LOCALHOST,), 6))) == [
         1,
         4,
         3,
     ]
-    guests[6].on_met(1)
-    assert [guest.has_met for guest in guests] == [None] * 4 + [True, None, True]
-    guests[6].on_met(3)
-    assert [guest.has_met for guest in guests] == [None, False, None, False, True, None, True]
+    hosts[6].on_met(1)
+    assert [host.has_met for host in hosts] == [None] * 4 + [True, None, True]
+    hosts[6].on_met(3)
+    assert [host.has_met for host in hosts] == [None, False, None, False, True, None, True]
 
 
 async def turns():
@@ -151,9 +151,9 @@ async def turns():
 
 
 async def test_hosts_that_are_cut_off_go_first_one_at_a_time_until_some_have_failed():
-    introductions, guests, told = Introductions(), [Guest(Host("")) for _ in range(9)], []
+    introductions, hosts, told = Introductions(), [Host("") for _ in range(9)], []
     async with Tasks() as tasks:
-        waits = [tasks.start(introductions.on_cut_off(guest, told.append)) for guest in guests]
+        waits = [tasks.start(introductions.on_cut_off(host, told.append)) for host in hosts]
         for failed in range(SINGLE_SCOUTS + 1):
             await turns()
             assert len(told) == failed + 1
@@ -161,7 +161,7 @@ async def test_hosts_that_are_cut_off_go_first_one_at_a_time_until_some_have_fai
         await turns()
         scouts = SINGLE_SCOUTS + 3
         assert len(told) == scouts
-        introductions.on_serving(guests[scouts - 1], HostAddresses((LOCALHOST,), 7301))
+        introductions.on_serving(hosts[scouts - 1], HostAddresses((LOCALHOST,), 7301))
         await asyncio.wait(waits[scouts:])
     assert [ports_in(one) for one in told] == [[]] * scouts + [[7301]] * (9 - scouts)
     assert [one.rank for one in told] == list(range(9))

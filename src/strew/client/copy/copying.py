@@ -11,7 +11,6 @@ import resource
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import AsyncExitStack, aclosing, closing, suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -19,16 +18,16 @@ import msgspec
 from strew.agent.process import raise_descriptor_limit
 from strew.api.formats.problem import error_kind
 from strew.client.connection import Deadline
-from strew.client.copy.introductions import UNSHARED, Guest, Introductions
+from strew.client.copy.introductions import Introductions
 from strew.client.copy.logins import Logins
 from strew.client.copy.messages import ORDER_BYTES_MAX, HostAddresses, Introduction, Order
-from strew.client.copy.results import Host, Sent, reached, report
+from strew.client.copy.results import Sent, report, warn_of
+from strew.client.copy.roster import UNSHARED, Host, Hosts
 from strew.client.copy.shells import Session, Shell
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
 from strew.client.get.download import Downloaded
-from strew.client.output.listener import Listener, TransferListener, TransferState
-from strew.client.output.text import counted, first_few
+from strew.client.output.listener import Listener, TransferListener
 from strew.client.push.last_push import LastPush
 from strew.client.push.push import is_path
 from strew.client.share import Share, Shared, own_address, shared
@@ -81,18 +80,21 @@ async def run_copy(request: Copy, settings: Settings, out: Listener, limit: Dead
     """Copy, and give `out` the result. Returns the exit code. Raises StrewError if the source
     cannot be shared."""
     copying = _Copying(request, settings, out)
-    limit.reached = partial(reached, copying.hosts)
-    async with Tasks() as sharing, Tasks() as tasks:  # the hosts leave before the sharer
-        ends = (
-            tasks.submit(together(map(copying.visit, copying.hosts))),
-            tasks.submit(copying.ended.wait()),
-            sharing.submit(copying.share(settings)),
-        )
-        done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            task.result()
-        if copying.last is not None and any(host.outcome for host in copying.hosts):
-            await copying.last.keep()
+    limit.reached = copying.hosts.reached
+    try:
+        async with Tasks() as sharing, Tasks() as tasks:  # the hosts leave before the sharer
+            ends = (
+                tasks.submit(together(map(copying.visit, copying.hosts.machines.values()))),
+                tasks.submit(copying.ended.wait()),
+                sharing.submit(copying.share(settings)),
+            )
+            done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                task.result()
+            if copying.last is not None and copying.hosts.done:
+                await copying.last.keep()
+    finally:
+        copying.warn()
     return copying.report()
 
 
@@ -100,7 +102,7 @@ class _Copying:
     """The hosts of one copy, and the limits that they share."""
 
     def __init__(self, request: Copy, settings: Settings, out: Listener) -> None:
-        self.hosts = [Host(name) for name in request.hosts]
+        self.hosts = Hosts(map(Host, request.hosts))
         self.ended = asyncio.Event()
         """Set when each host has the files or has failed."""
         self.last: LastPush | None = None
@@ -110,14 +112,15 @@ class _Copying:
         self._began_s = self._loop.time()
         self._shared: asyncio.Future[tuple[Shared, bytes]] = self._loop.create_future()
         """The source once it is read, and the order for it."""
-        self._guests = {host.name: Guest(host) for host in self.hosts}
         self._introductions = Introductions()
         self._has_tunnel = self._has_ordered = False
         self._logins = Logins(
             request.shell, settings.rate_up_bytes_per_s, request.share.listen.port
         )
-        self._seats = asyncio.Semaphore(_hosts_at_once())
-        self._unseated = self._unfinished = len(self.hosts)
+        if (at_once := _hosts_at_once()) < self.hosts.total:
+            out.warn(f"file descriptors suffice for only {at_once} hosts at once (see 'ulimit -n')")
+        self._seats = asyncio.Semaphore(at_once)
+        self._unseated = self._unfinished = self.hosts.total
         self._manifest: Manifest | None = None
         """None until the source is read; all hosts may fail before that."""
         self._sent_bytes = self._saved_bytes = 0
@@ -143,31 +146,28 @@ class _Copying:
     async def visit(self, host: Host) -> None:
         """Have one host fetch the files. It then serves them until this is cancelled, unless
         another host needs its seat."""
-        guest = self._guests[host.name]
         async with self._seats, AsyncExitStack() as stack:
             self._unseated -= 1
             try:
-                session = await self._logins.log_in(host.name, stack)
-                events = await stack.enter_async_context(aclosing(self._events(guest, session)))
-                host.outcome = await _outcome_in(events)
+                session = await self._logins.log_in(host, stack)
+                events = await stack.enter_async_context(aclosing(self._events(host, session)))
+                self._end(host, await _outcome_in(events))
             except StrewError as error:
-                host.error = error
-            guest.has_arrived.set()
-            self._end(host)
+                self._end(host, error)
             with suppress(StrewError):  # it has the files all the same
-                while host.outcome is not None and not self._unseated:
+                while host.is_done and not self._unseated:
                     await anext(events)
 
-    async def _events(self, guest: Guest, session: Session) -> AsyncGenerator[dict[str, Any]]:
+    async def _events(self, host: Host, session: Session) -> AsyncGenerator[dict[str, Any]]:
         """Answer the events of strew on a host, and give those that need no answer. Raises the
         error that it reports."""
-        host, tunnel = guest.host, None
+        tunnel = None
 
         def introduce(introduction: Introduction) -> None:
             session.send(frame(MESSAGES, msgspec.json.encode(introduction)))
 
         async with Tasks() as tasks, AsyncExitStack() as stack:
-            stack.callback(self._introductions.on_left, guest)
+            stack.callback(self._introductions.on_left, host)
             while True:
                 match event := await session.event():
                     case {"type": "ready"}:
@@ -176,13 +176,11 @@ class _Copying:
                     case {"type": "progress", "done_bytes": int(done_bytes)}:
                         host.done_bytes = done_bytes
                     case {"type": "cut-off"}:
-                        tasks.start(self._introductions.on_cut_off(guest, introduce))
+                        tasks.start(self._introductions.on_cut_off(host, introduce))
                     case {"type": "serving"}:
-                        introduce(
-                            self._introductions.on_serving(guest, _read(event, HostAddresses))
-                        )
+                        introduce(self._introductions.on_serving(host, _read(event, HostAddresses)))
                     case {"type": "met"}:
-                        guest.on_met(event.get("place"))
+                        host.on_met(event.get("place"))
                     case {"type": "tunnel", "stream": int(stream), "data": str(data)}:
                         if tunnel is None:
                             tunnel = await self._tunnel_for(host, session)
@@ -209,9 +207,9 @@ class _Copying:
             )
         return SenderEnd(session, own_address(source.process), source.process.port.tunnels)
 
-    def _end(self, host: Host) -> None:
-        host.after_s = self._loop.time() - self._began_s
-        self._out.event("copied" if host.outcome else "failed", **host.facts())
+    def _end(self, host: Host, result: Downloaded | StrewError) -> None:
+        host.end(result, self._loop.time() - self._began_s)
+        self._out.event("copied" if host.is_done else "failed", **host.facts())
         self._unfinished -= 1
         if not self._unfinished:
             self.ended.set()
@@ -222,25 +220,18 @@ class _Copying:
         self._logins.show(progress)
         if self._request.rules.is_dry_run or not self._has_ordered:
             return
-        size_bytes = source.manifest.size_bytes
-        busy = [host for host in self.hosts if not (host.outcome or host.error)]
-        done = sum(host.outcome is not None for host in self.hosts)
-        note = f"{done} of {counted(len(self.hosts), 'host')} done"
-        if failed := [host.name for host in self.hosts if host.error]:
-            note += f", failed: {first_few(failed, 2)}"
-        done_bytes = size_bytes if done else 0
-        if busy:
-            slowest = min(busy, key=lambda host: host.done_bytes)
-            note, done_bytes = f"{note}, slowest: {slowest.name}", slowest.done_bytes
-        state = TransferState(done_bytes, size_bytes, note=note, stage="spreading")
-        progress.update(source.manifest.name, state)
+        progress.update(source.manifest.name, self.hosts.progress(source.manifest.size_bytes))
+
+    def warn(self) -> None:
+        """Give the warnings about the hosts, also those of a copy that was interrupted."""
+        for host in self.hosts.machines.values():
+            if host.could_not_share:
+                host.warn(UNSHARED)
+        warn_of(self.hosts, self._out)
 
     def report(self) -> int:
         """Give the result. Returns the exit code."""
         self._logins.report(self._out)
-        for guest in self._guests.values():
-            if guest.could_not_share:
-                guest.host.notes += (UNSHARED,)
         sent = Sent(self._manifest, self._sent_bytes, self._saved_bytes)
         return report(self.hosts, sent, self._out, is_dry_run=self._request.rules.is_dry_run)
 

@@ -1,15 +1,17 @@
 """Logs in at the hosts of a copy, a few at a time, and starts a fitting strew on each."""
 
 import asyncio
+import math
 import random
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from itertools import count
 from typing import Any, Final
 
 from strew.client.copy.bundle.bringing import Bringing, UnfitError
 from strew.client.copy.messages import REVISION
 from strew.client.copy.questions import Questions
-from strew.client.copy.results import revision_in
+from strew.client.copy.roster import Host, revision_in
 from strew.client.copy.shells import (
     LOOK_EVERY_S,
     SAY_BARE,
@@ -19,6 +21,7 @@ from strew.client.copy.shells import (
     how_to_install,
     session_with,
 )
+from strew.client.fleet import waiting
 from strew.client.output.listener import Listener, TransferListener
 from strew.client.output.text import first_few
 from strew.errors import ConfigurationError, StrewError
@@ -41,9 +44,6 @@ ASKING_TRIES: Final = 2
 """How often a login is tried if the user has to answer each time. sshd drops a login that waits for
 too long."""
 
-BROUGHT_WITHIN_S: Final = 30.0
-"""How long a host that is ready waits for those that still get the bundle. One may hang."""
-
 
 def _is_about_settings(event: dict[str, Any]) -> bool:
     return event.get("type") == "error" and str(event.get("message")).startswith("STREW_")
@@ -65,7 +65,7 @@ class Logins:
         self._broken: dict[str, list[str]] = {}
         """The hosts whose own strew does not start, by the reason."""
 
-    async def log_in(self, host: str, stack: AsyncExitStack) -> Session:
+    async def log_in(self, host: Host, stack: AsyncExitStack) -> Session:
         """Start strew on a host: its own if that fits or --remote-strew names it, else the bundle.
         `stack` ends it. Raises StrewError if that fails."""
         if self._shell.strew:
@@ -89,7 +89,7 @@ class Logins:
         fault = "" if event.get("type") == "ready" else str(event.get("message") or "no message")
         return await self._pass_over(host, stack, fault)
 
-    async def _pass_over(self, host: str, stack: AsyncExitStack, fault: str) -> Session:
+    async def _pass_over(self, host: Host, stack: AsyncExitStack, fault: str) -> Session:
         """Bring strew to a host whose own does not start for a `fault`, or else is older. An older
         one is still used if the host cannot run the bundle."""
         async with AsyncExitStack() as second:
@@ -100,7 +100,7 @@ class Logins:
                 else:
                     await self._bring(host, session)
                     if fault:
-                        self._broken.setdefault(fault, []).append(host)
+                        self._broken.setdefault(fault, []).append(host.name)
                 stack.push_async_exit(second.pop_all())
                 return session
             except ConfigurationError:
@@ -108,11 +108,11 @@ class Logins:
                     raise
         return await self._session(host, self._shell.script(), stack)
 
-    async def _bring(self, host: str, session: Session) -> None:
+    async def _bring(self, host: Host, session: Session) -> None:
         self._being_brought += 1
         self._all_brought.clear()
         try:
-            await self._bringing.start(host, session)
+            await self._bringing.start(host.name, session)
         except UnfitError as error:
             raise ConfigurationError(
                 f"it has no working strew, and none can be brought along: {error.message}",
@@ -127,7 +127,7 @@ class Logins:
         """Wait while the bundle is on its way to hosts. The files would take most of the links from
         it, and a copy ends only when the host that began last has them all."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(BROUGHT_WITHIN_S):
+            async with asyncio.timeout(waiting.BUNDLE_S):
                 await self._all_brought.wait()
 
     def show(self, progress: TransferListener) -> None:
@@ -142,18 +142,28 @@ class Logins:
                 f"strew on {first_few(hosts, 5)} does not start, so it was passed over: {fault}"
             )
 
-    async def _session(self, host: str, script: bytes, stack: AsyncExitStack) -> Session:
-        failures = 0
-        while True:
-            try:
-                async with self._login_slot():
-                    login = session_with(self._shell, host, script, self._questions)
-                    return await stack.enter_async_context(login)
-            except BusyError as error:
-                failures += 1
-                if failures >= (ASKING_TRIES if error.has_asked else LOGIN_TRIES):
-                    raise
-            await asyncio.sleep(LOGIN_PAUSES.pause_s(failures, self._rng))
+    async def _session(self, host: Host, script: bytes, stack: AsyncExitStack) -> Session:
+        """Log in and run a script, again and again while sshd drops the connection."""
+        failures = count(1)
+
+        async def attempt() -> Session:
+            async with self._login_slot():
+                login = session_with(self._shell, host.name, script, self._questions, host.warn)
+                return await stack.enter_async_context(login)
+
+        def limit_tries(error: StrewError) -> None:
+            assert isinstance(error, BusyError)
+            if next(failures) >= (ASKING_TRIES if error.has_asked else LOGIN_TRIES):
+                raise error
+
+        return await waiting.retrying(
+            attempt,
+            (BusyError,),
+            math.inf,
+            pauses=LOGIN_PAUSES,
+            rng=self._rng,
+            on_error=limit_tries,
+        )
 
     @asynccontextmanager
     async def _login_slot(self) -> AsyncIterator[None]:

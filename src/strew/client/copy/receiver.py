@@ -6,6 +6,7 @@ store. What an interrupted download has received stays beside the target, and th
 
 import asyncio
 import os
+import stat
 from contextlib import AsyncExitStack, aclosing
 from functools import partial
 from pathlib import Path
@@ -27,26 +28,26 @@ from strew.client.tickets.fleet import is_free, joined
 from strew.client.tickets.ticket import parse_ticket
 from strew.content.manifest import Manifest
 from strew.errors import UsageError
+from strew.net.paths import is_own_address
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD
 from strew.settings.settings import Settings
 from strew.tasks import Tasks, in_thread, stoppable
 
 ALIVE_EVERY_S: Final = 5.0
-"""The interval of the event `alive`. It must be well within strew.client.copy.shells.SILENT_S."""
+"""The interval of the event `alive`. It is well within strew.client.fleet.waiting.SILENT_S."""
 
 _WORDING: Final = Wording("the folder", "--replace")
 
 
 async def receive(settings: Settings, out: Listener) -> None:
     """Carry out the order on standard input. Raises StrewError if the download fails."""
+    if stat.S_IFMT(os.fstat(0).st_mode) not in (stat.S_IFIFO, stat.S_IFSOCK) and not os.isatty(0):
+        raise UsageError("--receive is for the hosts that 'strew cp' starts")
     reader = asyncio.StreamReader(ORDER_BYTES_MAX)
     with os.fdopen(0, "rb", buffering=0, closefd=False) as source:
-        try:
-            transport, _ = await asyncio.get_running_loop().connect_read_pipe(
-                lambda: asyncio.StreamReaderProtocol(reader), source
-            )
-        except ValueError:
-            raise UsageError("--receive is for the hosts that 'strew cp' starts") from None
+        transport, _ = await asyncio.get_running_loop().connect_read_pipe(
+            lambda: asyncio.StreamReaderProtocol(reader), source
+        )
         try:
             async with aclosing(HostEnd(out)) as tunnel, Tasks() as tasks:
                 out.event("ready", merges=True, revision=REVISION)
@@ -86,7 +87,6 @@ async def _fetch(order: Order, joining: Joining, settings: Settings, out: Listen
     ticket, path = parse_ticket(order.ticket), await in_thread(order.path)
     own = await _source_at(path, order)
     release_port()
-    # the sharer's own machine may be one of the hosts
     port = order.port if is_free(order.port) else 0
     if order.has_tunnel:
         fetches = own is None and not order.rules.is_dry_run
@@ -111,6 +111,8 @@ async def _fetch(order: Order, joining: Joining, settings: Settings, out: Listen
             getting = getting_by(TicketWay.of(fleet, manifest, settings), request, out)
             outcome = (await stack.enter_async_context(getting)).outcome
             notes = outcome.notes if HAS_ZSTD else (*outcome.notes, WITHOUT_ZSTD)
+            if port != order.port and not is_own_address(ticket.hosts[0]):  # else the sharer has it
+                notes += (f"port {order.port} of --listen is taken there, so another was used",)
             if order.keeps_owners and order.rules.is_dry_run:
                 notes += await stoppable(partial(planned_owners, outcome.path, manifest))
             elif order.keeps_owners:

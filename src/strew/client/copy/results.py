@@ -1,23 +1,17 @@
 """How the hosts of a copy have ended, and what the user is told about that."""
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, NamedTuple
 
-import msgspec
-
-from strew.client.connection import Reached
-from strew.client.get.download import Downloaded
+from strew.client.copy.roster import HOSTS_NAMED, Host, Hosts
 from strew.client.output.listener import Listener
 from strew.client.output.plans import deletion_note, plan_lines
 from strew.client.output.text import counted, first_few, one_line, travelled
 from strew.content.manifest import Manifest
-from strew.errors import PartialError, ProtocolError, StrewError
+from strew.errors import PartialError
 from strew.settings.quantity import format_duration, format_size
 from strew.store.merge.rules import Merged
-
-HOSTS_NAMED: Final = 5
 
 HOSTS_LISTED: Final = 50
 """Hosts that are named before a text that holds for them all. --json has each host's own."""
@@ -28,20 +22,6 @@ PATHS_LISTED: Final = 10
 ANY_HOST: Final = "HOST"
 """Stands for each host's own name in an error that several have."""
 
-_OLDER: Final = (
-    "strew there is older: it moves a folder aside that it did not install, and deletes without a "
-    "count (update it there)",
-    "strew there is older: it may delete files that have left the source if an earlier copy spared "
-    "them, as with --no-delete (update it there)",
-)
-"""The warnings about a host with an older strew, by its revision."""
-
-
-def revision_in(ready: Mapping[str, Any]) -> int:
-    """The revision that a host's event `ready` names; see strew.client.copy.messages.REVISION."""
-    revision = ready.get("revision")
-    return revision if isinstance(revision, int) else int(bool(ready.get("merges")))
-
 
 class Sent(NamedTuple):
     """What this machine has sent. All hosts may fail before there is a `manifest`."""
@@ -51,66 +31,17 @@ class Sent(NamedTuple):
     saved_bytes: int
 
 
-@dataclass(slots=True)
-class Host:
-    """How far one host is. It has ended once it has an `outcome` or an `error`."""
-
-    name: str
-    done_bytes: int = 0
-    outcome: Downloaded | None = None
-    error: StrewError | None = None
-    after_s: float = 0.0
-    notes: tuple[str, ...] = ()
-    """Warnings about the host that this machine has, beside those in its `outcome`."""
-
-    def greet(self, ready: Mapping[str, Any], flag_beyond: Callable[[int], str]) -> None:
-        """Take the first event of strew there. `flag_beyond` names a given flag that a revision
-        would not carry out. Raises ProtocolError if there is one."""
-        revision = revision_in(ready)
-        if flag := flag_beyond(revision):
-            raise ProtocolError(f"strew there is too old for {flag}", hint="update it there")
-        self.notes += _OLDER[revision : revision + 1]
-
-    def warnings(self) -> list[str]:
-        """What the user is told about this host."""
-        return [*self.notes, *self.outcome.notes] if self.outcome else [str(self.error)]
-
-    def facts(self) -> dict[str, Any]:
-        """The fields for --json."""
-        if self.outcome is None:
-            error = self.error or StrewError("not finished")
-            return {
-                "host": self.name,
-                "code": error.code,
-                "message": error.message,
-                "hint": error.hint,
-            }
-        return {
-            "host": self.name,
-            "path": self.outcome.path,
-            "fetched_bytes": self.outcome.fetched_bytes,
-            "saved_bytes": self.outcome.saved_bytes,
-            "reused_bytes": self.outcome.reused_bytes,
-            "seconds": self.after_s,
-            "notes": self.warnings(),
-            "merged": msgspec.to_builtins(self.outcome.merged),
-        }
-
-
-def reached(hosts: Sequence[Host]) -> Reached:
-    """How far the copy is."""
-    lacking = [host.name for host in hosts if host.outcome is None]
-    have = f"{len(hosts) - len(lacking)} of {counted(len(hosts), 'host')} have it"
-    return Reached(have, f"it is missing on {first_few(lacking, HOSTS_NAMED)}")
-
-
-def report(hosts: Sequence[Host], sent: Sent, out: Listener, *, is_dry_run: bool) -> int:
-    """Give the result, and name each host that has failed. Returns the exit code."""
-    manifest, sent_bytes, saved_bytes = sent
-    copied = [host for host in hosts if host.outcome is not None]
-    failed = [host for host in hosts if host.outcome is None]
-    for text, names in (*_by_text(copied, Host.warnings).items(), *_by_cause(failed)):
+def warn_of(hosts: Hosts, out: Listener) -> None:
+    """Give the warnings about the hosts, and the reason of each that has failed."""
+    noted = _by_text(hosts.machines.values(), lambda host: list(host.notes))
+    for text, names in (*noted.items(), *_by_cause(hosts.failed)):
         out.warn(f"{_named(names)}: {one_line(text)}")
+
+
+def report(hosts: Hosts, sent: Sent, out: Listener, *, is_dry_run: bool) -> int:
+    """Give the result of a copy whose hosts have all ended. Returns the exit code."""
+    manifest, sent_bytes, saved_bytes = sent
+    copied, failed = [host for host in hosts.machines.values() if host.is_done], hosts.failed
     seconds = max((host.after_s for host in copied), default=0.0)
     if is_dry_run:
         for text, names in _by_text(copied, _dry_run_on).items():
@@ -125,7 +56,7 @@ def report(hosts: Sequence[Host], sent: Sent, out: Listener, *, is_dry_run: bool
             out.line(f"{first_few(others, HOSTS_NAMED)}: other paths, which --json lists")
         out.line(
             f"{manifest.name} ({format_size(manifest.size_bytes)}) is on {len(copied)} of "
-            f"{counted(len(hosts), 'host')} after {format_duration(seconds)}; "
+            f"{counted(hosts.total, 'host')} after {format_duration(seconds)}; "
             f"this machine sent {travelled(sent_bytes, saved_bytes)}"
         )
     out.result(
@@ -141,7 +72,7 @@ def report(hosts: Sequence[Host], sent: Sent, out: Listener, *, is_dry_run: bool
         return 0
     out.failure(
         PartialError(
-            f"{len(failed)} of {counted(len(hosts), 'host')} failed: "
+            f"{len(failed)} of {counted(hosts.total, 'host')} failed: "
             f"{first_few([host.name for host in failed], HOSTS_NAMED)}",
             hint="after the remedy, run the same command again: it sends only what is missing",
         )
@@ -159,10 +90,10 @@ def _by_text(hosts: Iterable[Host], texts_of: Callable[[Host], list[str]]) -> di
 
 
 def _by_cause(failed: Iterable[Host]) -> list[tuple[str, list[str]]]:
-    """Like `_by_text`, for errors. They count as one if they differ only in the host that they
-    name."""
+    """Group failed hosts by their errors. Errors count as one if they differ only in the host that
+    they name."""
     causes: dict[tuple[str, bool], list[tuple[str, list[str]]]] = {}
-    for text, names in _by_text(failed, Host.warnings).items():
+    for text, names in _by_text(failed, lambda host: [host.explanation]).items():
         is_own = len(names) == 1
         cause = _for_any_host(text, names[0]) if is_own else text
         causes.setdefault((cause, is_own), []).append((text, names))

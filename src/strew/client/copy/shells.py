@@ -25,23 +25,15 @@ from strew import clocks
 from strew.client.copy.questions import Line, Questions
 from strew.client.copy.slurm import Srun
 from strew.client.copy.ssh import DROPPED_REMEDY, Ssh, is_dropped
+from strew.client.fleet import waiting
 from strew.client.output.text import clean_lines
 from strew.errors import ConfigurationError, DeniedError, StrewError, UnavailableError, quoted
+from strew.store.system.temporary import PREFIX
 from strew.tasks import Tasks, uninterrupted
-
-SILENT_S: Final = 60.0
-"""A host that says nothing for this long has failed. strew there speaks every few seconds."""
 
 LOOK_EVERY_S: Final = 1.0
 """How often a silent shell is checked for its end. A shared connection of ssh (ControlPersist) can
 keep its output open after that."""
-
-END_WITHIN_S: Final = 10.0
-"""Time for a host to clean up, before its shell is killed."""
-
-DELETE_WITHIN_S: Final = 60.0
-"""Further time for a host that says that it deletes the bundle. That has over a thousand files, and
-the disk may still be busy with the copy."""
 
 END_LOOK_EVERY_S: Final = 0.02
 
@@ -299,7 +291,7 @@ class Session:
 
     async def _event(self, clock: Callable[[], float]) -> dict[str, Any]:
         silent_s = 0.0
-        while silent_s < SILENT_S:
+        while silent_s < waiting.SILENT_S:
             before_s = clock()
             had_ended = self._process.poll() is not None  # before the wait: it may write and end
             if line := await self._line():
@@ -313,7 +305,7 @@ class Session:
             # the host is not silent while this process is suspended
             silent_s += min(clock() - before_s, 2 * LOOK_EVERY_S)
         raise UnavailableError(
-            f"no answer for {SILENT_S:.0f} s",
+            f"no answer for {waiting.SILENT_S:.0f} s",
             hint="perhaps the host is down, or a login there asks a question",
         )
 
@@ -371,13 +363,26 @@ class Session:
                 while self._process.poll() is None:
                     await self._line()
 
-    async def close(self) -> None:
-        """End the shell. After the login, its host is given time to clean up."""
+    async def _await_cleanup(self, warn: Callable[[str], None]) -> None:
+        """Wait until the host has cleaned up and its shell has ended, or else warn."""
+        await self._read_until_ended(within_s := waiting.EXIT_S)
+        unfinished = "strew there has not ended"
+        if self._is_deleting:
+            await self._read_until_ended(waiting.DELETE_S)
+            unfinished, within_s = "the bundle there is not deleted", within_s + waiting.DELETE_S
+        if self._process.poll() is None:
+            warn(
+                f"{unfinished} after {within_s:.0f} s, so the remote shell was killed (a process "
+                f"and a temporary folder {PREFIX}* may be left there)"
+            )
+
+    async def close(self, warn: Callable[[str], None]) -> None:
+        """End the shell. After the login, its host is given time to clean up, and `warn` is called
+        if that runs out."""
         if self._input is not None and not self._input.is_closing():
             self._input.abort()
-        await self._read_until_ended(END_WITHIN_S if self._has_started else 0)
-        if self._is_deleting:
-            await self._read_until_ended(DELETE_WITHIN_S)
+        if self._has_started:
+            await self._await_cleanup(warn)
         for number in (signal.SIGTERM, signal.SIGKILL):
             self._signal(number)
             with suppress(TimeoutError):
@@ -391,9 +396,10 @@ class Session:
 
 @asynccontextmanager
 async def session_with(
-    shell: Shell, host: str, script: bytes, questions: Questions
+    shell: Shell, host: str, script: bytes, questions: Questions, warn: Callable[[str], None]
 ) -> AsyncIterator[Session]:
-    """Log in at a host, and run a line there. Raises UnavailableError if the login fails."""
+    """Log in at a host, and run a line there. `warn` is called if the shell has to be killed at the
+    end. Raises UnavailableError if the login fails."""
     async with AsyncExitStack() as stack:
         launcher, line = shell.launcher, None
         command = launcher.command(host)
@@ -408,4 +414,4 @@ async def session_with(
             await session.start(script, questions)
             yield session
         finally:
-            await uninterrupted(session.close())
+            await uninterrupted(session.close(warn))

@@ -7,7 +7,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequen
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
-from typing import Any, Final, Generic, TypeVar
+from random import Random
+from typing import Final, Generic, TypeAlias, TypeVar
 
 from strew.api.client.connection import NoAnswerError
 from strew.api.formats.values import NodeReport, SwarmNode
@@ -64,6 +65,19 @@ STALLED_S: Final = 300.0
 origin has failed. A machine whose hook runs is not stalled as long as it is heard: the hook has its
 own timeout."""
 
+SILENT_S: Final = 60.0
+"""How long to wait for a host of a copy that says nothing. strew there speaks every few seconds."""
+
+BUNDLE_S: Final = 30.0
+"""How long the hosts that are ready wait for those that still get the bundle. One may hang."""
+
+EXIT_S: Final = 10.0
+"""How long to wait for a host to clean up after a copy, before its remote shell is killed."""
+
+DELETE_S: Final = 60.0
+"""How much longer to wait for a host that says that it deletes the bundle. That has over a thousand
+files, and the disk may still be busy with the copy."""
+
 # --- asking --------------------------------------------------------------------------------------
 
 Errors = tuple[type[StrewError], ...]
@@ -82,10 +96,12 @@ async def retrying(
     within_s: float | None = None,
     *,
     pauses: Backoff = _TRACKER_PAUSES,
+    rng: Random | None = None,
     on_error: Callable[[StrewError], None] = lambda _: None,
 ) -> _T:
     """The result of a request, which is repeated after these errors, by default for TRACKER_S. Then
-    its last error is raised. `on_error` gets each of them first, and may raise to give up early."""
+    its last error is raised. `on_error` gets each of them first, and may raise to give up early.
+    With `rng` the pauses have jitter."""
     now = asyncio.get_running_loop().time
     until_s, failures = now() + (TRACKER_S if within_s is None else within_s), 0
     while True:
@@ -96,7 +112,7 @@ async def retrying(
             if now() > until_s:
                 raise
         failures += 1
-        await asyncio.sleep(pauses.pause_s(failures))
+        await asyncio.sleep(pauses.pause_s(failures, rng))
 
 
 async def until_answered(
@@ -162,33 +178,46 @@ class StallTimer:
         return now - self.moved_s
 
 
-@dataclass(slots=True)
-class Machine(Generic[Node]):
-    """A machine that is waited for. `listed_s` is the time of the last report with it. `why` says
-    why it is not done, or is its message if it is. `remedy` is empty if none is known."""
+@dataclass(slots=True, kw_only=True, eq=False)
+class Awaited:
+    """How the wait for one machine stands. `why` says why the machine is not done, or is its
+    message if it is. `remedy` is empty if none is known."""
 
-    node: Node
-    listed_s: float
-    download: StallTimer
     is_done: bool = False
     has_failed: bool = False
     why: str = ""
     remedy: str = ""
+
+    @property
+    def explanation(self) -> str:
+        """The reason and the remedy, in one line."""
+        return one_line(self.why) + (f" ({one_line(self.remedy)})" if self.remedy else "")
+
+
+@dataclass(slots=True)
+class Machine(Awaited, Generic[Node]):
+    """A machine of a fleet that is waited for. `listed_s` is the time of the last report with
+    it."""
+
+    node: Node
+    listed_s: float
+    download: StallTimer
 
     def on_download(self, report: SwarmNode, now: float) -> None:
         amount = report.have_chunks, report.received_bytes
         self.download.update(amount, now, is_busy=report.received_bytes_per_s > 0.0)
 
 
-_M = TypeVar("_M", bound=Machine[Any])
+_K = TypeVar("_K")
+_M = TypeVar("_M", bound=Awaited)
 
 
-class Roster(Generic[_M]):
+class KeyedRoster(Generic[_K, _M]):
     """The machines that a command waits for. Each is done, has failed, or is still awaited; a
     subclass decides which from their reports."""
 
-    def __init__(self, machines: Iterable[_M] = ()) -> None:
-        self.machines: dict[PeerId, _M] = {machine.node.id: machine for machine in machines}
+    def __init__(self, machines: Iterable[tuple[_K, _M]] = ()) -> None:
+        self.machines: dict[_K, _M] = dict(machines)
 
     @property
     def total(self) -> int:
@@ -212,6 +241,9 @@ class Roster(Generic[_M]):
         return [machine for machine in self.missing if not machine.has_failed]
 
 
+Roster: TypeAlias = KeyedRoster[PeerId, _M]
+"""The machines of a fleet that a command waits for, by their peer ids."""
+
 # --- naming machines -----------------------------------------------------------------------------
 
 NAMED_MAX: Final = 20
@@ -224,8 +256,7 @@ def tell_of(
     """Say a line about each machine. `more` follows the number of those left out, `one` each
     name."""
     for machine in machines[:NAMED_MAX]:
-        hint = f" ({one_line(machine.remedy)})" if machine.remedy else ""
-        say(f"{label_of(machine.node)}{one}: {one_line(machine.why)}{hint}")
+        say(f"{label_of(machine.node)}{one}: {machine.explanation}")
     if len(machines) > NAMED_MAX:
         say(f"and {len(machines) - NAMED_MAX} more {more}")
 

@@ -19,7 +19,8 @@ import msgspec
 from strew.client.copy.bundle.parts import CODE, LIBC, PYTHON, Part, make_parts
 from strew.client.copy.bundle.script import FUNCTIONS
 from strew.client.copy.bundle.serving import FANOUT
-from strew.client.copy.shells import RECEIVE, SILENT_S, Session
+from strew.client.copy.shells import RECEIVE, Session
+from strew.client.fleet.waiting import SILENT_S
 from strew.client.output.listener import Listener, TransferListener, TransferState
 from strew.client.output.text import counted, first_few
 from strew.errors import ConfigurationError, ProtocolError, UnavailableError
