@@ -18,10 +18,8 @@ from typing import Protocol
 
 from strew.agent.artifacts.holds import HoldHandle, Place, Wish
 from strew.agent.artifacts.http_readers import Readers
-from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.targets import Followed, GivenPath
 from strew.agent.artifacts.transfer import STAGES, Transfer, set_result
-from strew.agent.driver import Driver
 from strew.api.client.arriving import Arriving
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
@@ -114,6 +112,35 @@ class Owned:
     """What the swarm had counted before the transfer began."""
 
 
+class Clock(Protocol):
+    """Gives the time of the event loop: strew.agent.driver."""
+
+    def now(self) -> float: ...
+
+
+class ChunkExchange(Protocol):
+    """Moves the chunks of the artifacts that are opened in it: strew.agent.artifacts.swarms. It
+    calls `Artifacts.on_filled` when an artifact has got its last chunk."""
+
+    def __contains__(self, artifact: ArtifactId) -> bool: ...
+
+    def open(
+        self, manifest: Manifest, have: Bitfield, terms: Terms, counters: dict[str, int]
+    ) -> None: ...
+
+    def change(self, artifact: ArtifactId, before: Terms, terms: Terms) -> None: ...
+
+    def close(self, artifact: ArtifactId, *, is_void: bool = False) -> None: ...
+
+    def offer(self, artifact: ArtifactId, have: Bitfield) -> None: ...
+
+    def name_peers(self, artifact: ArtifactId, peers: tuple[Peer, ...]) -> None: ...
+
+    def has_all(self, artifact: ArtifactId) -> bool: ...
+
+    def counters(self, artifact: ArtifactId) -> dict[str, int]: ...
+
+
 class Worker(Protocol):
     """Does the work of the state machines: strew.agent.artifacts.steps."""
 
@@ -140,7 +167,7 @@ class Reporter(Protocol):
 class Artifacts:
     """All artifacts that are held, downloaded or served. Call `connect` before any other method."""
 
-    def __init__(self, driver: Driver, store: DiskStore, swarms: Swarms) -> None:
+    def __init__(self, driver: Clock, store: DiskStore, swarms: ChunkExchange) -> None:
         self._driver = driver
         self._store = store
         self._swarms = swarms

@@ -1,7 +1,5 @@
-"""The work that the state machines order (strew.lifecycle.messages.Work), one method for each.
-
-A step that is cancelled returns only when the store's thread no longer works for it.
-"""
+"""The work that the state machines of a node order (strew.lifecycle.messages.Work). It adds the
+fleet and the node's other artifacts to strew.agent.artifacts.store_steps."""
 
 from __future__ import annotations
 
@@ -18,8 +16,9 @@ from strew.agent.artifacts.reports import Reports
 from strew.agent.artifacts.retention import Retention
 from strew.agent.artifacts.runner import Artifacts, Owned
 from strew.agent.artifacts.space import Space
+from strew.agent.artifacts.store_steps import StoreSteps
 from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.targets import Followed, GivenPath
+from strew.agent.artifacts.targets import Followed
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.artifacts.twins import Twins
 from strew.agent.driver import Driver
@@ -30,37 +29,27 @@ from strew.api.server.parsing import parse_manifest
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.errors import DiskError, IntegrityError, StrewError, UsageError
+from strew.errors import DiskError, StrewError, UsageError
 from strew.lifecycle.holds import FILLING_KINDS, WISHES, HoldKind, Inside
 from strew.lifecycle.messages import (
     Begin,
     Delete,
-    Finish,
-    Flush,
-    Locate,
-    Located,
     MakeRoom,
     Pinned,
-    Prepared,
-    Reuse,
-    RoomMade,
-    Serving,
     SetAside,
     Settle,
     Work,
-    WorkDone,
-    WorkFailed,
     WorkResult,
 )
 from strew.store.disk import DiskStore
-from strew.tasks import Step, Tasks, in_thread, stoppable
+from strew.tasks import Tasks, in_thread
 
 OFFER_EVERY_S = 0.1
 """How often an origin tells its swarm of the chunks that it has reused."""
 
 
-class Steps:
-    """The worker of strew.agent.artifacts.runner."""
+class Steps(StoreSteps):
+    """The worker of strew.agent.artifacts.runner in a node."""
 
     def __init__(
         self,
@@ -78,8 +67,7 @@ class Steps:
         predecessors: Predecessors,
         twins: Twins,
     ) -> None:
-        self._driver = driver
-        self._store = store
+        super().__init__(driver, store)
         self._swarms = swarms
         self._artifacts = artifacts
         self._names = names
@@ -97,43 +85,19 @@ class Steps:
             return await self._deleter.remove(owned, only_incomplete=work.only_incomplete)
         if isinstance(work, SetAside):
             return await self._deleter.set_aside(owned)
-        transfer = owned.transfer
-        assert transfer is not None
-        try:
-            match work:
-                case Locate():
-                    return await self._locate(owned, transfer)
-                case Begin():
-                    return await self._begin(owned, transfer, work)
-                case Reuse():
-                    return await self._reuse(transfer)
-                case Flush():
-                    await in_thread(self._store.flush, owned.artifact)
-                case Finish():
-                    return await self._finish(transfer)
-                case Settle():
-                    await self._settle(transfer, work)
-                case MakeRoom(lead, error):
-                    return RoomMade(await self._space.make_room(lead, error, self._retention.check))
-        except DiskError as error:
-            return WorkFailed(error, is_passing=True)
-        return WorkDone()
+        return await super().run(owned, work)
 
-    async def _locate(self, owned: Owned, transfer: Transfer) -> Located:
-        manifest = transfer.manifest or owned.manifest
-        if manifest is None:
-            offered = (wish.manifest for wish in owned.wishes.values())
-            raw = next((raw for raw in offered if raw and isinstance(raw, bytes)), b"")
-            raw = raw or await in_thread(self._stored_manifest, owned.artifact)
-            if not raw:
-                base = await earlier_manifest(transfer, self._store, self._names.index())
-                raw = await self._trackers.manifest(transfer, base)
-            manifest = await parse_manifest(raw)
-        if manifest.id != owned.artifact:
-            raise IntegrityError(f"manifest of {owned.artifact} has another digest")
-        owned.manifest = manifest
-        transfer.locate(manifest)
-        return Located(manifest.is_provisional)
+    async def _free_space(self, work: MakeRoom) -> bool:
+        return await self._space.make_room(work.lead, work.error, self._retention.check)
+
+    async def _find_manifest(self, owned: Owned, transfer: Transfer) -> Manifest:
+        offered = (wish.manifest for wish in owned.wishes.values())
+        raw = next((raw for raw in offered if raw and isinstance(raw, bytes)), b"")
+        raw = raw or await in_thread(self._stored_manifest, owned.artifact)
+        if not raw:
+            base = await earlier_manifest(transfer, self._store, self._names.index())
+            raw = await self._trackers.manifest(transfer, base)
+        return await parse_manifest(raw)
 
     def _stored_manifest(self, artifact: ArtifactId) -> bytes:
         """The manifest of a download that was begun before a restart; empty if there is none."""
@@ -142,12 +106,10 @@ class Steps:
         except StrewError:
             return b""
 
-    async def _begin(self, owned: Owned, transfer: Transfer, begin: Begin) -> Prepared:
-        manifest, lead = transfer.manifest, owned.wishes.get(begin.lead)
+    async def _begin(self, owned: Owned, transfer: Transfer, begin: Begin, lead: Wish) -> Bitfield:
+        manifest = transfer.manifest
         converting = owned.wishes.get(begin.converting) if begin.converting else None
         assert manifest is not None
-        if lead is None:
-            raise UsageError("the wish for this download has ended")
         if manifest.is_provisional and begin.lead.kind is HoldKind.NOTICE:
             await self._require_first_reading(manifest)
         provisional = await self._end_provisional(owned, converting) if converting else None
@@ -164,10 +126,10 @@ class Steps:
                 await self._space.admit_to_store(
                     manifest.size_bytes, lambda: self._store.shared_bytes(manifest)
                 )
-            have = await in_thread(_open_copy, self._store, manifest, lead, provisional)
+            have = await self._open_copy(transfer, lead, provisional)
         if converting is not None:
             converting.end_conversion()
-        transfer.begun_s = self._driver.now()
+        transfer.begun_s = self._clock.now()
         transfer.wake()
         for key in transfer.reader_keys:
             self._store.accept_reader(manifest.id, key)
@@ -175,7 +137,23 @@ class Steps:
             await self._predecessors.offer_stored(transfer, manifest)
         if have.complete or manifest.is_provisional or provisional is not None:
             self._reports.has_chunks(transfer, have)
-        return Prepared(have.complete)
+        return have
+
+    def _prepare_target(self, manifest: Manifest, wish: Wish) -> Path | None:
+        """Check that a wish may write to its target, and return that. The copy may replace files
+        there, but no others that were installed."""
+        store, target = self._store, super()._prepare_target(manifest, wish)
+        match wish.place:
+            case Inside():
+                _require_untouched(store, manifest)
+                abandon_elsewhere(store, manifest.id, None)
+            case Followed() as followed:
+                target = followed.target(manifest)
+                if wish.hold.kind is HoldKind.NOTICE:
+                    _require_new(store, manifest, target)
+                _open_folder(store, target.parent, followed)
+                abandon_elsewhere(store, manifest.id, target)
+        return target
 
     async def _require_first_reading(self, manifest: Manifest) -> None:
         """Raise UsageError if most of the files of an early download have come with an earlier
@@ -202,54 +180,26 @@ class Steps:
         is_of_use = provisional.begun_s is not None and not transfer.is_provisional
         return provisional.artifact if is_of_use else None
 
-    async def _reuse(self, transfer: Transfer) -> Prepared:
+    async def _reuse(self, transfer: Transfer) -> Bitfield:
         artifact, plan = transfer.artifact, transfer.plan
-        borrows = (
-            plan.is_filling and plan.lead.place is Inside.STORE
-        )  # it is read by the store only
-
         unknown: dict[Manifest, Path] = {}
-
-        def reuse(step: Step) -> int:
-            return self._store.reuse(
-                artifact, lambda index: step(), borrows=borrows, on_content=unknown.__setitem__
-            )
-
         async with Tasks() as tasks:
             if plan.is_filling:
                 tasks.start(self._offer_reused(artifact))
-            transfer.reused_bytes += await stoppable(reuse)
+            await self._copy_known_chunks(transfer, unknown.__setitem__)
         await self._twins.wait(transfer)
         assert transfer.manifest is not None
         for old, path in unknown.items():
             await self._predecessors.offer_unknown(transfer.manifest, old, path)
         have = self._store.bitfield(artifact)
         self._reports.has_chunks(transfer, have)
-        return Prepared(have.complete)
+        return have
 
     async def _offer_reused(self, artifact: ArtifactId) -> Never:
         while True:
             await asyncio.sleep(OFFER_EVERY_S)
             if artifact in self._swarms:
                 self._swarms.offer(artifact, self._store.bitfield(artifact))
-
-    async def _finish(self, transfer: Transfer) -> WorkResult:
-        def finish() -> None:
-            transfer.path = self._store.finish(transfer.artifact, leaves_replaced=True)
-
-        is_cached = transfer.plan.lead.place is Inside.CACHE
-        try:
-            await in_thread(finish)
-        except asyncio.CancelledError:
-            if transfer.path is None or is_cached:
-                raise
-            return WorkDone(remains=Serving())  # the thread has put it in place all the same
-        except UsageError as error:
-            if self._store.bitfield(transfer.artifact).complete:
-                raise
-            return WorkFailed(error, is_passing=True)  # chunks were damaged since they were written
-        transfer.ended_s = self._driver.now()
-        return WorkDone()
 
     async def _settle(self, transfer: Transfer, settle: Settle) -> None:
         """Keep the limits of the store and tell the fleet, once the files of a transfer are in
@@ -259,7 +209,7 @@ class Steps:
             self._reports.cached(transfer)
             await self._space.keep_limits()
             return
-        seen_s = self._driver.now()
+        seen_s = self._clock.now()
         for replaced in await in_thread(self._store.replaced):  # retention repeats it if it is held
             await self._deleter.delete(replaced, seen_s, "")
         if settle.kinds & FILLING_KINDS:
@@ -279,34 +229,10 @@ class Steps:
     async def _leave_lost(self) -> None:
         """Stop serving the artifacts that have lost their place without being deleted, as when
         edited files are moved aside."""
-        seen_s = self._driver.now()
+        seen_s = self._clock.now()
         stored = await in_thread(self._store.ids)
         for artifact in self._swarms.listed() - stored:
             self._artifacts.stop_serving(artifact, seen_s)
-
-
-def _open_copy(
-    store: DiskStore, manifest: Manifest, wish: Wish, provisional: ArtifactId | None
-) -> Bitfield:
-    """Open the store's copy at the place of a wish, and return the chunks that it has. The copy may
-    replace files at that place, but no others that were put in place.
-
-    Raises UsageError if the wish may not write there, and DiskError. To be called in a thread.
-    """
-    place, target = wish.place, None
-    match place:
-        case Inside():
-            _require_untouched(store, manifest)
-            abandon_elsewhere(store, manifest.id, None)
-        case GivenPath():
-            target = place.path
-        case Followed():
-            target = place.target(manifest)
-            if wish.hold.kind is HoldKind.NOTICE:
-                _require_new(store, manifest, target)
-            _open_folder(store, target.parent, place)
-            abandon_elsewhere(store, manifest.id, target)
-    return store.begin(manifest, target, provisional=provisional, cached=place is Inside.CACHE)
 
 
 def _require_untouched(store: DiskStore, manifest: Manifest) -> None:
