@@ -9,7 +9,7 @@ from strew.cli.terminal.output import Output
 from strew.client.access import Access
 from strew.client.connection import Found
 from strew.client.get.download import Job, download
-from strew.client.get.download_folder import download_folder, place_for
+from strew.client.get.download_folder import download_folder, store_folder_for
 from strew.client.get.ways import Way
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -46,13 +46,13 @@ def from_nobody(path: Path) -> Way:
 def test_a_scratch_folder_goes_after_success_and_stays_after_a_failure(tmp_path: Path) -> None:
     settings = settings_in(tmp_path / "data")
     target = tmp_path / "app"
-    place = place_for(settings, target, ARTIFACT)
+    place = store_folder_for(settings, target, ARTIFACT)
     with pytest.raises(RuntimeError), download_folder(place) as first:
         raise RuntimeError
     assert first.is_dir()
     with download_folder(place) as second:
         assert second == first
-        elsewhere = place_for(settings, tmp_path / "other", ARTIFACT)
+        elsewhere = store_folder_for(settings, tmp_path / "other", ARTIFACT)
         with download_folder(elsewhere) as other:
             assert other != first
     assert not list((tmp_path / "data" / "fetch").iterdir())
@@ -64,7 +64,7 @@ def test_what_nobody_resumes_goes_with_what_lies_beside_its_target(tmp_path: Pat
     manifest = manifest_of(tmp_path / "app")
     targets = [tmp_path / "old", tmp_path / "new"]
     for target in targets:
-        place = place_for(settings, target, manifest.id)
+        place = store_folder_for(settings, target, manifest.id)
         with pytest.raises(RuntimeError), download_folder(place) as folder:
             store = DiskStore(folder)
             store.begin(manifest, target)
@@ -74,14 +74,14 @@ def test_what_nobody_resumes_goes_with_what_lies_beside_its_target(tmp_path: Pat
         if target.name == "old":
             for path in (place, *place.glob("index.sqlite*")):
                 os.utime(path, (1.0, 1.0))
-    with download_folder(place_for(settings, None, ARTIFACT)):
+    with download_folder(store_folder_for(settings, None, ARTIFACT)):
         pass
     assert [path.name[:4] for path in (tmp_path / "data/fetch").iterdir()] == ["new-"]
     assert {path.name[:10] for path in tmp_path.glob(".strew-*")} == {".strew-new"}
 
 
 def test_without_a_home_the_scratch_folder_is_temporary() -> None:
-    place = place_for(load({}, environ={}).settings, None, ARTIFACT)
+    place = store_folder_for(load({}, environ={}).settings, None, ARTIFACT)
     with download_folder(place) as folder:
         assert folder.parent.is_dir()
     assert not folder.parent.exists()

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.get.download_folder import Turn, place_for
+from strew.client.get.download_folder import TargetLock, store_folder_for
 from strew.client.machine.kept import KEPT, leftovers
 from strew.content.digest import ArtifactId
 from strew.store.disk import DiskStore
@@ -113,9 +113,11 @@ def test_gc_deletes_only_what_commands_made(name: str, tmp_path: Path, env: dict
 def test_gc_deletes_the_store_of_an_interrupted_download_only(
     tmp_path: Path, env: dict[str, str]
 ) -> None:
-    place = place_for(settings_in(tmp_path / "data"), None, ArtifactId("blake3:" + "ab" * 32))
+    place = store_folder_for(
+        settings_in(tmp_path / "data"), None, ArtifactId("blake3:" + "ab" * 32)
+    )
     assert place is not None
-    turn, store = Turn(place.with_name(f"{place.name}.lock")), DiskStore(place)
+    turn, store = TargetLock(place.with_name(f"{place.name}.lock")), DiskStore(place)
     (place / "content").write_bytes(SECRET)
     (place.parent / f"mine-{'ab' * 8}").mkdir()
 

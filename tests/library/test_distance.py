@@ -73,7 +73,7 @@ async def test_requests_start_in_order_and_cancelled_ones_free_their_turn() -> N
     window, started, end = RequestWindow(CHUNK_BYTES, BYTES_MAX), [], asyncio.Event()
 
     async def request(number: int) -> None:
-        async with window.turn():
+        async with window.slot():
             started.append(number)
             await end.wait()
 
@@ -96,7 +96,7 @@ async def test_a_chunk_is_chosen_only_when_its_request_may_begin() -> None:
 
     async def work(index: int) -> None:
         chosen.add(index)
-        async with reader.window.turn():
+        async with reader.window.slot():
             assert len(chosen) <= REQUESTS_MIN
             await asyncio.sleep(0)
             chosen.remove(index)

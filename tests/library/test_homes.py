@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 import strew
-from strew.client.get import download_folder, shared_turn
-from strew.client.get.shared_turn import SharedTurn
+from strew.client.get import download_folder, shared_lock
+from strew.client.get.shared_lock import SharedTargetLock
 from strew.client.machine import local_nodes, state_folder
 from strew.client.versions import records as downloads
 from strew.content.digest import artifact_id_of
@@ -90,12 +90,12 @@ def test_machines_that_share_the_target_download_it_once(
 def test_one_machine_at_a_time_has_the_turn(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    one, other, restarted = (SharedTurn(tmp_path / "m", name) for name in ("a", "b", "b"))
+    one, other, restarted = (SharedTargetLock(tmp_path / "m", name) for name in ("a", "b", "b"))
     assert one.begin() and not any(other.begin() for _ in range(3))
     one.end()
     assert other.begin() and not one.begin()
     assert any(restarted.begin() for _ in range(2)), "a killed process of the same machine"
-    monkeypatch.setattr(shared_turn, "SILENT_S", -1.0)
+    monkeypatch.setattr(shared_lock, "SILENT_S", -1.0)
     assert any(one.begin() for _ in range(2)), "a dead machine"
     restarted.end()
     assert len(list(tmp_path.iterdir())) == 1
@@ -105,10 +105,10 @@ def test_other_disks_at_one_path_have_other_stores(tmp_path: Path) -> None:
     settings = load({"data": str(tmp_path / "data")}, environ={}).settings
     target = tmp_path / "scratch/model"
     target.parent.mkdir()
-    places = [download_folder.place_for(settings, target, ARTIFACT) for _ in range(2)]
+    places = [download_folder.store_folder_for(settings, target, ARTIFACT) for _ in range(2)]
     target.parent.rename(tmp_path / "unmounted")
     target.parent.mkdir()
-    assert places[0] == places[1] != download_folder.place_for(settings, target, ARTIFACT)
+    assert places[0] == places[1] != download_folder.store_folder_for(settings, target, ARTIFACT)
 
 
 def test_a_state_folder_that_others_can_write_to_is_not_used(

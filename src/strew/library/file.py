@@ -201,14 +201,14 @@ class AsyncFile:
     def __init__(self, file: File) -> None:
         self._file = file
         self._raw = file._file
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self.size: int = file.size
         self.artifact: str = file.artifact
 
     async def read(self, size: int | None = -1, /) -> bytes:
         """Up to `size` bytes; all that follow if it is negative. If it is cancelled, the position
         stays."""
-        async with self._turn:
+        async with self._lock:
             raw, pieces = self._raw, []
             first, left_bytes = raw.tell(), raw.left(-1 if size is None else size)
             try:
@@ -229,7 +229,7 @@ class AsyncFile:
         return await asyncio.wrap_future(self._raw.request(size_bytes))
 
     async def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
-        async with self._turn:
+        async with self._lock:
             return self._raw.seek(offset, whence)
 
     async def tell(self) -> int:

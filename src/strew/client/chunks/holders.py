@@ -61,7 +61,7 @@ async def closest_holders(
 def candidates_of(
     nodes: Iterable[SwarmNode], tracker_host: str, zone: str, own_host: str, chance: random.Random
 ) -> list[NearbyPeer]:
-    """Up to HOLDERS_MAX machines that may be closest. Of equal ones each site gets a turn, first
+    """Up to HOLDERS_MAX machines that may be closest. Of equal ones the sites alternate, first
     those whose address begins like `own_host`."""
     found, own_sites = [], set()
     for node in nodes:
@@ -87,15 +87,15 @@ def candidates_of(
     ]
     chance.shuffle(holders)
     holders.sort(key=lambda holder: holder.is_origin)
-    turns: Counter[str] = Counter()
+    taken: Counter[str] = Counter()
 
     def rank(holder: NearbyPeer) -> tuple[bool, bool, int, int, int]:
-        turns[holder.site] += 1
+        taken[holder.site] += 1
         return (
             not holder.is_here,
             not holder.is_near,
             -holder.shared_levels,
-            turns[holder.site],
+            taken[holder.site],
             -_shared_bits(own_host, holder.address.host),
         )
 

@@ -23,14 +23,14 @@ class Limit:
 
     def __init__(self) -> None:
         self.bucket = ByteRate(None, clocks.monotonic_s)
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._given_back = asyncio.Event()
         self._credit_bytes = 0
-        """What was given back beyond the debt. The bucket has no room for it."""
+        """What was given back beyond the debt. The bucket cannot hold it."""
 
     async def take(self, size_bytes: int) -> None:
         """Wait until the earlier requests are paid for, and pay for this many bytes."""
-        async with self._turn:
+        async with self._lock:
             wait_s = self.bucket.wait_s()
             with suppress(TimeoutError):  # also if others use the bucket meanwhile
                 while wait_s:

@@ -42,7 +42,7 @@ from strew.protocol.packing import GUESSED_BYTES_MAX, GUESSED_BYTES_PER_S
 from strew.protocol.zones import canonical
 from strew.tasks import in_thread, together
 
-UNDER_WAY_BYTES_MAX = 32 << 20
+IN_FLIGHT_BYTES_MAX = 32 << 20
 """The chunks of one reader that are requested, or have come and are not written yet."""
 
 NO_PEER_S = 30.0
@@ -51,7 +51,7 @@ restarted announces itself sooner."""
 
 FETCHING_S = 300.0
 """Like NO_PEER_S, while a node is still downloading the chunk itself. Lower: in a large transfer,
-readers fail before their node has its turn; higher: a node that is stuck holds them up for
+readers fail before their node gets the chunk; higher: a node that is stuck holds them up for
 longer."""
 
 HOLDERS_FOR_S = 30.0
@@ -157,7 +157,7 @@ class ChunkReader:
         self._holders = holders
         self.limits = limits
         chunk_bytes = manifest.size_bytes / max(1, manifest.chunk_count)
-        self.window = RequestWindow(chunk_bytes, UNDER_WAY_BYTES_MAX)
+        self.window = RequestWindow(chunk_bytes, IN_FLIGHT_BYTES_MAX)
         self.fetched_bytes = self.origin_bytes = 0
         """The wanted content that has come, and the part of it from an origin."""
         self.link_bytes = 0
@@ -195,14 +195,14 @@ class ChunkReader:
         may begin, so `work` must read in its own task."""
         left = iter(indexes)
 
-        async def take_turns() -> None:
+        async def work_through() -> None:
             while True:
-                async with self.window.turn():
+                async with self.window.slot():
                     if (index := next(left, None)) is None:
                         return
                     await work(index)
 
-        await together(take_turns() for _ in range(self.window.most))
+        await together(work_through() for _ in range(self.window.most))
 
     def require_digest(self, index: int, chunk: bytes) -> None:
         """Raises IntegrityError if a chunk is wrong."""
@@ -287,7 +287,7 @@ class ChunkReader:
                 continue
             token, began_s = await self._files_token(), clocks.monotonic_s()
             try:
-                async with self.window.turn():
+                async with self.window.slot():
                     if is_left_out(address):
                         continue
                     began_s = clocks.monotonic_s()
@@ -361,7 +361,7 @@ class ChunkReader:
             except IntegrityError:
                 self._unpacker.refuse()
             token = await self._files_token()
-            async with self.window.turn():
+            async with self.window.slot():
                 payload = await self._request(address, index, token, refusals)
         await in_thread(accept, payload)
 

@@ -1,7 +1,7 @@
 """Limits the chunks that a reader requests at once, by the rate and the round trip that it sees.
 
 A request takes a round trip in which its connection carries nothing. So a path is only full if
-rate × round trip is under way. As in BBR (Cardwell et al., ACM Queue 14, 2016), the window is a
+rate × round trip is in flight. As in BBR (Cardwell et al., ACM Queue 14, 2016), the window is a
 multiple of the best recent rate times the round trip. While the window limits the
 rate, it grows by that multiple with each measurement; queues do not make it grow.
 """
@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 REQUESTS_MIN, REQUESTS_MAX = 4, 96
-"""Chunks under way at once."""
+"""Chunks in flight at once."""
 
 GAIN = 3.0
 """The window as a multiple of rate × round trip. Lower: it opens slowly, and connections that are
@@ -33,7 +33,7 @@ because connections are in slow start."""
 
 
 class RequestWindow:
-    """Limits the requests that are under way. Requests start in the order in which they were made.
+    """Limits the requests that are in flight. Requests start in the order in which they were made.
     `chunk_bytes` is their usual size."""
 
     def __init__(self, chunk_bytes: float, bytes_max: int) -> None:
@@ -46,10 +46,10 @@ class RequestWindow:
         self._full_rates = 0
         """How many rates were measured with a full window. Others only show the reader's pace."""
         self._was_full = True
-        self._under_way = 0
+        self._in_flight = 0
         self._waiting: deque[asyncio.Future[None]] = deque()
-        self._turns: dict[object, asyncio.Future[None]] = {}
-        """The turns, by the task that has each or waits for it."""
+        self._slots: dict[object, asyncio.Future[None]] = {}
+        """The slots, by the task that has each or waits for it."""
         self._since_s: float | None = None
         """When the measurement of the next rate began; None before the first chunk."""
         self._received_bytes = self._saved_bytes = 0
@@ -63,19 +63,19 @@ class RequestWindow:
 
     @property
     def path_bytes(self) -> int:
-        """What should be under way to fill the path; little within a site."""
+        """What should be in flight to fill the path; little within a site."""
         path_bytes = GAIN * max(self._rates, default=0.0) * self._round_trip_s
         is_first = self._full_rates < RATES_FIRST
         return round(max(path_bytes, self._first_bytes) if is_first else path_bytes)
 
     @property
     def requests(self) -> int:
-        """How many requests may be under way."""
+        """How many requests may be in flight."""
         return min(self.most, max(REQUESTS_MIN, math.ceil(self.path_bytes / self._chunk_bytes)))
 
     @property
     def is_full(self) -> bool:
-        """Whether a request waits for its turn."""
+        """Whether a request waits for its slot."""
         return bool(self._waiting)
 
     def set_round_trip(self, seconds: float) -> None:
@@ -115,26 +115,26 @@ class RequestWindow:
         return max(RATE_MIN_S, RATE_ROUND_TRIPS * self._round_trip_s)
 
     @asynccontextmanager
-    async def turn(self) -> AsyncIterator[None]:
-        """Wait until another request may be under way. A task that has a turn already goes on with
+    async def slot(self) -> AsyncIterator[None]:
+        """Wait until another request may be in flight. A task that has a slot already goes on with
         that, and ends it here."""
         task = asyncio.current_task()
-        if task not in self._turns:
-            self._turns[task] = asyncio.get_running_loop().create_future()
-            self._waiting.append(self._turns[task])
+        if task not in self._slots:
+            self._slots[task] = asyncio.get_running_loop().create_future()
+            self._waiting.append(self._slots[task])
             self._admit()
         try:
-            await self._turns[task]
+            await self._slots[task]
             yield
         finally:
-            if (admitted := self._turns.pop(task, None)) is not None:
-                self._under_way -= not admitted.cancelled()
+            if (admitted := self._slots.pop(task, None)) is not None:
+                self._in_flight -= not admitted.cancelled()
                 self._admit()
 
     def _admit(self) -> None:
         most = self.requests
-        while self._waiting and self._under_way < most:
+        while self._waiting and self._in_flight < most:
             admitted = self._waiting.popleft()
             if not admitted.cancelled():
-                self._under_way += 1
+                self._in_flight += 1
                 admitted.set_result(None)

@@ -1,7 +1,7 @@
 """The requests of one reader to one machine.
 
-A long path needs more chunks under way than a node allows connections. So a request takes along
-chunks that wait for a connection. Those that the answer lacks get another turn."""
+A long path needs more chunks in flight than a node allows connections. So a request takes along
+chunks that wait for a connection. Those that the answer lacks are requested again."""
 
 import asyncio
 import math
@@ -38,7 +38,7 @@ class ChunkRequests:
         self._connections = asyncio.Semaphore(CONNECTIONS_MAX)
         self._waiting: list[_Wanted] = []
         self._count = 0
-        """The chunks that wait or are under way."""
+        """The chunks that wait or are in flight."""
 
     async def chunk(
         self, node: NodeClient, index: int, token: str, unpacking: Unpacking | None = None

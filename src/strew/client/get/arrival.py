@@ -13,13 +13,9 @@ from strew.api.client.client import NodeClient
 from strew.api.formats.places import signature_of
 from strew.api.formats.problem import error_kind
 from strew.client.access import Access
-from strew.client.connection import (
-    Deadline,
-    Found,
-    Reached,
-)
+from strew.client.connection import Deadline, Found, Reached
 from strew.client.fleet.waiting import START_S, retrying
-from strew.client.get.download_folder import place_for, turn_at
+from strew.client.get.download_folder import store_folder_for, target_lock
 from strew.client.get.get import Get, getting_patiently
 from strew.client.get.held_versions import HeldVersion
 from strew.client.machine.local_nodes import OnDisk, place_at
@@ -97,14 +93,14 @@ async def arrival(
 async def _fill(
     held: HeldVersion, found: Found, manifest: Manifest, access: Access, out: Listener
 ) -> OnDisk | None:
-    """Put a version at its held place. If the files of a node cannot be linked, they are not
-    copied, as they may be too large for the data folder: their place is returned then."""
+    """Put a version at its held path. If the files of a node cannot be linked, they are not
+    copied, as they may be too large for the data folder: their path is returned then."""
     settings = access.settings
     is_there = partial(is_downloaded, settings.data, manifest, held.root)
     if await in_thread(is_there):
         return None
     installed = await _at_follower(found, access, out)
-    async with turn_at(place_for(settings, held.stem, manifest.id), held.stem, out):
+    async with target_lock(store_folder_for(settings, held.stem, manifest.id), held.stem, out):
         if await in_thread(is_there):
             return None
         try:
@@ -123,7 +119,7 @@ async def _fill(
 
 
 def _link(held: HeldVersion, installed: OnDisk) -> bool:
-    """Link the installed files to the held place. Returns False if the files were edited or
+    """Link the installed files to the held path. Returns False if the files were edited or
     replaced. Raises OSError if they cannot be linked."""
     mark = mark_at(installed.path)
     if not _is_in_place(installed):  # the mark may be that of the next version
@@ -170,21 +166,21 @@ async def _at_follower(found: Found, access: Access, out: Listener) -> OnDisk | 
         for node, state in await access.snapshots(clients):
             if found.reference and follows(state.follows, found.reference):
                 with closing(out.progress()) as progress:
-                    if (place := await _installed(node, found, key, progress)) is not None:
-                        return place
+                    if (on_disk := await _installed(node, found, key, progress)) is not None:
+                        return on_disk
     return None
 
 
 async def _installed(
     node: NodeClient, found: Found, key: FleetKey, progress: TransferListener
 ) -> OnDisk | None:
-    """Wait until a node has installed a version, and return its place. None if the node does not
+    """Wait until a node has installed a version, and return its path. None if the node does not
     install it where this process sees it: it has a newer version, does not begin, or is in a
     container."""
     size_bytes = found.publication.size_bytes if found.publication is not None else 0
     now = asyncio.get_running_loop().time
     until_s, is_over = now() + START_S, False
-    while (place := await place_at([node], key, found.artifact, "")) is None:
+    while (on_disk := await place_at([node], key, found.artifact, "")) is None:
         if is_over or now() > until_s:
             return None
         try:
@@ -201,7 +197,7 @@ async def _installed(
             progress.update(found.shown, TransferState(done_bytes, size_bytes))
         await asyncio.sleep(NODE_PAUSE_S)
     progress.update(found.shown, TransferState(size_bytes, size_bytes))
-    return place
+    return on_disk
 
 
 async def _has_newer(node: NodeClient, found: Found) -> bool:

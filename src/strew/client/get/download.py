@@ -15,8 +15,8 @@ import msgspec
 
 from strew.client.get.download_folder import (
     download_folder,
-    place_for,
-    turn_at,
+    store_folder_for,
+    target_lock,
     without_new_folders,
 )
 from strew.client.get.ways import POLL_S, Way
@@ -89,13 +89,13 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
         from strew.store.merge.store import MergingStore
 
     way, settings, manifest = job.way, job.way.access.settings, job.way.manifest
-    place = place_for(settings, job.target, manifest.id) if job.keeps_state else None
+    place = store_folder_for(settings, job.target, manifest.id) if job.keeps_state else None
     async with AsyncExitStack() as stack:
         beside = await stack.enter_async_context(AsyncExitStack())
         await beside.enter_async_context(way.beside())
         at = await in_thread(target_of, job) if job.target is not None else None
         shared = Path(os.path.dirname(at.anchor), at.name) if at is not None else None
-        turn = await stack.enter_async_context(turn_at(place, shared, out))
+        turn = await stack.enter_async_context(target_lock(place, shared, out))
         if (outcome := await found_at_target(job)) is not None:
             yield outcome
             return

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from strew import clocks
-from strew.client.get.shared_turn import SharedTurn
+from strew.client.get.shared_lock import SharedTargetLock
 from strew.client.machine.state_folder import short_digest, state_folder
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.listener import Listener
@@ -40,12 +40,12 @@ SHARED_LOOK_EVERY_S: Final = 0.5
 ask one file server."""
 
 
-def place_for(settings: Settings, target: Path | None, artifact: ArtifactId) -> Path | None:
+def store_folder_for(settings: Settings, target: Path | None, artifact: ArtifactId) -> Path | None:
     """The folder for the store of a download; None if there is no state folder. It depends only on
     the target, and on the folder above that: containers with one data folder can have different
     disks at the same path."""
     state = state_folder(settings.data)
-    if state is None or (target is None and state != settings.data):  # it may have little room
+    if state is None or (target is None and state != settings.data):  # it may have little space
         return None
     name, where = "held", str(artifact)
     if target is not None:
@@ -58,13 +58,13 @@ def place_for(settings: Settings, target: Path | None, artifact: ArtifactId) -> 
 
 @contextmanager
 def download_folder(
-    place: Path | None,
+    folder: Path | None,
     data: Path | None = None,
     need_bytes: int = 0,
     *,
     keep_free: KeepFree = None,
 ) -> Iterator[Path]:
-    """The store of one download: at its place, or else a temporary one with this much room.
+    """The store of one download: in `folder`, or else in a temporary one with this much space.
 
     It is removed after success. After a failure it stays for the next attempt: it records
     what was written beside the target, or contains it if there is no target. That of attempts that
@@ -72,26 +72,25 @@ def download_folder(
     """
     from strew.store.inspection import is_in_use
 
-    if place is None or is_in_use(place):  # `strew get --stay` serves from it
-        with temporary_folder(data, need_bytes, keep_free) as folder:
-            yield folder / "store"
+    if folder is None or is_in_use(folder):  # `strew get --stay` serves from it
+        with temporary_folder(data, need_bytes, keep_free) as temporary:
+            yield temporary / "store"
         return
     try:
-        make_private_folder(place)
+        make_private_folder(folder)
     except OSError as error:
         raise DiskError(
-            f"cannot make {str(place)!r}: {error.strerror}",
+            f"cannot make {str(folder)!r}: {error.strerror}",
             hint="set STREW_DATA to a writable folder",
         ) from None
-    yield place
-    shutil.rmtree(place, ignore_errors=True)
-    _clear(place.parent)
+    yield folder
+    shutil.rmtree(folder, ignore_errors=True)
+    _clear(folder.parent)
 
 
 @contextmanager
 def without_new_folders(path: Path, *, always: bool = False) -> Iterator[None]:
-    """After a failure, or `always`, remove the empty folders that were made on the way to a
-    path."""
+    """After a failure, or `always`, remove the empty folders that were made for a path."""
     path = path.absolute()
     missing = [folder for folder in (path, *path.parents) if not os.path.lexists(folder)]
     try:
@@ -104,43 +103,43 @@ def without_new_folders(path: Path, *, always: bool = False) -> Iterator[None]:
                 folder.rmdir()
 
 
-def _clear(folder: Path) -> None:
+def _clear(parent: Path) -> None:
     """Delete the stores of downloads that nobody resumed, with what they left beside the target."""
     from strew.store.disk import DiskStore
     from strew.store.target.deletion import ABANDONED_S
 
-    for place in folder.iterdir():
+    for folder in parent.iterdir():
         with contextlib.suppress(OSError, StrewError):
-            if place.suffix == ".lock":
-                left = Turn(place)
+            if folder.suffix == ".lock":
+                left = TargetLock(folder)
                 if left.begin():
                     left.end()
-            elif clocks.unix_s() - _used_unix_s(place) > ABANDONED_S:
-                store = DiskStore(place)
+            elif clocks.unix_s() - _used_unix_s(folder) > ABANDONED_S:
+                store = DiskStore(folder)
                 try:
                     for stored in store.artifacts():
                         store.drop(stored.artifact)
                 finally:
                     store.close()
-                shutil.rmtree(place, ignore_errors=True)
+                shutil.rmtree(folder, ignore_errors=True)
 
 
-def _used_unix_s(place: Path) -> float:
+def _used_unix_s(folder: Path) -> float:
     """When a process last opened a store."""
-    return max(path.stat().st_mtime for path in (place, *place.glob("index.sqlite*")))
+    return max(path.stat().st_mtime for path in (folder, *folder.glob("index.sqlite*")))
 
 
-class Turn:
+class TargetLock:
     """The right to download to a target. `shared` is that among machines, if they share it."""
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
         self._fd = -1
         self.is_ours = path is None
-        self.shared: SharedTurn | None = None
+        self.shared: SharedTargetLock | None = None
 
     def begin(self) -> bool:
-        """Try to take the turn. Returns False while another process has it. Raises OSError."""
+        """Try to take the lock. Returns False while another process has it. Raises OSError."""
         self.is_ours = self._path is None or self._lock(self._path)
         return self.is_ours
 
@@ -170,34 +169,36 @@ class Turn:
 
 
 @asynccontextmanager
-async def turn_at(place: Path | None, target: Path | None, out: Listener) -> AsyncIterator[Turn]:
+async def target_lock(
+    folder: Path | None, target: Path | None, out: Listener
+) -> AsyncIterator[TargetLock]:
     """Wait until no other command downloads to the same target. Without a target, go on without the
-    turn."""
-    turn = Turn(place.with_name(f"{place.name}.lock") if place is not None else None)
+    lock."""
+    lock = TargetLock(folder.with_name(f"{folder.name}.lock") if folder is not None else None)
     is_reported = False
     try:
-        while not turn.begin() and target is not None:
+        while not lock.begin() and target is not None:
             if not is_reported:
                 out.note("another strew downloads to the same path: waiting for it")
                 is_reported = True
             await asyncio.sleep(LOOK_EVERY_S)
     except OSError as error:
         raise DiskError(
-            f"cannot lock {str(place)!r}: {error.strerror}",
+            f"cannot lock {str(folder)!r}: {error.strerror}",
             hint="set STREW_DATA to a writable folder",
         ) from None
     try:
         async with Tasks() as tasks:
             if target is not None and target.name and not is_local_disk(target.parent):
-                turn.shared = SharedTurn(target, _holder_of(place))
-                if not turn.shared.begin():
+                lock.shared = SharedTargetLock(target, _holder_of(folder))
+                if not lock.shared.begin():
                     out.note("another machine downloads to the same path: waiting for it")
-                    while not turn.shared.begin():
+                    while not lock.shared.begin():
                         await asyncio.sleep(SHARED_LOOK_EVERY_S)
-                tasks.start(turn.shared.keep())
-            yield turn
+                tasks.start(lock.shared.keep())
+            yield lock
     finally:
-        turn.end()
+        lock.end()
 
 
 def boot_id() -> str:
@@ -205,10 +206,10 @@ def boot_id() -> str:
     return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
-def _holder_of(place: Path | None) -> str:
+def _holder_of(folder: Path | None) -> str:
     """A text that is the same only for processes that take the same lock."""
     with contextlib.suppress(OSError):
-        if place is not None and is_local_disk(place.parent):
-            folder = place.parent.stat()
-            return f"{socket.gethostname()} {boot_id()} {folder.st_dev} {folder.st_ino} {place}"
+        if folder is not None and is_local_disk(folder.parent):
+            above = folder.parent.stat()
+            return f"{socket.gethostname()} {boot_id()} {above.st_dev} {above.st_ino} {folder}"
     return f"{socket.gethostname()} {os.urandom(16).hex()}"

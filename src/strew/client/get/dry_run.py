@@ -23,9 +23,9 @@ this would have to be fetched, the plan calls the remaining files unknown."""
 
 async def dry_run(job: Job) -> Downloaded:
     """The result with the plan of a job. Raises what the download would raise for its target."""
-    place, manifest = await in_thread(target_of, job), job.way.manifest
-    with closing(FilePool()) as pool, as_disk_errors("read", place.root):
-        survey = await in_thread(lambda: Survey(place, manifest, place.read_mark(), pool))
+    target, manifest = await in_thread(target_of, job), job.way.manifest
+    with closing(FilePool()) as pool, as_disk_errors("read", target.root):
+        survey = await in_thread(lambda: Survey(target, manifest, target.read_mark(), pool))
         await stoppable(lambda step: survey.run(reads_all=job.rules.reads_all, step=step))
         fetched_bytes, notes = await _decide(job, survey)
         return await in_thread(_result, survey, job, fetched_bytes, notes)

@@ -1,7 +1,7 @@
 """Versions that stay at a path of their own while a program loads them.
 
 A node, like `strew get`, replaces a version by the next one at the same path. So a program gets
-hard links to the files, in `files/NAME@ID` of the data folder, which take no further room. It holds
+hard links to the files, in `files/NAME@ID` of the data folder, which take no more space. It holds
 them with a shared lock. The last one that releases them deletes them. If its process has ended
 instead, that is done when another version of the name arrives."""
 
@@ -27,7 +27,7 @@ _LOCK = ".hold"
 
 
 class HeldVersion:
-    """The place of one version of a name. `root` is its file or folder."""
+    """The folder of one version of a name. `root` is its file or folder."""
 
     def __init__(self, settings: Settings, name: str, manifest: Manifest) -> None:
         """Raises ConfigurationError if there is no data folder."""

@@ -18,12 +18,7 @@ from strew import clocks
 from strew.api.client.client import Clients, NodeClient
 from strew.client.access import Access
 from strew.client.chunks.rate_limits import RateLimits
-from strew.client.chunks.reader import (
-    HOLDERS_FOR_S,
-    UNDER_WAY_BYTES_MAX,
-    ChunkReader,
-    Holders,
-)
+from strew.client.chunks.reader import HOLDERS_FOR_S, IN_FLIGHT_BYTES_MAX, ChunkReader, Holders
 from strew.client.connection import Found
 from strew.client.machine.data_folders import is_local
 from strew.client.machine.local_nodes import OnDisk, place_at
@@ -186,15 +181,15 @@ async def locate(settings: Settings, reference: Reference, found: Found | None =
     access = Access.of(settings, reference)
     found = found or await find_version(access, reference)
     await access.borrow_key()
-    place = access.fleet, found.artifact
-    known = _memory.artifacts.get(place)
+    cache_key = access.fleet, found.artifact
+    known = _memory.artifacts.get(cache_key)
     if known is None:
         manifest = await find_manifest(access, found)
         if manifest.is_provisional:
             raise UsageError(f"{found.shown} is still being read from its source", hint="wait")
         known = _Known(Tree(manifest))
     with _memory.lock:
-        _memory.artifacts[place] = known
+        _memory.artifacts[cache_key] = known
     return Located(access, found, known)
 
 
@@ -249,7 +244,7 @@ class FileReading:
         self._run_bytes = self._run_bytes if first == self._end_bytes else 0
         size_bytes = self._manifest.entries[self._entry_index].size_bytes
         far_bytes = min(FAR_AHEAD_RATIO * self._run_bytes, 2 * self._reader.window.path_bytes)
-        ahead_bytes = min(max(self._run_bytes, far_bytes, next_bytes), UNDER_WAY_BYTES_MAX)
+        ahead_bytes = min(max(self._run_bytes, far_bytes, next_bytes), IN_FLIGHT_BYTES_MAX)
         ahead = min(end + ahead_bytes, size_bytes)
         self._run_bytes, self._end_bytes = self._run_bytes + end - first, end
         pool = _pool_for(self._located)

@@ -1,6 +1,6 @@
-"""The turn of one machine at a target that several machines share, as on NFS or Lustre.
+"""The lock of one machine at a target that several machines share, as on NFS or Lustre.
 
-Locks may be missing there, or be local to each machine. But only one machine can create a file. The
+flock may be missing there, or be local to each machine. But only one machine can create a file. The
 one that has created it touches it regularly, and the others delete it if that stops."""
 
 import asyncio
@@ -22,7 +22,7 @@ of the machine that waits, as clocks may differ."""
 _HOLDER_BYTES_MAX: Final = 4096
 
 
-class SharedTurn:
+class SharedTargetLock:
     """A hidden file beside the target. `holder` names a lock of this machine that the caller has:
     a file with the same text was left by a killed process, and is taken over at once."""
 
@@ -35,7 +35,7 @@ class SharedTurn:
         self._seen_s = 0.0
 
     def begin(self) -> bool:
-        """Try to take the turn. Returns False while another machine has it. True also if no file
+        """Try to take the lock. Returns False while another machine has it. True also if no file
         can be made here: the download then reports why."""
         try:
             with self._path.open("xb") as file:
