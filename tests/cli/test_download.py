@@ -10,7 +10,7 @@ from strew.client.access import Access
 from strew.client.connection import Found
 from strew.client.get.download import Job, download
 from strew.client.get.download_folder import download_folder, store_folder_for
-from strew.client.get.ways import Way
+from strew.client.get.swarm_methods import SwarmMethod
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
@@ -37,10 +37,10 @@ def manifest_of(path: Path) -> Manifest:
         store.close()
 
 
-def from_nobody(path: Path) -> Way:
+def from_nobody(path: Path) -> SwarmMethod:
     settings, manifest = settings_in(path.with_name("data")), manifest_of(path)
     access = Access(settings, FleetKey(bytes(32)), sources=(Address("127.0.0.1", 1),))
-    return Way(access=access, found=Found(manifest.id, "app:1", None), manifest=manifest)
+    return SwarmMethod(access=access, found=Found(manifest.id, "app:1", None), manifest=manifest)
 
 
 def test_a_scratch_folder_goes_after_success_and_stays_after_a_failure(tmp_path: Path) -> None:
@@ -90,7 +90,7 @@ def test_without_a_home_the_scratch_folder_is_temporary() -> None:
 @pytest.mark.virtual
 async def test_a_fetch_without_any_peer_gives_up(tmp_path: Path) -> None:
     (tmp_path / "app").write_bytes(b"content")
-    job = Job(way=from_nobody(tmp_path / "app"), target=tmp_path / "got")
+    job = Job(method=from_nobody(tmp_path / "app"), target=tmp_path / "got")
     with pytest.raises(UnavailableError, match=r"none of 127\.0\.0\.1:1 can be reached"):
         async with download(job, Output(quiet=True)):
             pass
@@ -99,7 +99,7 @@ async def test_a_fetch_without_any_peer_gives_up(tmp_path: Path) -> None:
 
 async def test_what_is_here_already_needs_no_peer(tmp_path: Path) -> None:
     (tmp_path / "app").write_bytes(b"content")
-    job = Job(way=from_nobody(tmp_path / "app"), target=tmp_path / "app")
+    job = Job(method=from_nobody(tmp_path / "app"), target=tmp_path / "app")
     async with download(job, Output(quiet=True)) as outcome:
         assert (outcome.fetched_bytes, outcome.reused_bytes) == (0, 7)
     assert (tmp_path / "app").read_bytes() == b"content"

@@ -7,7 +7,7 @@ import pytest
 
 from strew.client.access import Access
 from strew.client.connection import Found
-from strew.client.get.get import Get, _target
+from strew.client.get.request import Get, target_for
 from strew.client.versions.finding import find_manifest
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
@@ -49,7 +49,7 @@ def manifest_of(folder: Path, name: str) -> Manifest:
 
 
 def target(output: str | None, manifest: Manifest, *, replace: bool = False) -> Path | None:
-    return _target(Get(reference="app:1", output=output, replace=replace), manifest)
+    return target_for(Get(reference="app:1", output=output, replace=replace), manifest)
 
 
 def test_its_published_name_here_is_the_default(

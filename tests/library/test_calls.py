@@ -16,8 +16,7 @@ import pytest
 
 import strew
 from strew.api.client.connection import Referral
-from strew.client.get import get as getting
-from strew.client.get import ways
+from strew.client.get import procedures, swarm_methods
 from strew.client.read.tree import NoEntryError
 from strew.content.reference import Address
 from strew.errors import NoRoomError
@@ -133,7 +132,7 @@ def test_what_is_there_is_not_read_unless_it_was_changed(
 ) -> None:
     first = strew.get("model:1", "in")
     with monkeypatch.context() as patch:
-        patch.delattr(getting, "download")
+        patch.delattr(procedures, "locked")
         again = strew.get("model:1", "in")
     assert (again.path, again.reused_bytes) == (first.path, first.size_bytes)
     for path in (Path("in/w.bin"), Path("in/sub dir/link")):
@@ -197,6 +196,6 @@ def test_the_node_of_the_machine_is_used(
     sent_bytes = fleet.api.swarm(pushed.artifact)["sent_bytes"]
     assert strew.get("app:1", "copy").path.read_bytes() == content
     assert fleet.api.swarm(pushed.artifact)["sent_bytes"] == sent_bytes
-    monkeypatch.setattr(ways, "OWN_NODE_S", 0.3)
+    monkeypatch.setattr(swarm_methods, "OWN_NODE_S", 0.3)
     (node.into / "app.bin").write_bytes(b"edited")
     assert strew.get("app:1", "second").path.read_bytes() == content

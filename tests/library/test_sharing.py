@@ -13,8 +13,10 @@ import pytest
 
 import strew
 from strew.client.access import Access
-from strew.client.get.get import Get, getting_by
-from strew.client.get.ways import TicketWay
+from strew.client.get.get import getting_by
+from strew.client.get.procedures import AND_SERVE
+from strew.client.get.request import Get
+from strew.client.get.ticket_method import TicketMethod
 from strew.client.push.push import Push
 from strew.client.share import Share, shared
 from strew.client.tickets.fleet import NAME, joined
@@ -78,8 +80,8 @@ async def test_no_holder_of_the_ticket_can_have_the_files_of_others_deleted() ->
     request = Share(push=Push(source="m"), listen=Address(LOCAL, 0))
     async with shared(request, settings, out) as source, joined(source.ticket, settings) as found:
         fleet = replace(found[0], escort=lambda node: nullcontext(nodes.append(node)))
-        get = Get(reference=source.ticket.text, output="one", stays=True)
-        async with getting_by(TicketWay.of(fleet, found[1], settings), get, out):
+        get = Get(reference=source.ticket.text, output="one", procedure=AND_SERVE)
+        async with getting_by(TicketMethod.of(fleet, found[1], settings), get, out):
             [node], artifact = nodes, source.manifest.id
             withdrawal = await source.process.publisher.withdraw(str(NAME), draft=True)
             assert not fleet.confinement.admits_name(withdrawal)

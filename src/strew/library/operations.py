@@ -20,7 +20,8 @@ from strew.client.connection import Deadline, Found, Reached, connected
 from strew.client.fleet.status import reference_in, transfer_status
 from strew.client.fleet.volumes import ask_for_pods, warn_of_pods
 from strew.client.get.arrival import arrival, published
-from strew.client.get.get import Get, Wording, getting_patiently
+from strew.client.get.get import Got, getting_unless_recorded
+from strew.client.get.request import Get, Wording
 from strew.client.naming import own_signatory, withdraw
 from strew.client.push.push import Push, is_path, run_push, times_of
 from strew.client.release.activate import Activate, run_activate
@@ -111,7 +112,7 @@ def get(
     """
     selection = selection_of(include, exclude)
     request = Get(reference=ref, replace=replace, hf_cache=hf_cache, selection=selection)
-    fetched = fetching(request, into, options)
+    fetched = fetching(getting_unless_recorded, request, into, options)
 
     async def work(out: Reporter, limit: Deadline) -> Fetched:
         async with fetched(out, limit) as result:
@@ -124,7 +125,10 @@ _WORDING = Wording(output="into", replace="replace=True")
 
 
 def fetching(
-    request: Get, into: StrPath | None, options: Options
+    getting: Callable[[Get, Settings, Reporter, Deadline], AbstractAsyncContextManager[Got]],
+    request: Get,
+    into: StrPath | None,
+    options: Options,
 ) -> Callable[[Reporter, Deadline], AbstractAsyncContextManager[Fetched]]:
     """Prepare a download for this program. Others are served while its context is open."""
     settings, output = settings_of(options), os.fspath(into or "") or "./"
@@ -133,12 +137,10 @@ def fetching(
     @asynccontextmanager
     async def fetched(out: Reporter, limit: Deadline) -> AsyncIterator[Fetched]:
         reference, own = await version_meant(request.reference, settings, limit)
-        meant = dataclasses.replace(
-            request, reference=reference, output=output, trusts_records=True, wording=_WORDING
-        )
+        meant = dataclasses.replace(request, reference=reference, output=output, wording=_WORDING)
         async with AsyncExitStack() as stack:
             with _keeping_working_folder():
-                got = await stack.enter_async_context(getting_patiently(meant, own, out, limit))
+                got = await stack.enter_async_context(getting(meant, own, out, limit))
             for note in got.outcome.notes:
                 out.warn(note)
             yield result_of(got.facts(), Fetched)

@@ -7,7 +7,9 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Generic, TypeVar, Unpack
 
 from strew.client.connection import Deadline
-from strew.client.get.get import Get
+from strew.client.get.get import getting_patiently
+from strew.client.get.procedures import AND_SERVE
+from strew.client.get.request import Get
 from strew.client.push.push import Push, is_path, times_of
 from strew.content.selection import Patterns
 from strew.library.calls import Call, OnProgress, Operation, Reporter
@@ -193,5 +195,5 @@ def sharing(
         b'0123456789'
     """
     selection = selection_of(include, exclude)
-    request = Get(reference=ref, replace=replace, selection=selection, stays=True)
-    return Serving(fetching(request, into, options), progress, timeout)
+    request = Get(reference=ref, replace=replace, selection=selection, procedure=AND_SERVE)
+    return Serving(fetching(getting_patiently, request, into, options), progress, timeout)

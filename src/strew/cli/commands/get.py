@@ -1,4 +1,4 @@
-"""`strew get`: downloads an artifact with a temporary node."""
+"""`strew get`: downloads an artifact."""
 
 import shutil
 import sys
@@ -31,7 +31,9 @@ from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.client.connection import deadline
 from strew.client.get.download import Downloaded
-from strew.client.get.get import STANDARD_OUTPUT, Get, Got, getting
+from strew.client.get.get import Got, getting
+from strew.client.get.procedures import AND_SERVE, DOWNLOAD
+from strew.client.get.request import STANDARD_OUTPUT, Get
 from strew.client.output.plans import deletion_note, plan_lines
 from strew.client.output.text import clean, travelled
 from strew.client.tickets.ticket import read_reference
@@ -120,7 +122,7 @@ async def get(
         hf_cache=hf_cache,
         selection=files.selection(),
         sources=named,
-        stays=stay,
+        procedure=AND_SERVE if stay else DOWNLOAD,
         has_deadline=within is not None,
     )
     async with interruptible(), AsyncExitStack() as running:

@@ -16,8 +16,9 @@ from strew.client.access import Access
 from strew.client.connection import Deadline, Found, Reached
 from strew.client.fleet.waiting import START_S, retrying
 from strew.client.get.download_folder import store_folder_for, target_lock
-from strew.client.get.get import Get, getting_patiently
+from strew.client.get.get import getting_unless_recorded
 from strew.client.get.held_versions import HeldVersion
+from strew.client.get.request import Get
 from strew.client.machine.local_nodes import OnDisk, place_at
 from strew.client.output.listener import Listener, TransferListener, TransferState
 from strew.client.versions.finding import find_manifest, patiently
@@ -132,10 +133,8 @@ def _link(held: HeldVersion, installed: OnDisk) -> bool:
 async def _download(held: HeldVersion, found: Found, settings: Settings, out: Listener) -> None:
     output = str(held.working_copy)
     rules = MergeRules(deletes="all", reads_all=True)  # the folder is strew's own
-    request = Get(
-        reference=found.artifact, output=output, replace=True, rules=rules, trusts_records=True
-    )
-    async with getting_patiently(request, settings, out):
+    request = Get(reference=found.artifact, output=output, replace=True, rules=rules)
+    async with getting_unless_recorded(request, settings, out):
         mark = await in_thread(mark_at, output)
         if mark is None or not await in_thread(held.link, output, mark, may_copy=True):
             raise InputChangedError(f"{output!r} was changed after its download", hint="try again")

@@ -1,11 +1,11 @@
 """Says what a download would do at its target, and changes nothing there."""
 
 import asyncio
-from contextlib import AsyncExitStack, closing
+from contextlib import closing
 from functools import partial
 from typing import Final
 
-from strew.client.chunks.reader import NO_PEER_S, chunk_reader
+from strew.client.chunks.reader import NO_PEER_S
 from strew.client.get.download import Downloaded, Job, target_of
 from strew.content.digest import digest_of
 from strew.errors import IntegrityError, StrewError
@@ -23,7 +23,7 @@ this would have to be fetched, the plan calls the remaining files unknown."""
 
 async def dry_run(job: Job) -> Downloaded:
     """The result with the plan of a job. Raises what the download would raise for its target."""
-    target, manifest = await in_thread(target_of, job), job.way.manifest
+    target, manifest = await in_thread(target_of, job), job.method.manifest
     with closing(FilePool()) as pool, as_disk_errors("read", target.root):
         survey = await in_thread(lambda: Survey(target, manifest, target.read_mark(), pool))
         await stoppable(lambda step: survey.run(reads_all=job.rules.reads_all, step=step))
@@ -34,7 +34,7 @@ async def dry_run(job: Job) -> Downloaded:
 async def _decide(job: Job, survey: Survey) -> tuple[int, list[str]]:
     """Compare the undecided files with their chunks, as far as these arrive. Returns their size,
     and a warning with the reason if some have not arrived."""
-    way, manifest, wanted, size_bytes = job.way, job.way.manifest, list[int](), 0
+    method, manifest, wanted, size_bytes = job.method, job.method.manifest, list[int](), 0
     for chunk in await in_thread(survey.undecided_chunks):
         if (size_bytes := size_bytes + manifest.length(chunk)) <= FETCHED_BYTES_MAX:
             wanted.append(chunk)
@@ -49,11 +49,7 @@ async def _decide(job: Job, survey: Survey) -> tuple[int, list[str]]:
 
     if wanted:
         try:
-            async with asyncio.timeout(NO_PEER_S), AsyncExitStack() as stack:
-                reader = await stack.enter_async_context(
-                    chunk_reader(way.access, way.found, manifest)
-                )
-                supply = way.supply or reader
+            async with asyncio.timeout(NO_PEER_S), method.http_supply() as supply:
                 await supply.reader.for_each(
                     wanted, lambda each: supply.read(each, partial(compare, each))
                 )
@@ -65,10 +61,10 @@ async def _decide(job: Job, survey: Survey) -> tuple[int, list[str]]:
 
 
 def _result(survey: Survey, job: Job, fetched_bytes: int, notes: list[str]) -> Downloaded:
-    plan, manifest = Plan(survey, job.rules), job.way.manifest
+    plan, manifest = Plan(survey, job.rules), job.method.manifest
     in_one_step = bool(plan.has_new_entries or plan.leaving) and plan.is_one_step()
     return Downloaded(
-        artifact=manifest.id,
+        artifact=job.method.published(manifest).id,
         path=survey.place.root,
         size_bytes=manifest.size_bytes,
         fetched_bytes=fetched_bytes,

@@ -11,9 +11,10 @@ import os
 import random
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from typing import Any
 
 from strew.client.chunks.reader import Accept, ChunkReader, chunk_reader
-from strew.client.get.ways import Way
+from strew.client.get.method import DownloadMethod
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.listener import Listener, TransferState
 from strew.content.digest import Digest, digest_of
@@ -24,19 +25,23 @@ from strew.tasks import in_thread
 
 
 @asynccontextmanager
-async def narrowed(way: Way, selection: Selection, out: Listener) -> AsyncIterator[Way]:
-    """The way of the selected files. Raises NotFoundError if nothing is selected, and what
+async def narrowed(
+    method: DownloadMethod[Any], selection: Selection, out: Listener
+) -> AsyncIterator[DownloadMethod[Any]]:
+    """Open the method for the selected files. Raises NotFoundError if nothing is selected, and what
     `ChunkReader.read` raises."""
-    excerpt = await in_thread(Excerpt, way.manifest, selection)
+    excerpt = await in_thread(Excerpt, method.manifest, selection)
     for warning in excerpt.warnings:
         out.warn(warning)
     if excerpt.is_whole:
-        yield way
+        yield method
         return
     trimmed = await in_thread(excerpt.trimmed)
-    need_bytes, settings = sum(map(excerpt.length, trimmed)), way.access.settings
+    need_bytes, settings = sum(map(excerpt.length, trimmed)), method.access.settings
     async with AsyncExitStack() as stack:
-        reader = await stack.enter_async_context(chunk_reader(way.access, way.found, way.manifest))
+        reader = await stack.enter_async_context(
+            chunk_reader(method.access, method.found, method.manifest)
+        )
         folder = stack.enter_context(
             temporary_folder(settings.data, need_bytes, settings.keep_free)
         )
@@ -49,10 +54,10 @@ async def narrowed(way: Way, selection: Selection, out: Listener) -> AsyncIterat
             async def keep(index: int) -> None:
                 await supply.keep_trimmed(index)
                 state = TransferState(supply.kept_bytes, need_bytes, note="selecting")
-                progress.update(way.found.shown, state)
+                progress.update(method.found.shown, state)
 
             await reader.for_each(trimmed, keep)
-        yield way.for_excerpt(await in_thread(excerpt.manifest, supply.digests), supply)
+        yield method.for_excerpt(await in_thread(excerpt.manifest, supply.digests), supply)
 
 
 class ExcerptSupply:

@@ -1,0 +1,129 @@
+"""Downloads the artifact of a ticket."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from msgspec import structs
+
+from strew.api.formats.places import place_proof, signature_of
+from strew.client.access import Access
+from strew.client.connection import Found
+from strew.client.get.method import Show, want
+from strew.client.get.request import Get, target_for
+from strew.client.get.swarm_methods import SwarmMethod
+from strew.client.output.listener import Listener
+from strew.client.tickets.fleet import TicketFleet, joined
+from strew.client.tickets.ticket import parse_ticket
+from strew.content.manifest import Manifest
+from strew.errors import DeniedError, NotFoundError, UnavailableError, UsageError
+from strew.settings.settings import Settings
+from strew.store.system.mounts import is_below
+from strew.store.system.posix import as_disk_errors
+from strew.tasks import in_thread
+
+if TYPE_CHECKING:
+    from strew.agent.artifacts.holds import Place, Wish
+    from strew.agent.process import Process
+    from strew.store.disk import DiskStore
+
+TICKET_IDLE_S = 60.0
+"""Time without a chunk until the download of a ticket fails. Once its sharer has gone, the machines
+that are left may all lack the same chunks."""
+
+_ELSEWHERE = (FileNotFoundError, NotADirectoryError, PermissionError)
+"""The errors for the path of a sharer that runs in a container, or as another user."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class TicketMethod(SwarmMethod):
+    """Downloads as a member of the fleet of a ticket."""
+
+    fleet: TicketFleet
+
+    @classmethod
+    def of(cls, fleet: TicketFleet, manifest: Manifest, own: Settings) -> TicketMethod:
+        """Build the method of a machine that has joined. `own` are the user's settings."""
+        return cls(
+            access=Access(structs.replace(fleet.settings, data=own.data), fleet.key),
+            found=Found(manifest.id, manifest.name, None),
+            manifest=manifest,
+            fleet=fleet,
+            idle_s=TICKET_IDLE_S,
+        )
+
+    def _in_swarm_of(self, excerpt: Manifest) -> SwarmMethod:
+        fleet = replace(  # it follows nothing, or the sharer would plan with this machine
+            self.fleet,
+            settings=structs.replace(self.fleet.settings, follow=()),
+            confinement=replace(self.fleet.confinement, excerpt=excerpt.id),
+        )
+        return replace(self, manifest=excerpt, fleet=fleet)
+
+    async def from_own_node(self) -> None:
+        return None
+
+    @asynccontextmanager
+    async def start(self, store: DiskStore, out: Listener) -> AsyncIterator[Process]:
+        async with self.fleet.node(store) as agent:
+            yield agent
+
+    async def wish(self, agent: Process, target: Place, show: Show) -> Wish:
+        agent.artifacts.hold(self.manifest.id)  # else whoever withdraws the name has it deleted
+        # gossip may know the sharer by another address
+        return want(agent.artifacts, self.manifest, target, sources=self.access.settings.at)
+
+    def _unreached(self) -> UnavailableError:
+        return UnavailableError(
+            f"{self.found.shown}: no machine has sent any of it for {TICKET_IDLE_S:.0f} s",
+            hint=f"check that {self.fleet.sharer} still shares it",
+        )
+
+
+async def find_shared(
+    request: Get, settings: Settings, out: Listener, running: AsyncExitStack
+) -> TicketMethod:
+    """Join the fleet of a ticket. Raises StrewError."""
+    ticket = parse_ticket(request.reference)
+    fleet, manifest = await running.enter_async_context(joined(ticket, settings))
+    method = TicketMethod.of(fleet, manifest, settings)
+    if request.rules.deletes == "all" and manifest.is_tree:
+        await _require_apart(target_for(request, manifest), method)
+    return method
+
+
+async def _require_apart(target: Path | None, method: TicketMethod) -> None:
+    """Raises UsageError if --delete would reach into the folder that a ticket shares from this
+    machine. The sharer may have left files out, and its patterns are not known here."""
+    shared = await _shared_folder(method)
+    if target is None or shared is None:
+        return
+    real = await in_thread(os.path.realpath, target)
+    if is_below(real, shared) or is_below(shared, real):
+        raise UsageError(
+            f"--delete at {real!r} would delete files of {shared!r}, which this ticket shares",
+            hint="choose another folder, or leave --delete out",
+        )
+
+
+async def _shared_folder(method: TicketMethod) -> str | None:
+    """Where the sharer reads its folder; None if that is on another machine."""
+    access, artifact = method.access, method.manifest.id
+    path = next((entry.path for entry in method.manifest.entries if entry.kind == "file"), None)
+    if path is None or access.key is None:
+        return None
+    async with access.clients() as clients:
+        sharer = access.client_at(clients, access.settings.at[0])
+        # another machine and an older version answer with these errors
+        with suppress(NotFoundError, DeniedError):
+            file, proof = await sharer.place(artifact, path, access.key.read_token(artifact))
+            with as_disk_errors("read", file), suppress(*_ELSEWHERE):
+                signature = signature_of(await in_thread(os.lstat, file))
+                if proof == place_proof(access.key, artifact, path, signature):
+                    return await in_thread(os.path.realpath, file.removesuffix(f"/{path}"))
+    return None
