@@ -18,7 +18,8 @@ from msgspec import structs
 
 from strew.agent.process import Process
 from strew.client.connection import Deadline
-from strew.client.get.get import Get, getting_patiently
+from strew.client.get.get import getting_patiently
+from strew.client.get.request import Get
 from strew.client.machine.data_folders import from_this_machine
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.listener import Listener

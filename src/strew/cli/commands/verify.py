@@ -1,9 +1,9 @@
 """`strew verify`: compares installed files with the manifest, and repairs them."""
 
+import math
 import os
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
@@ -44,7 +44,7 @@ from strew.client.connection import (
     trackers_of,
 )
 from strew.client.get.download import Job, download
-from strew.client.get.get import way_of
+from strew.client.get.get import method_for
 from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.key_lookup import key_unless_token, listens
 from strew.client.output.listener import run_with_progress
@@ -276,9 +276,9 @@ async def _repair(
     access = Access.of(settings, subject.reference)
     await access.borrow_key()
     shown = Found(subject.manifest.id, str(subject.path), None)
-    async with way_of(access, shown, subject.manifest) as way:
+    async with method_for(access, shown, subject.manifest, intact_copy_within_s=math.inf) as method:
         job = Job(
-            way=replace(way, awaits_intact_copy=True),
+            method=method,
             target=subject.path,
             rules=MergeRules(deletes="none", reads_all=True, replaces=True, only_over=inode),
         )

@@ -18,9 +18,12 @@ from strew.client.copy.owners import give_owners, planned_owners, require_root
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import HostEnd
 from strew.client.copy.way import Way
+from strew.client.get.bookkeeping import TEMPORARY
 from strew.client.get.download import Downloaded
-from strew.client.get.get import Get, Wording, getting_by
-from strew.client.get.ways import TicketWay
+from strew.client.get.get import getting_by
+from strew.client.get.procedures import AND_SERVE
+from strew.client.get.request import Get, Wording
+from strew.client.get.ticket_method import TicketMethod
 from strew.client.output.listener import Listener
 from strew.client.tickets.fleet import is_free, joined
 from strew.client.tickets.ticket import parse_ticket
@@ -145,10 +148,10 @@ async def _fetch(order: Order, way: Way, settings: Settings, out: Listener) -> N
                 wording=_WORDING,
                 replace=order.replace,
                 rules=msgspec.structs.replace(order.rules, selection=order.selection),
-                stays=True,
-                keeps_state=False,
+                procedure=AND_SERVE,
+                bookkeeping=TEMPORARY,
             )
-            getting = getting_by(TicketWay.of(fleet, manifest, settings), request, out)
+            getting = getting_by(TicketMethod.of(fleet, manifest, settings), request, out)
             outcome = (await stack.enter_async_context(getting)).outcome
             notes = outcome.notes if HAS_ZSTD else (*outcome.notes, WITHOUT_ZSTD)
             if order.keeps_owners and order.rules.is_dry_run:
