@@ -48,6 +48,7 @@ IMPORTED_LATER = (
     "strew.agent.trust.enrolment",
     "strew.api.client.enrolling",
     "strew.cli.receiving",
+    "strew.mirrors.parts",
     "strew.store.merge.store",
     "strew.tracker.service",
 )

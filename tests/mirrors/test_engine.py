@@ -21,8 +21,9 @@ from strew.mirrors.coordination.leases import Leases
 from strew.mirrors.engine.content import Content
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.intake import Intake
-from strew.mirrors.engine.originals import FILE_NAME, layout_of_file
+from strew.mirrors.engine.originals import layout_of_file
 from strew.mirrors.engine.reports import Reports
+from strew.mirrors.engine.stored import FILE_NAME
 from strew.mirrors.host import Host
 from strew.mirrors.imports.stored_files import find_file
 from strew.mirrors.serving.sending import read_all

@@ -25,6 +25,7 @@ from strew.mirrors.engine import contents, originals, reading
 from strew.mirrors.engine.originals import AtLocation
 from strew.mirrors.host import Host
 from strew.mirrors.imports import imports
+from strew.mirrors.parts import MirrorParts
 from strew.mirrors.service import _Running
 from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources import retries, silence
@@ -155,7 +156,7 @@ def test_curl_goes_on_at_a_node_that_was_not_the_reader_after_a_stop(
 class Node:
     """The mirrors of a process, which read addresses for pushes."""
 
-    def __init__(self, running: _Running) -> None:
+    def __init__(self, running: MirrorParts) -> None:
         self.running, self.store = running, running.host.store
 
     async def push(
@@ -204,7 +205,7 @@ async def node_in(
         running = _Running(host, process.settings, Leases(host.now))
         try:
             async with asyncio.timeout(60.0):
-                yield Node(running)
+                yield Node(await running.parts())
         finally:
             await running.close()
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import aclosing, contextmanager
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
 from typing import Any
 from urllib.parse import parse_qs, unquote
 
@@ -19,20 +19,18 @@ import msgspec
 from aiohttp import hdrs, web
 
 from strew.api.formats.mirror_values import SourceRecord
-from strew.api.formats.problem import HttpRefusal, refusal_of_error
+from strew.api.formats.problem import HttpRefusal
 from strew.api.server.bodies import body_of
 from strew.api.server.responses import json_response
 from strew.errors import (
     DeniedError,
     NotFoundError,
-    PeerError,
     ProtocolError,
-    StrewError,
     UsageError,
 )
 from strew.fleet_key import bearer_of
 from strew.mirrors.serving.forwarding import forward
-from strew.mirrors.serving.sending import refusal_of, response_to
+from strew.mirrors.serving.sending import response_to
 from strew.mirrors.sources.repositories import (
     KINDS,
     CommitView,
@@ -41,7 +39,7 @@ from strew.mirrors.sources.repositories import (
     Repositories,
     checked_path,
 )
-from strew.mirrors.sources.web import ERROR_CODE, ERROR_MESSAGE, REPO_COMMIT, Location
+from strew.mirrors.sources.web import ERROR_CODE, REPO_COMMIT, Location
 
 PATHS_BYTES_MAX = 1 << 20
 
@@ -67,22 +65,6 @@ _FILE = re.compile(
 
 Send = Callable[[web.Request, Location, SourceRecord], Awaitable[web.StreamResponse]]
 """Answers a GET with the content at a location, and the size and headers of the record."""
-
-
-@contextmanager
-def reasons_for_clients() -> Iterator[None]:
-    """Put the reason of each refusal into the header that Hugging Face's clients show."""
-    try:
-        yield
-    except (HttpRefusal, StrewError) as error:
-        if isinstance(error, HttpRefusal):
-            refusal = error
-        else:
-            refusal = refusal_of(error) if isinstance(error, PeerError) else refusal_of_error(error)
-        reason = f"{refusal.detail} ({refusal.hint})" if refusal.hint else refusal.detail
-        shown = "".join(sign if " " <= sign <= "~" else "?" for sign in reason)
-        refusal.headers = {ERROR_MESSAGE: f"strew: {shown}", **refusal.headers}
-        raise refusal from None
 
 
 class Hub:

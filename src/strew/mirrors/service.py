@@ -1,4 +1,7 @@
-"""The mirrors of one node: creates their parts, and decides which programs may use them."""
+"""The mirrors of one node: decides which programs may use them, and when their parts are loaded.
+
+Every node coordinates readers and reports its contents. The rest, strew.mirrors.parts, is loaded at
+the start if a mirror is open, and otherwise for the first import, image or copy."""
 
 from __future__ import annotations
 
@@ -7,48 +10,39 @@ import ipaddress
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
+from typing import TYPE_CHECKING
 
-from aiohttp import hdrs, web
+from aiohttp import web
 
 from strew import tasks
-from strew.api.formats.mirror_values import SourceRecord
 from strew.api.formats.problem import HttpRefusal
 from strew.api.server.gate import Handler, source_of
 from strew.api.server.responses import json_response
+from strew.content.digest import ArtifactId
 from strew.discovery.gossip.protocol import Member
 from strew.errors import (
     DeniedError,
-    InputChangedError,
     NotFoundError,
-    PeerError,
     UnavailableError,
 )
+from strew.late_imports import import_late
 from strew.mirrors.compat import imports as released_imports
 from strew.mirrors.compat.migration import Migration
-from strew.mirrors.compat.peers import ReleasedLeases, copy_request_in, send_copy
+from strew.mirrors.compat.peers import ReleasedLeases, copy_request_in
 from strew.mirrors.coordination.coordinator import answer_node
 from strew.mirrors.coordination.leases import Leases
-from strew.mirrors.engine.contents import Contents
-from strew.mirrors.engine.originals import AtLocation
 from strew.mirrors.engine.reports import Reports
-from strew.mirrors.host import Host, Process
-from strew.mirrors.hub import Hub, reasons_for_clients
-from strew.mirrors.imports.imports import ImportHandlers, Imports
-from strew.mirrors.imports.stored_files import find_file
-from strew.mirrors.oci.evidence import Evidence
-from strew.mirrors.oci.images import Images
-from strew.mirrors.oci.prefetch import Prefetcher
-from strew.mirrors.oci.registry import RegistryHandlers
-from strew.mirrors.serving.resumes import Resumes
-from strew.mirrors.serving.sending import Sender, read_all, refusal_of
-from strew.mirrors.sources.addresses import Sources
-from strew.mirrors.sources.repositories import PAGE_BYTES_MAX, Page
-from strew.mirrors.sources.web import Location
-from strew.mirrors.url import UrlMirror
+from strew.mirrors.host import Host, ImageAttempt, Process
+from strew.mirrors.hub_errors import reasons_for_clients
+from strew.mirrors.imports.handlers import ImportHandlers
 from strew.protocol.messages import PeerId
 from strew.security.access.routes import HF_WRITES, OCI_WRITES
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
+
+if TYPE_CHECKING:
+    from strew.mirrors.imports.imports import Imports
+    from strew.mirrors.parts import MirrorParts
 
 
 class Mirrors:
@@ -77,7 +71,7 @@ class Mirrors:
     def handlers(self) -> dict[str, Handler]:
         """The handlers, by their `op` in strew.security.access.routes."""
         return {
-            **ImportHandlers(lambda: self._required().imports).handlers(),
+            **ImportHandlers(self._imports).handlers(),
             "reading": partial(answer_node, self._leases, self._member),
             "lease": self._released.answer,
             "copy": self._copy,
@@ -97,9 +91,12 @@ class Mirrors:
             works: dict[str, tasks.Work] = {
                 "reports of contents": running.reports.run,
                 "migration": running.migration.run,
-                "resumes": running.resumes.run,
-                "images": partial(host.run_prefetches, running.prefetcher.fetch),
+                "images": partial(host.run_prefetches, running.fetch_image),
             }
+            if self._settings.mirror:
+                resumes = (await running.parts()).resumes
+                await in_thread(resumes.load)
+                works["resumes"] = resumes.run
             async with tasks.running(works):
                 yield
         finally:
@@ -113,14 +110,14 @@ class Mirrors:
         return self._running.host.member(peer) if self._running is not None else None
 
     async def _url(self, request: web.Request) -> web.StreamResponse:
-        return await self._admit(request, "url").urls.answer(request)
+        return await (await self._admit(request, "url")).urls.answer(request)
 
     async def _hf(self, request: web.Request) -> web.StreamResponse:
         with reasons_for_clients():
-            return await self._admit(request, "hf").hub.answer(request)
+            return await (await self._admit(request, "hf")).answer_hub(request)
 
     async def _oci(self, request: web.Request) -> web.StreamResponse:
-        return await self._admit(request, "oci").registry.answer(request)
+        return await (await self._admit(request, "oci")).registry.answer(request)
 
     async def _transfers(self, _request: web.Request) -> web.Response:
         """List all transfers, including the downloads from outside."""
@@ -130,9 +127,12 @@ class Mirrors:
 
     async def _copy(self, request: web.Request) -> web.StreamResponse:
         wanted, running = await copy_request_in(request), self._required()
-        return await send_copy(request, wanted, running.host, running.contents)
+        return await (await running.parts()).send_copy(request, wanted)
 
-    def _admit(self, request: web.Request, mirror: str) -> _Running:
+    async def _imports(self) -> Imports:
+        return (await self._required().parts()).imports
+
+    async def _admit(self, request: web.Request, mirror: str) -> MirrorParts:
         """Refuse all but this machine and the networks of the setting `mirror-allow`, and everybody
         if the mirror is not open."""
         if mirror not in self._settings.mirror:
@@ -156,7 +156,7 @@ class Mirrors:
                 "only programs on this machine may download through it",
                 f"start this node with --mirror-allow {caller}",
             )
-        return self._required()
+        return await self._required().parts()
 
     def _required(self) -> _Running:
         if self._running is None:
@@ -172,60 +172,40 @@ class _Running:
 
     def __init__(self, host: Host, settings: Settings, leases: Leases) -> None:
         self.host = host
-        self.sources = Sources(
-            settings, host.count_source_bytes, self._page, partial(find_file, host)
-        )
-        host.on_fleet_state(self.sources.repositories.forget_shared)
+        self._settings = settings
         host.on_departure(leases.on_departed)
-        self.hub = Hub(self.sources.repositories, self.send)
         self.reports = Reports(host, leases)
         self.migration = Migration(host, self.reports.add)
-        self.contents = Contents(host, self.reports, self.migration.take)
-        self.resumes = Resumes(settings.data_folder)
-        self._sender = Sender(self.resumes)
-        self.urls = UrlMirror(self.sources.urls, self.contents, self._sender)
-        self.images = Images(settings, self.contents, host.count_source_bytes, host.is_strict)
-        asks_login = settings.oci_private == "challenge"
-        evidence = Evidence(self.images.registries, host.image_pulls, asks_login=asks_login)
-        self.registry = RegistryHandlers(
-            self.images, self.contents, self._sender, evidence, asks_login=asks_login
-        )
-        self.prefetcher = Prefetcher(host, self.images, self.contents)
-        self.imports = Imports(
-            host, self.sources, self.prefetcher, self.contents, partial(released_imports.find, host)
-        )
+        self._parts: MirrorParts | None = None
+        self._loading = asyncio.Lock()
+        """Keeps many first requests from taking a thread each."""
+        self._is_closed = False
 
     def open(self) -> None:
         """Read what an earlier process left."""
         self.migration.load()
         released_imports.take_over(self.host.store, self.host.settings.data_folder)
-        self.resumes.load()
+
+    async def parts(self) -> MirrorParts:
+        """Return the parts that read and serve contents; the first call imports and creates them.
+        Raises UnavailableError if that is not possible now."""
+        async with self._loading:
+            if self._parts is None:
+                await import_late("strew.mirrors.parts")
+                from strew.mirrors.parts import MirrorParts
+
+                if self._is_closed:
+                    raise UnavailableError("this process stops", hint="try again")
+                self._parts = MirrorParts(self.host, self._settings, self.reports, self.migration)
+            return self._parts
+
+    async def fetch_image(self, attempt: ImageAttempt) -> list[ArtifactId]:
+        """Bring an image that this node follows, and return the artifacts of its parts."""
+        return await (await self.parts()).prefetcher.fetch(attempt)
 
     async def close(self) -> None:
         """End all downloads, and the leases of this node."""
-        await self.imports.close()
-        await self.contents.close()
+        self._is_closed = True
+        if self._parts is not None:
+            await self._parts.close()
         await self.migration.close()
-        await self.images.close()
-        await self.sources.close()
-        await self.resumes.save()
-
-    async def send(
-        self, request: web.Request, location: Location, record: SourceRecord
-    ) -> web.StreamResponse:
-        """Answer with a file of the hub. Raises HttpRefusal or StrewError if it cannot be had."""
-        self._sender.check(request, location)
-        with self.contents.open(AtLocation(location)) as content:
-            try:
-                return await self._sender.send(request, content, location, record)
-            except (PeerError, InputChangedError) as error:
-                raise refusal_of(error) from None
-
-    async def _page(self, location: Location) -> Page:
-        """An answer of the hub's API, read once for the fleet. In profile strict no other node has
-        a say in which digests a model has."""
-        if self.host.is_strict():
-            return await self.sources.repositories.own_page(location)
-        with self.contents.open(AtLocation(location)) as content:
-            body = await read_all(content, PAGE_BYTES_MAX)
-            return Page(body, (await content.described()).headers.get(hdrs.LINK, ""))

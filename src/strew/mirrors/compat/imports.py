@@ -6,6 +6,7 @@ import contextlib
 import hashlib
 import shutil
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -14,9 +15,11 @@ from strew.content.manifest import READER_KEY_BYTES, Manifest
 from strew.errors import StrewError
 from strew.mirrors.engine.stored import is_undamaged, look_up
 from strew.mirrors.host import Hold, Host
-from strew.mirrors.sources.remote import Remote
 from strew.store.disk import DiskStore
 from strew.store.values import CacheEntry, StoredArtifact
+
+if TYPE_CHECKING:
+    from strew.mirrors.sources.remote import Remote
 
 _JOB_FOLDERS = "[0-9a-f]" * 16 + "/"
 """Matches the folders of import jobs. Other names may be a user's."""

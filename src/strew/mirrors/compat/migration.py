@@ -16,8 +16,7 @@ import msgspec
 from strew.api.formats.mirror_values import CompleteContent, SourceRecord
 from strew.errors import StrewError
 from strew.logs import Logger
-from strew.mirrors.engine.originals import FILE_NAME
-from strew.mirrors.engine.stored import StoredContents
+from strew.mirrors.engine.stored import FILE_NAME, StoredContents
 from strew.mirrors.host import Host
 from strew.tasks import Tasks, in_thread, uninterrupted
 

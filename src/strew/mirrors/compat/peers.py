@@ -11,11 +11,10 @@ import math
 import random
 import secrets
 from collections.abc import Callable
-from contextlib import aclosing
 from dataclasses import dataclass, field
 
 import msgspec
-from aiohttp import hdrs, web
+from aiohttp import web
 from msgspec import structs
 
 from strew.api.formats.mirror_values import (
@@ -30,15 +29,10 @@ from strew.api.server.gate import source_of
 from strew.api.server.responses import json_response
 from strew.discovery.announce.address import reachable_host
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
-from strew.errors import NotFoundError, StrewError
+from strew.errors import NotFoundError
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.coordination.coordinator import caller_of
 from strew.mirrors.coordination.leases import POLL_S, REFUSED_S, Leases
-from strew.mirrors.engine.contents import Contents
-from strew.mirrors.engine.stored import StoredContents
-from strew.mirrors.host import Host
-from strew.mirrors.serving.sending import cut
-from strew.mirrors.sources.prefetch import Pieces
 
 LEASE_S = 15.0
 """The length of a lease. The released nodes report every 5 s."""
@@ -197,39 +191,6 @@ def _send_to(
 async def copy_request_in(request: web.Request) -> CopyRequest:
     """The body of a request for a copy. Raises StrewError if it is not valid."""
     return decoded(await body_of(request, CONTROL_BODY_BYTES_MAX), _copy_decoder, "copy")
-
-
-async def send_copy(
-    request: web.Request, wanted: CopyRequest, host: Host, contents: Contents
-) -> web.StreamResponse:
-    """Send a content as it arrives. The other node verifies it. Raises NotFoundError if this node
-    does not have that version."""
-    content = contents.find(wanted.key)
-    if content is not None:
-        with content.used():
-            if (await content.described()).version == wanted.version:
-                return await _send(request, host, content.read(wanted.offset))
-    found = await StoredContents(host).find(wanted.key)
-    if found is not None:
-        with found.hold as hold:
-            record = found.content.record
-            if record.version == wanted.version:
-                return await _send(request, host, hold.read(wanted.offset, record.size_bytes or 0))
-    raise NotFoundError("this node does not have this content")
-
-
-async def _send(request: web.Request, host: Host, pieces: Pieces) -> web.StreamResponse:
-    response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: "application/octet-stream"})
-    await response.prepare(request)
-    try:
-        async with aclosing(pieces):
-            async for piece in pieces:
-                await response.write(piece)
-                await host.pace_upload(len(piece))
-        await response.write_eof()
-    except (StrewError, OSError) as error:
-        raise cut(request, error) from None
-    return response
 
 
 _lease_decoder = msgspec.json.Decoder(LeaseRequest)

@@ -12,6 +12,7 @@ from msgspec import structs
 
 from strew.api.formats.mirror_values import FRESH_S, SourceRecord
 from strew.content.listing import Entry
+from strew.mirrors.engine.stored import FILE_NAME
 from strew.mirrors.sources import passing
 from strew.mirrors.sources.caching import UnsharedError, may_share
 from strew.mirrors.sources.description import VERSION_CHARS, Description
@@ -23,9 +24,6 @@ from strew.mirrors.sources.source import Source, may_refuse_ranges
 from strew.mirrors.sources.verifier import Verifier
 from strew.mirrors.sources.web import CONTENT_BASE, Location, headers_in
 from strew.store.values import SourceKeys
-
-FILE_NAME = "content"
-"""The name of every file of a mirror, so that equal bytes at two addresses are stored once."""
 
 OUTAGE_S = 120.0
 """For this long the reading of a command waits for a source that has gone away, unless the command

@@ -13,6 +13,9 @@ from strew.mirrors.host import Hold, Host
 from strew.store.values import CacheEntry, StoredArtifact
 from strew.tasks import in_thread
 
+FILE_NAME = "content"
+"""The name of every file of a mirror, so that equal bytes at two addresses are stored once."""
+
 _T = TypeVar("_T")
 
 

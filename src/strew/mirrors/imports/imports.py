@@ -19,26 +19,17 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
-import msgspec
-from aiohttp import web
 from msgspec import structs
 
 from strew.api.formats.mirror_values import PART_OF_MAX, ImportReport, ImportRequest
-from strew.api.formats.values import DIRECT, PATIENT
-from strew.api.server.bodies import body_of
-from strew.api.server.gate import Handler, named_in
-from strew.api.server.responses import json_response
 from strew.content.digest import ArtifactId
 from strew.content.reference import BUCKET_SCHEMES
 from strew.content.selection import Selection
-from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import (
-    DeniedError,
     InputChangedError,
     IntegrityError,
     StrewError,
     UnavailableError,
-    UsageError,
 )
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
@@ -333,38 +324,6 @@ class Imports:
             job.update(provisional=None, **result)
 
 
-class ImportHandlers:
-    """The routes for imports. `imports` returns the `Imports` of the running process."""
-
-    def __init__(self, imports: Callable[[], Imports]) -> None:
-        self._imports = imports
-
-    def handlers(self) -> dict[str, Handler]:
-        """The handlers, by their `op` in strew.security.access.routes."""
-        return {"import": self._import, "import-model": self._import_model}
-
-    async def _import(self, request: web.Request) -> web.Response:
-        reference = named_in(request)  # which the gate compares with the caller's token
-        if reference is None:
-            raise UsageError("the request does not say under which name it is to be published")
-        wanted = await _request_in(request)
-        is_patient = PATIENT in request.query
-        return json_response(
-            await self._imports().ask(wanted, reference=reference, is_patient=is_patient)
-        )
-
-    async def _import_model(self, request: web.Request) -> web.Response:
-        """Import a model for a caller that may not publish, and so gets only what a hub gives to
-        everybody."""
-        wanted = await _request_in(request)
-        if not wanted.address.startswith("hf://"):
-            raise DeniedError("only models of the hub can be read without the right to publish")
-        is_direct, is_patient = DIRECT in request.query, PATIENT in request.query
-        return json_response(
-            await self._imports().ask(wanted, is_direct=is_direct, is_patient=is_patient)
-        )
-
-
 def _address_key(what: _What) -> str:
     """A key that is the same for all versions of what a job reads. Each reading replaces the
     remnant of the last one with this key."""
@@ -380,10 +339,3 @@ async def _named(remote: Remote, name: str) -> Remote:
     except BaseException:
         await remote.aclose()
         raise
-
-
-async def _request_in(request: web.Request) -> ImportRequest:
-    return decoded(await body_of(request, CONTROL_BODY_BYTES_MAX), _decoder, "import")
-
-
-_decoder = msgspec.json.Decoder(ImportRequest)

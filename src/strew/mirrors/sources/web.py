@@ -20,6 +20,7 @@ from yarl import URL
 
 from strew.api.formats.mirror_values import REPLY_BYTES_MAX, SourceReply
 from strew.errors import StrewError, UnavailableError
+from strew.mirrors.hub_errors import ERROR_MESSAGE
 from strew.mirrors.sources import passing
 from strew.mirrors.sources.caching import after_redirect, with_max_age
 from strew.mirrors.sources.description import (
@@ -58,7 +59,7 @@ CONTENT_BASE = "Content-Base"
 """A header that a Description gets for a page of links: the URL to which redirects have led,
 without its query."""
 
-ERROR_CODE, ERROR_MESSAGE, REPO_COMMIT = "X-Error-Code", "X-Error-Message", "X-Repo-Commit"
+ERROR_CODE, REPO_COMMIT = "X-Error-Code", "X-Repo-Commit"
 
 REFUSING = (
     *(ERROR_CODE, ERROR_MESSAGE, REPO_COMMIT),
