@@ -187,19 +187,13 @@ def empty_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.fixture(autouse=True)
-def _logging_as_at_the_start(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def _logging_as_at_the_start() -> Iterator[None]:
     """A command that runs in this process configures logging: not for the tests after it."""
-    configure = structlog.configure
-
-    def configure_for_now(**how: Any) -> None:
-        configure(**how | {"cache_logger_on_first_use": False})
-
-    monkeypatch.setattr(structlog, "configure", configure_for_now)
     # the default draws each traceback with its source and variables, which takes a second
     plain = structlog.dev.ConsoleRenderer(
         exception_formatter=structlog.dev.plain_traceback, colors=False
     )
-    configure(processors=[*structlog.get_config()["processors"][:-1], plain])
-    write_with(structlog.get_logger)  # as in commands, for structlog.testing
+    structlog.configure(processors=[*structlog.get_config()["processors"][:-1], plain])
+    write_with(structlog.get_logger)  # for structlog.testing
     yield
     structlog.reset_defaults()

@@ -349,14 +349,11 @@ def _leave(code: int) -> NoReturn:
 
 def _import_present_version() -> None:
     from strew.cli.main import COMMANDS
-    from strew.client.loading import without_rich
     from strew.dashboard.assets import assets
     from tests.arguments import derive_arguments_once
 
     for command in COMMANDS.values():
         importlib.import_module(command.module)
-    with without_rich():
-        importlib.import_module("structlog")  # for nodes, which import it when they run
     for name in IMPORTED_LATER:
         importlib.import_module(name)
     derive_arguments_once(*FREQUENT)

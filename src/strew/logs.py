@@ -15,7 +15,8 @@ _factory: Callable[[str], Any] | None = None
 
 
 def write_with(factory: Callable[[str], Any] | None) -> None:
-    """Use the loggers of a function like `structlog.get_logger` from now on; None: `logging`."""
+    """Choose where log lines go from now on; None stands for `logging`. `factory` takes the name of
+    a module, and returns an object with a method for each level, like those of `Logger`."""
     global _factory
     _factory = factory
 

@@ -1,10 +1,11 @@
 """Text from other machines on its way to a terminal, a log and a shell."""
 
 import json
+import re
 import sys
+from pathlib import Path
 
 import pytest
-import structlog
 
 from strew.cli.commands import completion
 from strew.cli.terminal.logs import configure_logs
@@ -24,6 +25,7 @@ from strew.cli.terminal.text import (
 from strew.cli.top.fullscreen import text_of
 from strew.client.output.listener import TransferState
 from strew.client.output.text import clean, one_line
+from strew.logs import Logger
 from strew.settings.config import load
 
 HOSTILE = (
@@ -78,17 +80,13 @@ def test_lines_and_names_in_any_script_stay_as_they_are(capsys: pytest.CaptureFi
 def test_a_log_line_stays_one_line(
     text: str, form: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    before = structlog.get_config()
+    configure_logs(load({"log-format": form}))
+    log = Logger("test")
+    log.warning(text, reference=text, several=(text,), by={text: 1})
     try:
-        configure_logs(load({"log-format": form}))
-        log = structlog.get_logger("test")
-        log.warning(text, reference=text, several=(text,), by={text: 1})
-        try:
-            raise ValueError(text)
-        except ValueError:
-            log.error("failed", exc_info=True)
-    finally:
-        structlog.configure(**before)
+        raise ValueError(text)
+    except ValueError:
+        log.error("failed", exc_info=True)
     lines = capsys.readouterr().err.removesuffix("\n").split("\n")
     assert all(map(is_harmless, lines))
     assert "failed" in lines[1]
@@ -98,17 +96,13 @@ def test_a_log_line_stays_one_line(
 
 @pytest.mark.parametrize("form", ["text", "json"])
 def test_a_log_line_has_no_password(form: str, capsys: pytest.CaptureFixture[str]) -> None:
-    before = structlog.get_config()
+    configure_logs(load({"log-format": form}))
+    url = "postgresql://ann:secret@db/strew"
+    Logger("test").warning("cannot connect", url=url)
     try:
-        configure_logs(load({"log-format": form}))
-        url = "postgresql://ann:secret@db/strew"
-        structlog.get_logger("test").warning("cannot connect", url=url)
-        try:
-            raise ValueError(url)
-        except ValueError:
-            structlog.get_logger("test").error("failed", exc_info=True)
-    finally:
-        structlog.configure(**before)
+        raise ValueError(url)
+    except ValueError:
+        Logger("test").error("failed", exc_info=True)
     logged = capsys.readouterr().err
     assert "secret" not in logged
     assert logged.count("@db/strew") == 2
@@ -181,3 +175,21 @@ def test_plain_terminals_get_as_many_columns_without_blocks() -> None:
     text = "███▌···  → 1.02 × file…"
     assert ascii_only(text).isascii()
     assert len(ascii_only(text)) == len(text)
+
+
+@pytest.mark.parametrize(
+    ("form", "line"),
+    [
+        ("text", "TIME [warning  ] no answer at=PosixPath('a') peer=web4 reason='too slow'"),
+        (
+            "json",
+            '{"reason": "too slow", "peer": "web4", "at": "PosixPath(\'a\')", '
+            '"event": "no answer", "level": "warning", "timestamp": "TIME"}',
+        ),
+    ],
+)
+def test_the_format_of_a_log_line(form: str, line: str, capsys: pytest.CaptureFixture[str]) -> None:
+    configure_logs(load({"log-format": form, "log-level": "warning"}))
+    Logger("test").info("below the level")
+    Logger("test").warning("no answer", reason="too slow", peer="web4", at=Path("a"))
+    assert re.sub(r"[\d-]{10}T[\d:]{8}\.\d{6}Z", "TIME", capsys.readouterr().err) == line + "\n"

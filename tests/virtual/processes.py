@@ -16,8 +16,6 @@ from functools import partial
 from operator import getitem, setitem
 from typing import TYPE_CHECKING, Any
 
-import structlog._config
-
 import strew.logs
 from strew.agent import supervision
 from strew.api.client import negotiating
@@ -44,7 +42,6 @@ OWN_STATE: list[tuple[object, str, Callable[["Process"], object]]] = [
     (sys, "stderr", lambda process: process.stderr),
     (tempfile, "tempdir", lambda process: process.env.get("TMPDIR") or tempfile.gettempdir()),
     (concurrent.futures.thread, "_threads_queues", lambda _: weakref.WeakKeyDictionary()),
-    (structlog._config, "_CONFIG", lambda _: structlog._config._Configuration()),
     (strew.logs, "_factory", lambda _: None),
     (supervision, "_restarting", lambda _: False),
     (parsing, "_parsed", lambda _: weakref.WeakValueDictionary()),

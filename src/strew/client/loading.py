@@ -3,7 +3,6 @@ than on anything else before its first chunk is sent."""
 
 import gc
 import os
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -38,17 +37,3 @@ def without_authorities() -> Iterator[None]:
             del os.environ[_AUTHORITIES]
         else:
             os.environ[_AUTHORITIES] = before
-
-
-@contextmanager
-def without_rich() -> Iterator[None]:
-    """Keep structlog from importing rich, which takes 40 ms, for tracebacks that strew does not
-    use."""
-    if "rich" in sys.modules:
-        yield
-        return
-    sys.modules["rich"] = None  # type: ignore[assignment]  # makes the import fail
-    try:
-        yield
-    finally:
-        del sys.modules["rich"]
