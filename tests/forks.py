@@ -47,6 +47,7 @@ IMPORTED_LATER = (
     "pyfastcdc",
     "strew.agent.trust.enrolment",
     "strew.api.client.enrolling",
+    "strew.cli.parser",
     "strew.cli.receiving",
     "strew.mirrors.parts",
     "strew.store.merge.store",

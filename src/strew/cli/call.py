@@ -6,32 +6,22 @@ A command is a function registered in its module's `app` (see `command_app`), wi
 
 import asyncio
 import atexit
-import difflib
 import gc
 import importlib
 import inspect
-import re
 from typing import TYPE_CHECKING
 
-from cyclopts import (
-    App,
-    CycloptsError,
-    MissingArgumentError,
-    UnknownCommandError,
-    UnknownOptionError,
-    UnusedCliTokensError,
-)
-
 from strew.agent.supervision import is_restarting, run_again
+from strew.cli.inputs.parameters import CommandApp
+from strew.cli.inputs.plain_arguments import bind_plain
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.streams import finish_writing
 from strew.client.loading import without_authorities
-from strew.client.output.text import one_line
-from strew.errors import UsageError, may_be_key, quoted, tickets_in
-from strew.settings.keys import ANY_KEYS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
+
+    from cyclopts import App
 
     from strew.cli.main import Command
 
@@ -93,11 +83,6 @@ OPTIONAL_ARGUMENTS: dict[str, str] = {
 _PACKING = ("cp", "get", "push", "share")
 """The commands that transfer files and write no log."""
 
-_MAY_BE_EMPTY = ("--name", "--node-flags", "--push-flags", "--remote-strew", "--rsh", "--times")
-"""Flags for which an empty value is harmless. Those of settings are judged when they are loaded."""
-
-_UNSET = "perhaps a shell variable is not set"
-
 
 def usage(command: str) -> str | None:
     """The first line of a command's help; None if that of cyclopts will do."""
@@ -105,25 +90,24 @@ def usage(command: str) -> str | None:
     return f"strew {command} [OPTIONS] {arguments}" if arguments else None
 
 
-def command_app(name: str, about: str) -> App:
-    """The App of a command module; `about` is the text of `strew NAME --help`."""
+def command_app(name: str, about: str) -> CommandApp:
+    """Create the `app` of a command module; `about` is the text of `strew NAME --help`."""
     example = f"For example: {EXAMPLES[name]}\n\n" if name in EXAMPLES else ""
-    return App(
-        name=name,
-        help=example + about,
-        usage=usage(name),
-        help_flags=["--help", "-h"],
-        version_flags=[],
-    )
+    return CommandApp(name, example + about, usage(name))
 
 
-def root_app(commands: "Iterable[Command]") -> App:
-    """An App with these commands; imports their modules."""
-    root = App(name="strew", help_flags=["--help", "-h"], version_flags=[], help_format="plaintext")
+def app_of(command: "Command") -> CommandApp:
+    """Import the module of a command, and return its `app`."""
     with without_authorities():
-        for command in commands:
-            root.command(importlib.import_module(command.module).app)
-    return root
+        app: CommandApp = importlib.import_module(command.module).app
+    return app
+
+
+def root_app(commands: "Iterable[Command]") -> "App":
+    """Build the App of cyclopts that has these commands; imports their modules."""
+    from strew.cli.parser import root_of
+
+    return root_of(map(app_of, commands))
 
 
 def call(command: "Command", tokens: list[str], out: Output) -> int:
@@ -131,14 +115,12 @@ def call(command: "Command", tokens: list[str], out: Output) -> int:
 
     Raises UsageError for invalid arguments, and what the command raises.
     """
-    root = root_app([command])
-    try:
-        function, bound, _ = root.parse_args(
-            [command.name, *tokens], exit_on_error=False, print_error=False
-        )
-    except CycloptsError as error:
-        raise _usage_error(error, command, root, tokens) from None
-    _refuse_empty(root, command, tokens)
+    app = app_of(command)
+    function, bound = app.function, bind_plain(app, tokens)
+    if function is None or bound is None:
+        from strew.cli.parser import parse
+
+        function, bound = parse(app, tokens)
     bound.apply_defaults()
     parsed = [(name, value) for name, value in bound.arguments.items() if type(value) is Output]
     for name, value in parsed:
@@ -161,71 +143,8 @@ def call(command: "Command", tokens: list[str], out: Output) -> int:
     return int(result) if isinstance(result, int) else 0
 
 
-def _refuse_empty(root: App, command: "Command", tokens: list[str]) -> None:
-    """Raises UsageError for an empty argument. It is mostly an unset shell variable, and must not
-    mean the default, which may be all names, all runtimes or the working folder."""
-    is_blank = [not token.strip() for token in tokens]
-    joined = [found[1] for token in tokens if (found := re.fullmatch(r"(--[\w-]+)=\s*", token))]
-    if command.name == "completion" or not (joined or any(is_blank)):
-        return
-    app = root.parse_commands([command.name, *tokens])[1][-1]
-    arguments = app.assemble_argument_collection()
-    valued = {name for argument in arguments if not argument.is_flag() for name in argument.names}
-    before = [word for word, is_it in zip(["", *tokens], is_blank, strict=False) if is_it]
-    for word in (*joined, *before):
-        if not (word.startswith("-") and word in valued):
-            raise UsageError("an argument is empty: ''", hint=_UNSET)
-        if word not in _MAY_BE_EMPTY and word.removeprefix("--") not in ANY_KEYS:
-            raise UsageError(f"{word} is empty", hint=f"{_UNSET}; or leave the flag out")
-
-
 def _warn_without_zstd(out: Output) -> None:
     from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY
 
     if not HAS_ZSTD:
         out.warn(f"{WITHOUT_ZSTD} ({ZSTD_REMEDY})")
-
-
-def _usage_error(
-    error: CycloptsError, command: "Command", root: App, tokens: list[str]
-) -> UsageError:
-    """Translate an error of cyclopts into one line and a hint, without secrets."""
-    if _has_split_ticket(error, tokens):
-        return UsageError(
-            "the ticket is split into several arguments",
-            hint="run 'strew get -', and paste the ticket there",
-        )
-    text = str(error)
-    for token in tokens:
-        for typed in (token, token.partition("=")[2]):
-            if "@" in typed or any(map(may_be_key, (typed, *typed.split(" ")))):
-                text = text.replace(typed, quoted(typed))
-    text = one_line(text).rstrip(".")
-    hint = f"'strew {command.name} --help' lists its arguments"
-    if isinstance(error, UnusedCliTokensError | UnknownCommandError):
-        word = (error.unused_tokens or [""])[0]
-        below = [name for name in root[command.name] if not name.startswith("-")]
-        alike = difflib.get_close_matches(word, below, n=1)
-        text = f"unexpected argument: {quoted(word)}"
-        if alike or isinstance(error, UnknownCommandError):
-            shown = quoted(word).strip("'")
-            text = f"unknown command 'strew {command.name} {shown}'"
-        if alike:
-            hint = f"did you mean 'strew {command.name} {alike[0]}'?"
-    elif isinstance(error, MissingArgumentError):
-        text = text.rpartition('" parameter ')[2]
-        if not text.startswith("-"):
-            text = f"{text.partition(' ')[0]} is missing"
-    elif isinstance(error, UnknownOptionError):
-        text, _, near = text.partition(" Did you mean ")
-        text, hint = text.rstrip("."), f"did you mean {near}" if near else hint
-    return UsageError(text, hint=hint)
-
-
-def _has_split_ticket(error: CycloptsError, tokens: list[str]) -> bool:
-    """Whether the argument that the error would repeat is a further line of a ticket."""
-    further = {word for ticket in tickets_in(" ".join(tokens)) for word in ticket.split(" ")[1:]}
-    refused = (error.unused_tokens or [""])[0]
-    if isinstance(error, UnknownOptionError):
-        refused = error.token.keyword or error.token.value
-    return len(refused) > 2 and any(word in refused for word in further)

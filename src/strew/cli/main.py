@@ -1,8 +1,8 @@
 """Entry point: finds the command, imports its module and turns every failure into an exit code.
 
 **Invariant: nothing heavy is imported here.** `strew --help` and `--version` need this module
-alone; cyclopts and the packages that a command uses are imported when it runs. Each command is a
-module cli.commands.<name> with an `app` (cyclopts.App), whose functions take an `out: Output`.
+alone; the packages that a command uses are imported when it runs. Each command is a module
+cli.commands.<name> with an `app` (see strew.cli.call), whose functions take an `out: Output`.
 
 Exit codes: 0 ok, 1 other, 2 usage, 3 not found, 4 integrity, 5 temporary, 6 denied, 7 disk,
 8 partial, 9 configuration, 10 deadline exceeded, 130 interrupted.

@@ -2,8 +2,6 @@
 
 from typing import Annotated
 
-from cyclopts import Parameter
-
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     AWAY_FLAG,
@@ -16,6 +14,7 @@ from strew.cli.inputs.flags import (
     flag,
     read_flag,
 )
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.client.connection import deadline

@@ -17,9 +17,8 @@ from itertools import pairwise
 from pathlib import PurePath
 from typing import Annotated, Literal, get_args
 
-from cyclopts import Parameter
-
 from strew.cli.call import command_app
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.main import COMMANDS, Command
 from strew.cli.terminal.output import Output
 from strew.client.machine.key_lookup import fleet_key
@@ -77,7 +76,7 @@ def completion(
     out.result(shell=chosen, script=script)
 
 
-@app.command
+@app.command()
 def words(
     line: Annotated[str, Parameter(help="The command line up to the cursor.")],
     /,

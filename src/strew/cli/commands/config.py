@@ -4,8 +4,6 @@ import os
 import sys
 from typing import Annotated
 
-from cyclopts import Parameter
-
 from strew.cli.call import command_app, usage
 from strew.cli.inputs.flags import (
     AgentFlags,
@@ -22,6 +20,7 @@ from strew.cli.inputs.flags import (
     own_configuration,
 )
 from strew.cli.inputs.packaged import unit_file, unreadable_unit
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.client.machine.data_folders import sudo_hint
@@ -76,10 +75,10 @@ def show(
     out.result(settings=settings, file=str(found.file) if found.file else None)
 
 
-app.command(show, name="show")
+app.command(name="show")(show)
 
 
-@app.command
+@app.command()
 def path(*, out: Output = Output()) -> None:
     """Print the path of the default settings file: the user's, or else the service's."""
     folder = config_folder(os.environ)
@@ -97,7 +96,7 @@ def path(*, out: Output = Output()) -> None:
     out.result(path=str(file), exists=file.exists())
 
 
-@app.command
+@app.command()
 def reload(
     *, data: DataFlags = DataFlags(), file: ConfigFlags = ConfigFlags(), out: Output = Output()
 ) -> int:

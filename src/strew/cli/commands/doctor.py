@@ -6,8 +6,6 @@ from itertools import chain
 from pathlib import Path
 from typing import Annotated
 
-from cyclopts import Parameter
-
 from strew.cli.call import command_app
 from strew.cli.checks.machine import Level, check_machine
 from strew.cli.checks.mirror import check_images
@@ -27,6 +25,7 @@ from strew.cli.inputs.flags import (
 )
 from strew.cli.inputs.local_node import node_configuration
 from strew.cli.inputs.own_node import configuration_beside_node
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.text import Style
 from strew.content.image import parse_image

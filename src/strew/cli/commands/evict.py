@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from typing import Annotated, Final, NamedTuple
 
 from cryptography import x509
-from cyclopts import Parameter
 from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
@@ -16,6 +15,7 @@ from strew.api.formats.values import EnrolledMachine, EvictionReport, EvictionRe
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration, flag
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.cli.views.access import machine_label, token_label

@@ -3,8 +3,6 @@
 from collections.abc import Iterable
 from typing import Annotated
 
-from cyclopts import Parameter
-
 from strew.api.formats.values import NodeReport
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
@@ -13,6 +11,7 @@ from strew.cli.inputs.flags import (
     SigningFlags,
     configuration,
 )
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.client.connection import connected

@@ -4,8 +4,6 @@ from collections.abc import Container, Mapping
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
-from cyclopts import Parameter
-
 from strew.agent.volumes import folder as volumes
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
@@ -18,6 +16,7 @@ from strew.cli.inputs.flags import (
     read_flag,
 )
 from strew.cli.inputs.packaged import unreadable_unit
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.inputs.stores import data_folders, names_in
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output

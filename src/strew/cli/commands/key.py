@@ -3,8 +3,6 @@
 from pathlib import Path
 from typing import Annotated, Any
 
-from cyclopts import Parameter
-
 from strew import clocks
 from strew.cli.call import command_app, usage
 from strew.cli.inputs.flags import (
@@ -17,6 +15,7 @@ from strew.cli.inputs.flags import (
     read_flag,
 )
 from strew.cli.inputs.packaged import unreadable_unit
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.inputs.stores import folders_meant, with_other_units
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
@@ -51,7 +50,7 @@ app = command_app(
 )
 
 
-@app.command
+@app.command()
 def new(
     file: Annotated[Path, Parameter(help="File for the private key; must not exist yet.")],
     /,
@@ -122,7 +121,7 @@ def _show_folder(settings: Settings, out: Output) -> dict[str, Any]:
     }
 
 
-@app.command
+@app.command()
 def trust(
     key: Annotated[
         str, Parameter(help="KEY or KEY=PATTERN, such as ed25519:...='app:*'; KEY may be a file.")
@@ -144,7 +143,7 @@ def trust(
     out.result(data=str(folders[0]), **_anchor_facts(anchor, policy))
 
 
-@app.command
+@app.command()
 def revoke(
     key: Annotated[str, Parameter(help="A public key, a file, or a key's id of 16 hex digits.")],
     /,
@@ -168,7 +167,7 @@ def revoke(
     out.result(data=str(folders[0]), id=revoked)
 
 
-@app.command
+@app.command()
 def ca(
     folder: Annotated[str, Parameter(help="Folder to create. Keep it where nodes cannot read it.")],
     /,
@@ -192,7 +191,7 @@ def ca(
     )
 
 
-@app.command
+@app.command()
 def issue(
     name: Annotated[
         str, Parameter(help="Name of the machine or user. The peer id is derived from it.")

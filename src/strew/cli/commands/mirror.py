@@ -8,11 +8,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated
 
-from cyclopts import Parameter
-
 from strew.cli.call import command_app, usage
 from strew.cli.inputs.flags import ConfigFlags, NodeFlags, Text, TlsFlags, flag
 from strew.cli.inputs.local_node import looked_at, node_configuration
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import EXIT_BY_SIGNAL, stop_signal
 from strew.cli.terminal.output import Output
 from strew.client.machine.data_folders import is_loopback

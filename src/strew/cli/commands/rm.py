@@ -3,8 +3,6 @@
 import contextlib
 from typing import Annotated
 
-from cyclopts import Parameter
-
 from strew.api.client.client import NodeClient
 from strew.api.formats.volumes import FleetPods
 from strew.cli.call import command_app
@@ -14,6 +12,7 @@ from strew.cli.inputs.flags import (
     SigningFlags,
     configuration,
 )
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.client.connection import connected

@@ -2,9 +2,8 @@
 
 from typing import Annotated
 
-from cyclopts import Parameter
-
 from strew.cli.call import command_app
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.inputs.process_list import hide_arguments
 from strew.cli.terminal.output import Output
 from strew.client.output.text import counted
@@ -21,7 +20,7 @@ app = command_app(
 PLACE = "data folder of 'strew serve', postgresql://USER@HOST/DATABASE, or a file with that URL"
 
 
-@app.command
+@app.command()
 def copy(
     source: Annotated[str, Parameter(help=f"A {PLACE}.")],
     target: Annotated[str, Parameter(help="Like SOURCE; it must not have any versions yet.")],

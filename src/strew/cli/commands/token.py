@@ -3,8 +3,6 @@
 import asyncio
 from typing import Annotated
 
-from cyclopts import Parameter
-
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import (
@@ -17,6 +15,7 @@ from strew.cli.inputs.flags import (
     flag,
     read_flag,
 )
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.terminal.output import Output
 from strew.cli.views.access import token_facts, token_table
 from strew.cli.views.join_commands import (
@@ -62,7 +61,7 @@ ASK_WITHIN_S = 3.0
 """How long `strew token read` waits to hear whether the fleet is locked."""
 
 
-@app.command
+@app.command()
 async def new(
     *,
     role: Annotated[
@@ -145,7 +144,7 @@ async def new(
     out.result(**token_facts(created), token=created.token)
 
 
-@app.command
+@app.command()
 async def read(
     *,
     client: ClientFlags = ClientFlags(),
@@ -189,7 +188,7 @@ async def _is_locked(settings: Settings, out: Output) -> bool:
     return False
 
 
-@app.command
+@app.command()
 async def ls(
     *,
     where: TokenFlags = TokenFlags(),
@@ -206,7 +205,7 @@ async def ls(
     out.result(tokens=list(map(token_facts, tokens)))
 
 
-@app.command
+@app.command()
 async def revoke(
     token_id: Annotated[str, Parameter(name="ID", help="Id of the token, from 'strew token ls'.")],
     /,

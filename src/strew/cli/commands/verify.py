@@ -7,8 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
-from cyclopts import Parameter
-
 from strew.api.client.client import NodeClient
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
@@ -21,6 +19,7 @@ from strew.cli.inputs.flags import (
     flag,
 )
 from strew.cli.inputs.own_node import configuration_beside_node
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.inputs.stores import kept_signatures, placed, placed_at
 from strew.cli.signals import interruptible
 from strew.cli.terminal.logs import configure_logs

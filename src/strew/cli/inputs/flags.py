@@ -1,7 +1,7 @@
 """Flags that several commands share, generated from strew.settings.settings.
 
 Each group is a dataclass that a command takes as a keyword parameter, `rates: RateFlags =
-RateFlags()`; cyclopts turns its fields into flags. Values stay text here: strew.settings.config
+RateFlags()`; each of its fields becomes a flag. Values stay text here: strew.settings.config
 parses them together with the environment and the file, so that errors read the same for all three.
 """
 
@@ -10,10 +10,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, fields
 from typing import Annotated, TypeVar, dataclass_transform
 
-from cyclopts import Group as Heading
-from cyclopts import Parameter
-
 from strew.cli.inputs.packaged import with_unit
+from strew.cli.inputs.parameters import Heading, Parameter
 from strew.cli.inputs.process_list import hide_arguments
 from strew.content.selection import Selection
 from strew.errors import UsageError, without_credentials

@@ -3,9 +3,8 @@
 from dataclasses import dataclass
 from typing import Annotated
 
-from cyclopts import Parameter
-
 from strew.cli.inputs.flags import flag
+from strew.cli.inputs.parameters import Parameter
 from strew.errors import UsageError
 from strew.store.merge.rules import MergeRules
 

@@ -5,10 +5,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Annotated
 
-from cyclopts import Parameter
-
 from strew.cli.commands.push import STDIN, TIMES_FLAG
 from strew.cli.inputs.flags import SelectionFlags, Text, flag, read_flag
+from strew.cli.inputs.parameters import Parameter
 from strew.client.push.push import Push, is_path, times_of
 from strew.client.remote_sources import is_address
 from strew.client.share import ANY_PORT, Share

@@ -3,8 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Annotated
 
-from cyclopts import Parameter
-
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.terminal.printer import Printer
 
 
