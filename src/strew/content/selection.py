@@ -9,9 +9,10 @@ so a path is compared name by name with all of them at once, and nothing is trie
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple, Self
+
+from msgspec import Struct
 
 from strew.content.patterns import Pattern, alternatives, parse_pattern, portable
 from strew.errors import NotFoundError, UsageError, quoted
@@ -80,8 +81,7 @@ class Match(NamedTuple):
         return can_match and not self.excluded.has_matched
 
 
-@dataclass(frozen=True, slots=True)
-class Selection:
+class Selection(Struct, frozen=True):
     """The patterns of both flags. It is false if there are none: then all is selected."""
 
     include: tuple[str, ...] = ()

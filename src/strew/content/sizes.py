@@ -1,7 +1,8 @@
 """Sizes in bytes as text, as all messages have them, and sizes that are a share of a disk."""
 
-from dataclasses import dataclass
 from fractions import Fraction
+
+from msgspec import Struct
 
 _KIB = 1024
 
@@ -20,8 +21,7 @@ def format_size(size_bytes: int) -> str:
     return f"{float(value):.{decimals}f} {unit}"
 
 
-@dataclass(frozen=True, slots=True)
-class DiskShare:
+class DiskShare(Struct, frozen=True):
     """A part of the size of whichever disk it is applied to."""
 
     percent: float

@@ -7,9 +7,10 @@ one artifact share one download. Each adds its sources, and each ends on its own
 from __future__ import annotations
 
 from collections.abc import Hashable
-from dataclasses import dataclass
 from enum import Enum
 from typing import Final, NamedTuple
+
+from msgspec import Struct
 
 from strew.security.trust.notice import Notice
 
@@ -69,8 +70,7 @@ TARGET_RANK: Final = 3
 """The `Hold.rank` of a wish that may replace files outside the data folder."""
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class Hold:
+class Hold(Struct, frozen=True, eq=False):
     """One holder's claim to one artifact. The fields after `kind` matter to wishes only."""
 
     kind: HoldKind

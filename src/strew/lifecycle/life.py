@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Hashable, Iterable
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from strew.errors import NoRoomError, StrewError, UnavailableError
 from strew.lifecycle.holds import FILLING_KINDS, WISHES, Hold, HoldKind, HostPort, Inside, Plan
@@ -80,8 +81,7 @@ CHECK_EVERY_S = 2.0
 """How often both timeouts are checked."""
 
 
-@dataclass(slots=True)
-class _Download:
+class _Download(Struct):
     """What is known about the running transfer."""
 
     plan: Plan

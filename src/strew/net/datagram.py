@@ -29,9 +29,10 @@ import contextlib
 import socket
 import struct
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Generic, TypeVar
+
+from msgspec import Struct
 
 from strew.errors import ProtocolError
 from strew.fleet_key import FleetKey
@@ -82,8 +83,7 @@ class Label(IntEnum):
 M = TypeVar("M", bound=Datagram)
 
 
-@dataclass(frozen=True, slots=True)
-class Kind(Generic[M]):
+class Kind(Struct, Generic[M], frozen=True):
     """A kind of messages and their encoding.
 
     `messages` are the classes that `encode` accepts. Encoded messages must fit into

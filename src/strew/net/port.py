@@ -23,7 +23,6 @@ import asyncio
 import contextlib
 import secrets
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import partial
 
 import msgspec
@@ -97,13 +96,12 @@ _log = Logger(__name__)
 HttpFactory = Callable[[], asyncio.Protocol]
 
 
-@dataclass(frozen=True, slots=True)
-class Identity:
+class Identity(msgspec.Struct, frozen=True):
     """What this node says about itself in a handshake. `epoch` is new at each start."""
 
     node: PeerId
     zone: str = ""
-    epoch: str = field(default_factory=lambda: secrets.token_hex(8))
+    epoch: str = msgspec.field(default_factory=lambda: secrets.token_hex(8))
     takes_plain_payload: bool = False
 
 

@@ -10,7 +10,8 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew.logs import Logger
 from strew.net.congestion import is_slowed_by_loss
@@ -32,8 +33,7 @@ SLOWED_CHECKS = 2
 _log = Logger(__name__)
 
 
-@dataclass(slots=True)
-class _Offer:
+class _Offer(Struct):
     """This node has sent `Stripe` on a link."""
 
     is_answered: bool = False

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 import msgspec
@@ -64,8 +63,7 @@ class MachineAnnounce(msgspec.Struct, frozen=True, kw_only=True):
     """Patterns of names whose later versions of the same file replace this one there."""
 
 
-@dataclass(slots=True, eq=False)
-class Row:
+class Row(msgspec.Struct, eq=False):
     """The reported state of one machine on a board. Times are unix seconds. Only the board changes
     it."""
 
@@ -125,7 +123,7 @@ class Row:
     verdict: Diagnosis = FINE
     suspected: tuple[Cause, float] = ("", 0.0)
     """The last cause found, and since when."""
-    shown: dict[str, Any] = field(default_factory=dict)
+    shown: dict[str, Any] = msgspec.field(default_factory=dict)
     shown_cells: str = ""
     _cells: str = ""
     _cells_of: tuple[int, str] = (0, "")

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 from ipaddress import ip_address
 from typing import Annotated, Final, NamedTuple
 
@@ -96,13 +95,12 @@ class SiteMember(NamedTuple):
     links: SiteLinks | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class SiteMap:
+class SiteMap(msgspec.Struct, frozen=True):
     """The sites of a fleet, by name. All is empty if the fleet is one site."""
 
-    sites: Mapping[PeerId, str] = field(default_factory=dict)
+    sites: Mapping[PeerId, str] = msgspec.field(default_factory=dict)
     """The site of each machine, without machines of which nothing is known."""
-    rates: Mapping[str, float] = field(default_factory=dict)
+    rates: Mapping[str, float] = msgspec.field(default_factory=dict)
     """The configured rate of a site's link: the lowest of its machines."""
 
     def site_of(self, peer: PeerId) -> str:

@@ -4,8 +4,9 @@ progress."""
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
+
+from msgspec import Struct
 
 from strew.errors import StrewError
 from strew.tasks import Step, stoppable
@@ -19,8 +20,7 @@ _T = TypeVar("_T")
 Stage = Literal["reading", "uploading", "spreading", "fetching"]
 
 
-@dataclass(slots=True)
-class TransferState:
+class TransferState(Struct):
     """State of one transfer; `origin_ratio` is a share from 0 to 1."""
 
     done_bytes: int
@@ -40,8 +40,7 @@ class TransferListener(Protocol):
     def close(self) -> None: ...
 
 
-@dataclass(slots=True)
-class Watch:
+class Watch(Struct):
     """The display of a transfer to a fleet. `origin_sent_ratio` is set when that is over."""
 
     progress: TransferListener

@@ -7,8 +7,9 @@ are in progress, each further request is redirected to an earlier node. The node
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import Literal
+
+from msgspec import Struct, field
 
 from strew.content.digest import ArtifactId
 from strew.limits.bounded import BoundedMap
@@ -51,8 +52,7 @@ Verdict = Literal["answer", "later"] | Caller
 """Answer the request, ask again after TURN_LOOK_S, or redirect to this node."""
 
 
-@dataclass(slots=True)
-class _Group:
+class _Group(Struct):
     """The nodes that requested an artifact since `began_s`."""
 
     began_s: float

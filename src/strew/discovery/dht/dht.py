@@ -19,7 +19,8 @@ import math
 import random
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew.discovery.dht import krpc
 from strew.discovery.dht.answers import Answers
@@ -138,8 +139,7 @@ class ProvidersFound(Action, frozen=True, gc=False):
 DhtEvent = Tick | DatagramReceived | ContactNamed | Provide | Withdraw | Find
 
 
-@dataclass(frozen=True, slots=True)
-class DhtSnapshot:
+class DhtSnapshot(Struct, frozen=True):
     """The state of a `Dht`, for status, `strew doctor` and measurements. `buckets`: number of
     contacts without failures in each bucket, farthest first. `stored_*`: what this node stores for
     others. `provided`: the keys that it provides, with the number of nodes that store each.

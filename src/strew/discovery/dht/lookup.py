@@ -18,8 +18,9 @@ Addresses whose ids are unknown are asked first.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from enum import Enum
+
+from msgspec import Struct, field
 
 from strew.discovery.dht.contact import Address, Contact, Key, NodeId
 from strew.discovery.dht.routing import BUCKET_CONTACTS_MAX
@@ -50,8 +51,7 @@ class CandidateState(Enum):
     FAILED = 5
 
 
-@dataclass(slots=True, eq=False)
-class LookupCandidate:
+class LookupCandidate(Struct, eq=False):
     """A node that may be asked. `distance` is 0 while its id is unknown. `hop` is 1 for the nodes
     with which the lookup started."""
 
@@ -226,8 +226,7 @@ class Purpose(Enum):
     """Announce this node as a provider of a key."""
 
 
-@dataclass(frozen=True, slots=True)
-class SearchRecord:
+class SearchRecord(Struct, frozen=True):
     """A finished search, for status and measurements. `hops`: as in Lookup. `answered`: how many of
     the k nearest nodes answered. `found`: number of providers."""
 
@@ -241,8 +240,7 @@ class SearchRecord:
     found: int
 
 
-@dataclass(slots=True, eq=False)
-class Search:
+class Search(Struct, eq=False):
     """A waiting or running lookup, with the providers that it found so far."""
 
     purpose: Purpose

@@ -7,8 +7,9 @@ query still measures the round trip: otherwise the queries of busy nodes would a
 """
 
 import random
-from dataclasses import dataclass
 from heapq import heappop, heappush
+
+from msgspec import Struct
 
 from strew.discovery.dht.contact import Address, Contact
 from strew.discovery.dht.lookup import LookupCandidate, Search
@@ -40,8 +41,7 @@ SearchStep = tuple[Search, LookupCandidate]
 """A search, and the candidate that was asked."""
 
 
-@dataclass(slots=True, eq=False)
-class PendingQuery:
+class PendingQuery(Struct, eq=False):
     """A query without an answer yet. `contact` is None if only the address is known. `step` is None
     if the query belongs to no search."""
 

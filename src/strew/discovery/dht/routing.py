@@ -17,7 +17,8 @@ rejoin from its own table.
 
 import random
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from strew.discovery.dht.contact import ID_BITS, Address, Contact, NodeId
 
@@ -43,8 +44,7 @@ Table"; Kademlia has an hour)."""
 NEVER_S = float("-inf")
 
 
-@dataclass(slots=True)
-class TableEntry:
+class TableEntry(Struct):
     """A contact, the time of its last answer, and its failures in a row since."""
 
     contact: Contact
@@ -52,8 +52,7 @@ class TableEntry:
     failures: int = 0
 
 
-@dataclass(slots=True)
-class Bucket:
+class Bucket(Struct):
     """Contacts and spares, oldest first. `touched_s` is the time of the last lookup in this
     bucket."""
 

@@ -12,8 +12,9 @@ Copies to suspects and with repeated pings do not count as sent. When several me
 these are most of the datagrams, and the rumour of a death would reach only dead members."""
 
 import math
-from dataclasses import dataclass
 from enum import IntEnum
+
+from msgspec import Struct
 
 from strew.discovery.gossip.membership import Membership
 from strew.discovery.gossip.protocol import (
@@ -61,8 +62,7 @@ loss and 30 nodes, one node in 300 misses a rumour with lambda 4, and practicall
 tenth of the nodes may miss a holding."""
 
 
-@dataclass(slots=True, eq=False)
-class _Waiting:
+class _Waiting(Struct, eq=False):
     """A rumour in the queue. `sent`: how often it was sent."""
 
     subject: str

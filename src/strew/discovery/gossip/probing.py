@@ -23,7 +23,8 @@ declared dead."""
 import heapq
 import math
 import random
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew.discovery.gossip.membership import Membership
 from strew.discovery.gossip.outbox import Outbox
@@ -231,8 +232,7 @@ class _Probe:
         """Whether this node has missed one of its deadlines."""
 
 
-@dataclass(slots=True, eq=False)
-class _Relayed:
+class _Relayed(Struct, eq=False):
     """A ping on behalf of another member, which is at `host` and `port` and used `number`."""
 
     host: str
