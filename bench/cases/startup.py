@@ -1,82 +1,116 @@
-"""The processor time of commands that do little but start, and of a node until it listens.
+"""The cost of commands that do little but start, and of a node until it listens and at rest.
 
 With `--against`, other builds are measured in turns with this one."""
 
+import os
 import resource
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from statistics import median
 
-from bench.harness.figures import Figure
-from bench.harness.processes import Ended, Processes
+from bench.harness.figures import MIB, Figure
+from bench.harness.processes import Ended, Process, Processes
 from bench.harness.scratch import Bench
 
 CASE = "startup"
 SAMPLES_PER_ROUND = 3
 
-NODE = "node, until it listens"
+REST_S = 3.0
+"""The time that a node gets to join its fleet, after which it counts as being at rest."""
+
+STREW = ("-m", "strew")
+FLEET_KEY = {"STREW_FLEET_KEY": "a" * 64}
+
+Sample = tuple[str, str, float]
+"""What was measured, its unit and its value."""
 
 
 def run(bench: Bench) -> Iterator[Figure]:
     bench.say(CASE)
     builds = (Path(sys.executable), *bench.against)
+    samples: dict[tuple[str, str], list[list[float]]] = {}
     with bench.scratch(0) as folder, Processes(folder) as processes:
-        processes.environment["STREW_FLEET_KEY"] = "a" * 64
         processes.environment.pop("PYTHONDONTWRITEBYTECODE", None)
-        serve = processes.python("-m", "strew", "serve", "--listen", "127.0.0.1:0", "--json")
-        at = f"127.0.0.1:{serve.wait_for('listening')['port']}"
-        (folder / "small").write_bytes(bytes(1000))
-        samples: dict[tuple[str, Path], list[float]] = {}
+        fleets = [_Fleet(processes, python, folder / str(n)) for n, python in enumerate(builds)]
         for number in range(bench.rounds * SAMPLES_PER_ROUND + 1):
-            for what, words in _commands(at, folder / str(number)).items():
-                for place, python in enumerate(builds):
-                    command = [str(python), *(word.replace("BUILD", str(place)) for word in words)]
-                    measure = _start_s if what == NODE else _whole_s
-                    spent_s = measure(processes, command, folder)
-                    if number:  # the first run compiles what is imported
-                        samples.setdefault((what, python), []).append(1000 * spent_s)
-    for (what, python), times_ms in samples.items():
-        if python == builds[0]:
-            yield Figure(case=CASE, what=f"CPU of {what}", unit="ms", samples=tuple(times_ms))
-        else:
-            pairs = zip(samples[what, builds[0]], times_ms, strict=True)
-            ratios = tuple(own / other for own, other in pairs)
-            other = f"  over {python} ({median(times_ms):.0f} ms)"
-            yield Figure(case=CASE, what=other, unit="x", samples=ratios)
+            for of_builds in zip(*(fleet.measure(number) for fleet in fleets), strict=True):
+                if number:  # the first run compiles what is imported
+                    values = [value for _, _, value in of_builds]
+                    samples.setdefault(of_builds[0][:2], []).append(values)
+    for (what, unit), rows in samples.items():
+        own, *others = zip(*rows, strict=True)
+        yield Figure(case=CASE, what=what, unit=unit, samples=own)
+        for python, theirs in zip(bench.against, others, strict=True):
+            ratios = tuple(mine / other for mine, other in zip(own, theirs, strict=True))
+            over = f"  over {python} ({median(theirs):.0f} {unit})"
+            yield Figure(case=CASE, what=over, unit="x", samples=ratios)
 
 
-def _commands(at: str, fresh: Path) -> dict[str, Sequence[str]]:
-    """The arguments of the interpreter. BUILD stands for the number of the build."""
-    strew, new = ("-m", "strew"), f"{fresh}-BUILD"
-    node = ("node", "--join", at, "--listen", "127.0.0.1:0", "--data", f"{new}.data", "--json")
-    return {
-        "python -c pass": ("-c", "pass"),
-        "import strew": ("-c", "import strew"),
-        "strew --version": (*strew, "--version"),
-        "strew --help": (*strew, "--help"),
-        "strew status": (*strew, "status", "--at", at),
-        "strew push, 1 kB": (*strew, "push", "small", "small:1", "--at", at),
-        "strew get, 1 kB": (*strew, "get", "small:1", "-o", new, "--at", at),
-        NODE: (*strew, *node),
-    }
+class _Fleet:
+    """A tracker of one build, so that each build is measured with its own defaults."""
 
+    def __init__(self, processes: Processes, python: Path, folder: Path) -> None:
+        self._processes, self._python, self._folder = processes, str(python), folder
+        self._member = {**FLEET_KEY, "HOME": str(folder)}
+        folder.mkdir()
+        (folder / "small").write_bytes(bytes(1000))
+        (folder / "large").write_bytes(os.urandom(1_000_000))
+        serve = self._start("serve", "--listen", "127.0.0.1:0")
+        self._at = f"127.0.0.1:{serve.wait_for('listening')['port']}"
+        self._start("push", str(folder / "large"), "large:1", "--at", self._at).ended()
+        created = self._start("token", "new", "--role", "read", "--at", self._at)
+        self._token = created.wait_for("result")["token"]
 
-def _whole_s(processes: Processes, command: Sequence[str], folder: Path) -> float:
-    """The user and system time of a command and its children. Raises Ended if it fails."""
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    done = subprocess.run(command, cwd=folder, env=processes.environment, capture_output=True)
-    if done.returncode:
-        raise Ended(f"{' '.join(command)} failed: {done.stderr.decode(errors='replace')}")
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+    def measure(self, number: int) -> Iterator[Sample]:
+        """Take one sample of each figure."""
+        new, at = self._folder / str(number), ("--at", self._at)
+        commands = {
+            "python -c pass": ("-c", "pass"),
+            "import strew": ("-c", "import strew"),
+            "strew --version": (*STREW, "--version"),
+            "strew --help": (*STREW, "--help"),
+            "strew status": (*STREW, "status", *at),
+            "strew push, 1 kB": (*STREW, "push", "small", "small:1", *at),
+            "strew get, 1 kB": (*STREW, "get", "small:1", "-o", f"{new}.small", *at),
+        }
+        for what, words in commands.items():
+            yield f"CPU of {what}", "ms", self._run(words, self._member)[0]
+        reader = {"STREW_TOKEN": self._token, "HOME": f"{new}.home"}
+        cpu_ms, wall_ms = self._run((*STREW, "get", "large:1", "-o", f"{new}.large", *at), reader)
+        yield "CPU of strew get with a read token, 1 MB", "ms", cpu_ms
+        yield "duration of strew get with a read token, 1 MB", "ms", wall_ms
+        yield from self._measure_node(new)
 
+    def _measure_node(self, data: Path) -> list[Sample]:
+        node = self._start(
+            "node", "--join", self._at, "--listen", "127.0.0.1:0", "--data", str(data)
+        )
+        node.wait_for("listening")
+        listening_s = node.cpu_s()
+        time.sleep(REST_S)
+        joined_s = node.cpu_s()
+        resident_pages = int(Path(f"/proc/{node.pid}/statm").read_text().split()[1])
+        self._processes.stop(node)
+        return [
+            ("CPU of node, until it listens", "ms", 1000 * listening_s),
+            (f"CPU of node, until it has listened for {REST_S:.0f} s", "ms", 1000 * joined_s),
+            ("memory of node, at rest", "MiB", resident_pages * resource.getpagesize() / MIB),
+        ]
 
-def _start_s(processes: Processes, command: Sequence[str], _folder: Path) -> float:
-    """The user and system time of a process until it listens."""
-    process = processes.start(*command)
-    process.wait_for("listening")
-    spent_s = process.cpu_s()
-    processes.stop(process)
-    return spent_s
+    def _start(self, *words: str) -> Process:
+        return self._processes.start(self._python, *STREW, *words, "--json", **self._member)
+
+    def _run(self, words: Sequence[str], variables: dict[str, str]) -> tuple[float, float]:
+        """Run the interpreter, and return its processor time and its duration in milliseconds.
+        Raises Ended if it fails."""
+        command, environment = [self._python, *words], self._processes.environment | variables
+        before, started_s = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic()
+        done = subprocess.run(command, cwd=self._folder, env=environment, capture_output=True)
+        wall_s, after = time.monotonic() - started_s, resource.getrusage(resource.RUSAGE_CHILDREN)
+        if done.returncode:
+            raise Ended(f"{' '.join(command)} failed: {done.stderr.decode(errors='replace')}")
+        cpu_s = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+        return 1000 * cpu_s, 1000 * wall_s
