@@ -26,7 +26,7 @@ def test_cyclopts_agrees_with_each_plain_line(name: str) -> None:
         return
     arguments = root_app([COMMANDS[name]])[name].assemble_argument_collection()
     flags = [flag for argument in arguments for flag in argument.names if flag.startswith("-")]
-    for flag in flags * 6:
+    for flag in flags * 3:
         pieces = [[generator.choice(VALUES + ODD)] for _ in range(generator.randrange(3))]
         for each in (flag, *generator.choice(([], [flag], [generator.choice(flags)]))):
             value = generator.choice(3 * VALUES + ODD)

@@ -14,7 +14,7 @@ from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ClientFlags,
     ConfigFlags,
-    ReferenceArgument,
+    OptionalReference,
     flag,
 )
 from strew.cli.inputs.own_node import configuration_beside_node
@@ -75,7 +75,7 @@ _PLACE = 3
 
 @app.default
 async def status(
-    reference: ReferenceArgument | None = None,
+    reference: OptionalReference = None,
     /,
     *,
     watch: Annotated[

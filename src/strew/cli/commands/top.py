@@ -1,7 +1,7 @@
 """`strew top`: a full-screen view of the fleet."""
 
 from strew.cli.call import command_app
-from strew.cli.inputs.flags import ClientFlags, ConfigFlags, ReferenceArgument
+from strew.cli.inputs.flags import ClientFlags, ConfigFlags, OptionalReference
 from strew.cli.inputs.own_node import configuration_beside_node
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
@@ -20,7 +20,7 @@ app = command_app(
 
 @app.default
 async def top(
-    reference: ReferenceArgument | None = None,
+    reference: OptionalReference = None,
     /,
     *,
     client: ClientFlags = ClientFlags(),

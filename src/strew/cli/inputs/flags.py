@@ -151,9 +151,9 @@ AWAY_FLAG = flag(
     "--fail-if-away", "Fail with exit code 8 if a machine that follows the name is away."
 )
 
-ReferenceArgument = Annotated[
-    str, Parameter(help="NAME:TAG, blake3:<64 hex digits> or strew://HOST:PORT/NAME:TAG.")
-]
+_REFERENCE = Parameter(help="NAME:TAG, blake3:<64 hex digits> or strew://HOST:PORT/NAME:TAG.")
+ReferenceArgument = Annotated[str, _REFERENCE]
+OptionalReference = Annotated[Text, _REFERENCE]
 
 
 def read_flag(flag: str, text: str | None, read: Callable[[str], Value], default: Value) -> Value:

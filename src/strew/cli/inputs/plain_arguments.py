@@ -40,7 +40,8 @@ def bind_plain(app: CommandApp, tokens: Sequence[str]) -> inspect.BoundArguments
     keywords: dict[str, Any] = {}
     groups: dict[str, dict[str, Any]] = {}
     try:
-        for name, parameter in signature.parameters.items():
+        # backwards, so that a flag of two groups goes to the first one
+        for name, parameter in reversed(signature.parameters.items()):
             if parameter.kind is not parameter.KEYWORD_ONLY:
                 if _declared(hints[name])[0] not in _TEXT:
                     return None
