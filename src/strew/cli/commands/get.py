@@ -5,8 +5,6 @@ import sys
 from contextlib import AsyncExitStack
 from typing import Annotated
 
-from cyclopts import Parameter
-
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ALL_FILES,
@@ -26,6 +24,7 @@ from strew.cli.inputs.flags import (
     setting,
 )
 from strew.cli.inputs.merging import CAREFULLY, MergeFlags
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import EXIT_BY_SIGNAL, interruptible, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
