@@ -20,11 +20,7 @@ from strew.api.server.gate import Handler, source_of
 from strew.api.server.responses import json_response
 from strew.content.digest import ArtifactId
 from strew.discovery.gossip.protocol import Member
-from strew.errors import (
-    DeniedError,
-    NotFoundError,
-    UnavailableError,
-)
+from strew.errors import DeniedError, NotFoundError, UnavailableError
 from strew.late_imports import import_late
 from strew.mirrors.compat import imports as released_imports
 from strew.mirrors.compat.migration import Migration
@@ -32,7 +28,7 @@ from strew.mirrors.compat.peers import ReleasedLeases, copy_request_in
 from strew.mirrors.coordination.coordinator import answer_node
 from strew.mirrors.coordination.leases import Leases
 from strew.mirrors.engine.reports import Reports
-from strew.mirrors.host import Host, ImageAttempt, Process
+from strew.mirrors.host import Host, ImageAttempt, OriginProcess
 from strew.mirrors.hub_errors import reasons_for_clients
 from strew.mirrors.imports.handlers import ImportHandlers
 from strew.protocol.messages import PeerId
@@ -82,7 +78,7 @@ class Mirrors:
         }
 
     @asynccontextmanager
-    async def running(self, process: Process) -> AsyncIterator[None]:
+    async def running(self, process: OriginProcess) -> AsyncIterator[None]:
         """Serve while the process runs."""
         host = Host(process)
         self._running = running = _Running(host, self._settings, self._leases)

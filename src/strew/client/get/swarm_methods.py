@@ -23,11 +23,8 @@ from strew.client.loading import without_collection
 from strew.client.output.listener import Listener
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.content.reference import Address
 from strew.errors import IntegrityError, StrewError, UnavailableError
-from strew.fleet_key import FleetKey
 from strew.protocol.messages import ChunksFound, swarm_key_of
-from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
@@ -106,7 +103,11 @@ class SwarmMethod(DownloadMethod["Process"]):
             dht_open=bool(trackers) and await self._speaks_openly(),
         )
         assert access.key is not None
-        async with _guest(settings, store, access.key, trackers) as agent:
+        with without_collection():
+            from strew.agent.roles.guest import open_guest
+
+        keyring = keyring_for(settings, access.key, settings.token or "", *settings.at)
+        async with open_guest(settings, store, access.key, keyring, trackers) as agent:
             warn_of_node_certificate(agent, out)
             yield agent
 
@@ -229,27 +230,6 @@ class WebSeedMethod(SuppliedMethod["Process"]):
     async def fallbacks(self, agent: Process) -> list[Fallback]:
         both = (*await self.swarm.fallbacks(agent), *await super().fallbacks(agent))
         return list(dict.fromkeys(both))
-
-
-def _guest(
-    settings: Settings, store: DiskStore, key: FleetKey, trackers: tuple[Address, ...] = ()
-) -> AbstractAsyncContextManager[Process]:
-    """A node that follows and trusts nothing."""
-    with without_collection():
-        from strew.agent.process import open_process
-        from strew.agent.trust.trusting import trust_nobody
-
-    return open_process(
-        structs.replace(settings, follow=()),
-        store,
-        key,
-        trackers=trackers,
-        announces=bool(trackers),
-        seeds=trackers or None,
-        is_member=False,
-        trusting=trust_nobody(),
-        keyring=keyring_for(settings, key, settings.token or "", *(trackers or settings.at)),
-    )
 
 
 def _want_from(access: Access, agent: Process, manifest: Manifest, target: Place) -> Wish:
