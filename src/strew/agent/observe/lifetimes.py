@@ -18,12 +18,7 @@ from strew import clocks
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.observe.own_certificate import OwnCertificate
 from strew.agent.observe.release_metrics import NAMES_MAX
-from strew.api.formats.lifetimes import (
-    SHORT_S,
-    Expiry,
-    LifetimesReport,
-    Quota,
-)
+from strew.api.formats.lifetimes import SHORT_S, Expiry, LifetimesReport, Quota
 from strew.api.server.gate import limit_of_caller, shown_by
 from strew.api.server.turns import Turns
 from strew.discovery.announce.naming import REFERENCES_MAX

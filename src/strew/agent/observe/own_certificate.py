@@ -9,13 +9,7 @@ from typing import TYPE_CHECKING, Final
 from strew import clocks
 from strew.agent.trust.keeper import IdentityKeeper
 from strew.agent.trust.protection import Protection
-from strew.api.formats.lifetimes import (
-    HAND_MADE,
-    RENEWS_ITSELF,
-    SHORT_S,
-    SOON_S,
-    Trouble,
-)
+from strew.api.formats.lifetimes import HAND_MADE, RENEWS_ITSELF, SHORT_S, SOON_S, Trouble
 from strew.security.certificates.identity import RENEW_AT_RATIO
 from strew.settings.settings import Settings
 

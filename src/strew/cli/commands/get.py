@@ -1,11 +1,9 @@
-"""`strew get`: downloads an artifact with a temporary node."""
+"""`strew get`: downloads an artifact."""
 
 import shutil
 import sys
 from contextlib import AsyncExitStack
 from typing import Annotated
-
-from cyclopts import Parameter
 
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
@@ -26,12 +24,15 @@ from strew.cli.inputs.flags import (
     setting,
 )
 from strew.cli.inputs.merging import CAREFULLY, MergeFlags
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import EXIT_BY_SIGNAL, interruptible, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.client.connection import deadline
 from strew.client.get.download import Downloaded
-from strew.client.get.get import STANDARD_OUTPUT, Get, Got, getting
+from strew.client.get.get import Got, getting
+from strew.client.get.procedures import AND_SERVE, DOWNLOAD
+from strew.client.get.request import STANDARD_OUTPUT, Get
 from strew.client.output.plans import deletion_note, plan_lines
 from strew.client.output.text import clean, travelled
 from strew.client.tickets.ticket import read_reference
@@ -120,7 +121,7 @@ async def get(
         hf_cache=hf_cache,
         selection=files.selection(),
         sources=named,
-        stays=stay,
+        procedure=AND_SERVE if stay else DOWNLOAD,
         has_deadline=within is not None,
     )
     async with interruptible(), AsyncExitStack() as running:

@@ -1,13 +1,11 @@
 """`strew verify`: compares installed files with the manifest, and repairs them."""
 
+import math
 import os
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
-
-from cyclopts import Parameter
 
 from strew.api.client.client import NodeClient
 from strew.cli.call import command_app
@@ -21,6 +19,7 @@ from strew.cli.inputs.flags import (
     flag,
 )
 from strew.cli.inputs.own_node import configuration_beside_node
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.inputs.stores import kept_signatures, placed, placed_at
 from strew.cli.signals import interruptible
 from strew.cli.terminal.logs import configure_logs
@@ -44,7 +43,7 @@ from strew.client.connection import (
     trackers_of,
 )
 from strew.client.get.download import Job, download
-from strew.client.get.get import way_of
+from strew.client.get.get import method_for
 from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.key_lookup import key_unless_token, listens
 from strew.client.output.listener import run_with_progress
@@ -276,9 +275,9 @@ async def _repair(
     access = Access.of(settings, subject.reference)
     await access.borrow_key()
     shown = Found(subject.manifest.id, str(subject.path), None)
-    async with way_of(access, shown, subject.manifest) as way:
+    async with method_for(access, shown, subject.manifest, intact_copy_within_s=math.inf) as method:
         job = Job(
-            way=replace(way, awaits_intact_copy=True),
+            method=method,
             target=subject.path,
             rules=MergeRules(deletes="none", reads_all=True, replaces=True, only_over=inode),
         )
