@@ -9,9 +9,8 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from strew.agent.fallbacks import SUBJECTS_MAX, Fallbacks
+from strew.agent.fallbacks import NO_SENDER, SUBJECTS_MAX, Fallbacks
 from strew.agent.links.watch import EARLIER_PEER, NO_BBR, ONE_SITE
-from strew.agent.packs.packs import NO_SENDER
 from strew.agent.rates import UNLIMITED_SOURCE
 from strew.net.pacing import Pacer
 from strew.protocol.pacing import Priority

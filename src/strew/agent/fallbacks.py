@@ -13,6 +13,12 @@ from strew.logs import Logger
 SUBJECTS_MAX = 16
 """How many of the latest subjects are remembered for each cause."""
 
+NO_SENDER = Fallback(
+    "patches",
+    "the update comes without patches, as no sender has this machine's earlier version",
+    "let the tracker keep the versions that machines still have (keep, keep-for)",
+)
+
 _log = Logger(__name__)
 
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
-from strew.agent.fallbacks import Fallbacks
+from strew.agent.fallbacks import NO_SENDER, Fallbacks
 from strew.api.formats.values import Fallback
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import Manifest
@@ -51,11 +51,6 @@ PATCHED_SHARE_MIN = 0.97
 """A node can pass an artifact on as patches if this share of what it has received was packed
 against its base. It cannot make the others, because the new version usually replaces that base."""
 
-NO_SENDER = Fallback(
-    "patches",
-    "the update comes without patches, as no sender has this machine's earlier version",
-    "let the tracker keep the versions that machines still have (keep, keep-for)",
-)
 CHANGED_BASE = Fallback(
     "patches",
     "the update comes without patches, as this machine's earlier version is changed or damaged",

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from strew.agent.packs.packs import CHANGED_BASE, NO_SENDER, Pack, Packs, RecordKey
+from strew.agent.fallbacks import NO_SENDER
+from strew.agent.packs.packs import CHANGED_BASE, Pack, Packs, RecordKey
 from strew.content.manifest import Manifest
 from strew.errors import IntegrityError
 from strew.packing.records import BaseRange, Data, Dictionary, decode, recipe_of

@@ -6,9 +6,10 @@ import math
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
 from functools import cache, cached_property, partial
 from typing import Protocol
+
+from msgspec import Struct, field
 
 from strew import clocks
 from strew.api.client.client import NodeClient
@@ -116,8 +117,7 @@ class Supply(Protocol):
     async def read(self, index: int, accept: Accept) -> None: ...
 
 
-@dataclass(slots=True)
-class Holders:
+class Holders(Struct):
     """What is known of the machines that have an artifact. It may outlive its readers, and their
     event loop. Times are monotonic."""
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, nullcontext
-from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Never
 
+from msgspec import structs
+
+from strew.agent.fallbacks import NO_SENDER, Fallbacks
 from strew.api.formats.values import Fallback
 from strew.client.chunks.reader import Supply
 from strew.client.get.method import DownloadMethod, Engine, Received, Show, want
@@ -24,14 +26,13 @@ if TYPE_CHECKING:
     from strew.store.disk import DiskStore
 
 
-@dataclass(frozen=True, kw_only=True)
-class SuppliedMethod(DownloadMethod[Engine]):
+class SuppliedMethod(DownloadMethod[Engine], frozen=True, kw_only=True):
     """A method that reads some or all of its chunks over HTTP."""
 
     supply: Supply
 
     def for_excerpt(self, manifest: Manifest, supply: Supply) -> DownloadMethod[Any]:
-        return replace(self, manifest=manifest, supply=supply)
+        return structs.replace(self, manifest=manifest, supply=supply)
 
     def http_supply(self) -> AbstractAsyncContextManager[Supply]:
         return nullcontext(self.supply)
@@ -42,9 +43,6 @@ class SuppliedMethod(DownloadMethod[Engine]):
     async def fallbacks(self, engine: Engine, /) -> list[Fallback]:
         if not await self.supply.reader.has_missed_patches():
             return []
-        from strew.agent.fallbacks import Fallbacks
-        from strew.agent.packs.packs import NO_SENDER
-
         fallbacks = Fallbacks()
         fallbacks.begin(NO_SENDER, self.manifest.name)
         return list(fallbacks)
@@ -61,8 +59,7 @@ class SuppliedMethod(DownloadMethod[Engine]):
         return self.supply.reader.manifest
 
 
-@dataclass(frozen=True, kw_only=True)
-class HttpMethod(SuppliedMethod["HttpEngine"]):
+class HttpMethod(SuppliedMethod["HttpEngine"], frozen=True, kw_only=True):
     """Reads all chunks over HTTP. It is for a token alone, with which a node would have no peer."""
 
     @asynccontextmanager

@@ -10,11 +10,12 @@ A method imports its engine when the download begins: the help and a dry run nee
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Never, TypeVar
+
+from msgspec import Struct
 
 from strew.api.formats.values import Fallback
 from strew.client.access import Access
@@ -55,8 +56,7 @@ class Received(NamedTuple):
         return self.origin_bytes / max(1, self.size_bytes)
 
 
-@dataclass(frozen=True, kw_only=True)
-class DownloadMethod(ABC, Generic[Engine]):
+class DownloadMethod(Struct, Generic[Engine], frozen=True, kw_only=True):
     """Starts an engine, wishes for the artifact there, and attends to the transfer."""
 
     access: Access

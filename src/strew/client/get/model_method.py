@@ -6,7 +6,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -31,8 +31,7 @@ if TYPE_CHECKING:
     from strew.agent.process import Process
 
 
-@dataclass(frozen=True, kw_only=True)
-class ModelMethod(SwarmMethod):
+class ModelMethod(SwarmMethod, frozen=True, kw_only=True):
     """Downloads from the process that reads a model. Until it has all, the manifest may be
     provisional."""
 

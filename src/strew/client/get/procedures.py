@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -36,7 +35,7 @@ class Procedure:
         if (own := await job.method.from_own_node()) is not None:
             try:
                 return await running.enter_async_context(
-                    self._attempt(replace(job, method=own), out)
+                    self._attempt(msgspec.structs.replace(job, method=own), out)
                 )
             except (UnavailableError, IntegrityError):
                 node, shown = own.access.sources[0], own.found.shown

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Never
 
@@ -51,8 +51,7 @@ FIT_SHARE_MIN = 0.9
 for which chunks to use it, so a chunk whose patch does not fit travels twice."""
 
 
-@dataclass(frozen=True, kw_only=True)
-class SwarmMethod(DownloadMethod["Process"]):
+class SwarmMethod(DownloadMethod["Process"], frozen=True, kw_only=True):
     """Downloads from the swarm of the artifact, or only from the sources of the access."""
 
     idle_s: float | None = None
@@ -67,7 +66,7 @@ class SwarmMethod(DownloadMethod["Process"]):
         )
 
     def _in_swarm_of(self, excerpt: Manifest) -> SwarmMethod:
-        return replace(self, manifest=excerpt)
+        return structs.replace(self, manifest=excerpt)
 
     async def from_own_node(self) -> SwarmMethod | None:
         """Find a node of this machine that has the artifact or is downloading it, so that nothing
@@ -180,8 +179,7 @@ class SwarmMethod(DownloadMethod["Process"]):
         )
 
 
-@dataclass(frozen=True, kw_only=True)
-class WebSeedMethod(SuppliedMethod["Process"]):
+class WebSeedMethod(SuppliedMethod["Process"], frozen=True, kw_only=True):
     """Downloads an excerpt, whose swarm has no origin. It reads over HTTP what no peer has, as
     clients of BitTorrent use a web seed (BEP 19)."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -40,8 +40,7 @@ _ELSEWHERE = (FileNotFoundError, NotADirectoryError, PermissionError)
 """The errors for the path of a sharer that runs in a container, or as another user."""
 
 
-@dataclass(frozen=True, kw_only=True)
-class TicketMethod(SwarmMethod):
+class TicketMethod(SwarmMethod, frozen=True, kw_only=True):
     """Downloads as a member of the fleet of a ticket."""
 
     fleet: TicketFleet
@@ -63,7 +62,7 @@ class TicketMethod(SwarmMethod):
             settings=structs.replace(self.fleet.settings, follow=()),
             confinement=replace(self.fleet.confinement, excerpt=excerpt.id),
         )
-        return replace(self, manifest=excerpt, fleet=fleet)
+        return structs.replace(self, manifest=excerpt, fleet=fleet)
 
     async def from_own_node(self) -> None:
         return None
