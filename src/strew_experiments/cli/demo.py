@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from typing import Annotated, Literal
 
 import msgspec
-from cyclopts import Parameter
 
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import Text, flag, read_flag
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible, stop_signal
 from strew.cli.terminal.output import Output
 from strew.client.output.listener import TransferState

@@ -6,10 +6,10 @@ from dataclasses import asdict, dataclass
 from typing import Annotated
 
 import msgspec
-from cyclopts import Parameter
 
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import Text, flag, read_flag
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.cli.views.report import report_lines

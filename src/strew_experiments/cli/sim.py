@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Annotated
 
 import msgspec
-from cyclopts import Parameter
 
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import ClientFlags, Text, configuration, flag, read_flag
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.screen import TERMINAL_INTERVAL_S
 from strew.cli.views.report import comparison, report_lines

@@ -7,10 +7,9 @@ import re
 from pathlib import Path
 from typing import Annotated, Final
 
-from cyclopts import Parameter
 from msgspec import structs
 
-from strew.cli.call import command_app
+from strew.cli.call import command_app, root_app
 from strew.cli.commands.push import STDIN
 from strew.cli.inputs.flags import (
     ClientFlags,
@@ -24,7 +23,9 @@ from strew.cli.inputs.flags import (
     setting,
 )
 from strew.cli.inputs.merging import CAREFULLY, MergeFlags, switch
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.inputs.share_flags import AS_IT_IS, SOURCE, ShareFlags, has_files
+from strew.cli.main import COMMANDS
 from strew.cli.signals import end_with_terminal, interruptible
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
@@ -217,7 +218,8 @@ def _refuse_flags(*arguments: str | None) -> None:
     if (word := next(words, None)) is None:
         return
     name = word.partition("=")[0] if word.startswith("--") else word  # its value may be secret
-    known = (each for argument in app.assemble_argument_collection() for each in argument.names)
+    declared = root_app([COMMANDS["cp"]])["cp"].assemble_argument_collection()
+    known = (each for argument in declared for each in argument.names)
     hints = [
         *["use ./-NAME for a file with this name"] * os.path.lexists(word),
         *(hint for form, hint in _HABITS.items() if re.fullmatch(form, name)),

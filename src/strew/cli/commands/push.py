@@ -4,8 +4,6 @@ import sys
 from dataclasses import dataclass
 from typing import Annotated
 
-from cyclopts import Parameter
-
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     AWAY_FLAG,
@@ -20,6 +18,7 @@ from strew.cli.inputs.flags import (
     flag,
     read_flag,
 )
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output

@@ -4,10 +4,9 @@ import asyncio
 from contextlib import AsyncExitStack
 from typing import Annotated
 
-from cyclopts import Parameter
-
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import ClientFlags, ConfigFlags, RateFlags, configuration
+from strew.cli.inputs.parameters import Parameter
 from strew.cli.inputs.share_flags import AS_IT_IS, SOURCE, ShareFlags
 from strew.cli.signals import EXIT_BY_SIGNAL, end_with_terminal, interruptible, stop_signal
 from strew.cli.terminal.logs import configure_logs

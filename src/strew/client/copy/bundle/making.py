@@ -37,7 +37,7 @@ from strew import __version__
 from strew.client.copy.bundle.elf import loaded_libraries, portable
 from strew.client.copy.bundle.parts import CODE, LIBC, PYTHON, Part
 
-IMPORTED_LATER: Final = ("cryptography.x509", "pyfastcdc", "structlog")
+IMPORTED_LATER: Final = ("cryptography.x509", "pyfastcdc")
 """The libraries that a host may import only while it works."""
 
 _UNUSED: Final = re.compile(

@@ -25,7 +25,6 @@ _MAKER: Final = """\
 import gc, sys
 gc.disable()
 names, *sys.path[:] = sys.argv[1:]
-sys.modules["rich"] = None  # structlog would import it, for tracebacks
 import strew.cli.receiving
 from strew.client.loading import without_authorities
 with without_authorities():
