@@ -32,7 +32,7 @@ from strew.mirrors.compat.peers import ReleasedLeases, copy_request_in
 from strew.mirrors.coordination.coordinator import answer_node
 from strew.mirrors.coordination.leases import Leases
 from strew.mirrors.engine.reports import Reports
-from strew.mirrors.host import Host, ImageAttempt, Process
+from strew.mirrors.host import Host, ImageAttempt, OriginProcess
 from strew.mirrors.hub_errors import reasons_for_clients
 from strew.mirrors.imports.handlers import ImportHandlers
 from strew.protocol.messages import PeerId
@@ -82,7 +82,7 @@ class Mirrors:
         }
 
     @asynccontextmanager
-    async def running(self, process: Process) -> AsyncIterator[None]:
+    async def running(self, process: OriginProcess) -> AsyncIterator[None]:
         """Serve while the process runs."""
         host = Host(process)
         self._running = running = _Running(host, self._settings, self._leases)
