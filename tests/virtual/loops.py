@@ -11,6 +11,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 import aiohttp.client_proto
+import msgspec
 
 from tests.virtual.processes import Process
 from tests.virtual.threads import Replacements
@@ -61,8 +62,14 @@ def hashed_by_address() -> list[type]:
     for name, module in list(sys.modules.items()):
         if name.startswith("strew."):
             own = [it for it in vars(module).values() if isinstance(it, type)]
-            kinds += [it for it in own if it.__module__ == name and it.__hash__ is object.__hash__]
+            kinds += [it for it in own if it.__module__ == name and _compares_by_identity(it)]
     return kinds
+
+
+def _compares_by_identity(kind: type) -> bool:
+    if issubclass(kind, msgspec.Struct):
+        return not kind.__struct_config__.eq
+    return kind.__hash__ is object.__hash__
 
 
 def replacements(world: "World") -> Replacements:

@@ -12,7 +12,8 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError
@@ -33,8 +34,7 @@ CLIENTS_MAX = 16384
 """Addresses that are remembered for one artifact. Further ones hold it only during a response."""
 
 
-@dataclass(slots=True)
-class _Client:
+class _Client(Struct):
     """The programs at one address."""
 
     responses: int = 0
@@ -46,8 +46,7 @@ class _Client:
         return self.responses > 0 or (now < self.until_s and self.copies < COPIES_MAX)
 
 
-@dataclass(slots=True)
-class _Read:
+class _Read(Struct):
     """An artifact that is being read."""
 
     clients: dict[str, _Client] = field(default_factory=dict)

@@ -6,7 +6,7 @@ artifacts' state machines (strew.agent.artifacts.runner). Everybody else only re
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from strew.agent.driver import Driver
 from strew.content.bitfield import Bitfield
@@ -29,8 +29,7 @@ from strew.protocol.messages import (
 from strew.security.trust.notice import Notice, encode_notice
 
 
-@dataclass(slots=True, eq=False)
-class ReadPosition:
+class ReadPosition(Struct, eq=False):
     """The offset at which a program on this machine reads an artifact."""
 
     artifact: ArtifactId

@@ -11,9 +11,10 @@ Its stages are what users see of the states in strew.lifecycle.states:
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
+
+from msgspec import Struct, field
 
 from strew.agent.artifacts.targets import Followed
 from strew.api.client.arriving import Arriving
@@ -59,8 +60,7 @@ def set_result(
         result.exception()  # marks it as retrieved, so that asyncio does not log it
 
 
-@dataclass(slots=True, eq=False)
-class Transfer:
+class Transfer(Struct, eq=False):
     """One download of an artifact to one place, for all wishes that it has."""
 
     artifact: ArtifactId

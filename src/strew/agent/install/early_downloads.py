@@ -12,7 +12,8 @@ the name. The chunks that it has stay for that download, or for that of another 
 from __future__ import annotations
 
 import contextlib
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew import clocks
 from strew.agent.artifacts.holds import Wish
@@ -50,8 +51,7 @@ ANNOUNCE_WITHIN_S = 1.0
 _log = Logger(__name__)
 
 
-@dataclass(slots=True)
-class _Early:
+class _Early(Struct):
     """A download by a notice whose name has not come. It may have ended."""
 
     wish: Wish

@@ -17,7 +17,6 @@ import asyncio
 import heapq
 import math
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 from functools import partial
 from itertools import count
 
@@ -83,8 +82,7 @@ _log = Logger(__name__)
 _decoder = msgspec.json.Decoder(Prefetch)
 
 
-@dataclass(slots=True)
-class ImageAttempt:
+class ImageAttempt(msgspec.Struct):
     """One attempt at an image. `ratio` gives the share of it that is here, once that is known."""
 
     reference: str
@@ -103,8 +101,7 @@ class _Fetched(msgspec.Struct, frozen=True):
     parts: list[ArtifactText]
 
 
-@dataclass(slots=True)
-class _Job:
+class _Job(msgspec.Struct):
     """An image that is meant for this machine. `since_s`: when its name became known."""
 
     record: Publication

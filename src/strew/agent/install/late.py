@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
@@ -31,8 +32,7 @@ REPLACED_MAX = 64
 version."""
 
 
-@dataclass(slots=True)
-class _Behind:
+class _Behind(Struct):
     """The cancelled downloads to one place since it last had its version."""
 
     count: int = 0

@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import contextlib
 import math
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew.agent.driver import Driver
 from strew.content.reference import Address
@@ -43,8 +44,7 @@ REMEMBERED_MAX = 4096
 _log = Logger(__name__)
 
 
-@dataclass(slots=True)
-class _Path:
+class _Path(Struct):
     own_host: str
     since_s: float
     told: tuple[Attachment, ...] = ()

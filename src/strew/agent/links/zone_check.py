@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from strew.agent.driver import Driver
 from strew.agent.fallbacks import Fallbacks
@@ -49,8 +50,7 @@ _WARNING = Fallback("zone", *STRETCHED_ZONE)
 _log = Logger(__name__)
 
 
-@dataclass(slots=True)
-class _Series:
+class _Series(Struct):
     """The measurement of one link."""
 
     rtts_s: list[float] = field(default_factory=list)

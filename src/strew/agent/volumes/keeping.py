@@ -14,7 +14,6 @@ import contextlib
 import socket
 from collections import defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass, field
 
 import msgspec
 
@@ -74,8 +73,7 @@ LISTEN_AGAIN_S = 10.0
 _log = Logger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class VolumeUse:
+class VolumeUse(msgspec.Struct, frozen=True):
     """How many pods of this machine have mounted a version, and how many wait for it."""
 
     reference: str
@@ -87,23 +85,21 @@ class VolumeUse:
     waiting: int
 
 
-@dataclass(slots=True, eq=False)
-class _Volume:
+class _Volume(msgspec.Struct, eq=False):
     """A volume that has taken a version, or waits for one."""
 
     pod: str
-    details: folder.Details = field(default_factory=folder.Details)
+    details: folder.Details = msgspec.field(default_factory=folder.Details)
     """What the volume was taken with. The reference is empty until the first call has tried to
     resolve it."""
     artifact: ArtifactId | None = None
     is_taken: bool = False
     asked_s: float = 0.0
-    changing: asyncio.Lock = field(default_factory=asyncio.Lock)
+    changing: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
     """Locked while its artifact or its record changes."""
 
 
-@dataclass(slots=True, eq=False)
-class _Version:
+class _Version(msgspec.Struct, eq=False):
     """An artifact that volumes have taken or wait for, or whose links are still there."""
 
     hold: HoldHandle

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Protocol
 
 import msgspec
@@ -66,8 +65,7 @@ SILENT_S = 60.0
 upload is not listed. A running publisher asks all the time."""
 
 
-@dataclass(slots=True)
-class Upload:
+class Upload(msgspec.Struct):
     """An artifact that a publisher sends to this process. Times are unix seconds."""
 
     manifest: Manifest
