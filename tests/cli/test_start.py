@@ -11,22 +11,23 @@ import pytest
 from tests.cli.processes import environment
 
 NEVER = {
-    "cryptography.x509",
     "fsspec",
     "rich",
+    "structlog",
     "psycopg",
     "botocore",
     "opentelemetry",
     "strew_experiments",
 }
-"""For help pages, for settings that are off by default, such as TLS, and for the Python API."""
+"""For help pages, for settings that are off by default, and for the Python API."""
 
-SERVER = {"structlog", "strew.mirrors.service", "strew.dashboard.assets"}
+SERVER = {"strew.mirrors.service", "strew.dashboard.assets"}
 """What only `serve` and `node` need."""
 
 NODE = {
     "aiohttp.web",
     "cryptography.hazmat.primitives.serialization",
+    "cryptography.x509",
     "prometheus_client",
     "sqlite3",
     "strew.agent.process",
@@ -87,6 +88,7 @@ def test_a_command_imports_only_what_it_needs(
     )
     authorities, variable, *modules = done.stdout.splitlines()[-1].split()
     assert sorted((NEVER | unneeded).intersection(modules)) == []
+    assert "cyclopts" not in modules or words[0] == "completion"
     assert (authorities, variable) == ("0", public)
 
 
@@ -100,3 +102,25 @@ def test_a_host_of_a_copy_imports_nothing_of_the_sender(tmp_path: Path) -> None:
     unneeded |= {"strew.tracker.service", "strew.api.server.openapi"}
     assert authorities == "0" and "strew.agent.process" in modules
     assert not (unneeded | SERVER) & set(modules)
+
+
+NODE_MODULES_MAX = 590
+"""Each module of strew costs a starting node about a millisecond and 35 kB."""
+
+
+def test_a_default_node_imports_only_what_it_uses_until_it_stops(tmp_path: Path) -> None:
+    words = [sys.executable, "-c", CODE, "node", "--listen", "127.0.0.1:0", "--json"]
+    with subprocess.Popen(
+        words, stdout=subprocess.PIPE, text=True, env=environment(tmp_path), cwd=tmp_path
+    ) as node:
+        assert node.stdout is not None
+        try:
+            assert any('"listening"' in line for line in node.stdout)
+        finally:
+            node.terminate()
+        modules = node.stdout.read().splitlines()[-1].split()
+    unneeded = {"cyclopts", "structlog", "rich", "pyfastcdc", "strew.tracker.service"}
+    unneeded |= {f"strew.mirrors.{name}" for name in ("parts", "oci", "serving", "sources.web")}
+    assert "strew.agent.roles.node" in modules
+    assert sorted(unneeded.intersection(modules)) == []
+    assert sum(name.startswith("strew.") for name in modules) <= NODE_MODULES_MAX
