@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 
-from strew.client.copy.introductions import UNSHARED
+from strew.client.copy.roster import UNSHARED
 from strew.settings.quantity import MIB
 from tests.cli.processes import Done, Running, until
 from tests.copy.networks import (
