@@ -47,7 +47,9 @@ IMPORTED_LATER = (
     "pyfastcdc",
     "strew.agent.trust.enrolment",
     "strew.api.client.enrolling",
+    "strew.cli.parser",
     "strew.cli.receiving",
+    "strew.mirrors.parts",
     "strew.store.merge.store",
     "strew.tracker.service",
 )
@@ -348,14 +350,11 @@ def _leave(code: int) -> NoReturn:
 
 def _import_present_version() -> None:
     from strew.cli.main import COMMANDS
-    from strew.client.loading import without_rich
     from strew.dashboard.assets import assets
     from tests.arguments import derive_arguments_once
 
     for command in COMMANDS.values():
         importlib.import_module(command.module)
-    with without_rich():
-        importlib.import_module("structlog")  # for nodes, which import it when they run
     for name in IMPORTED_LATER:
         importlib.import_module(name)
     derive_arguments_once(*FREQUENT)

@@ -3,6 +3,8 @@ sharer."""
 
 import os
 import socket
+import subprocess
+import sys
 from contextlib import aclosing, asynccontextmanager
 from itertools import count
 from pathlib import Path
@@ -12,8 +14,8 @@ import msgspec
 import pytest
 
 import strew
-from strew.client.copy.introductions import Introduction, Node
-from strew.client.copy.receiver import Order, receive
+from strew.client.copy.messages import HostAddresses, Introduction, Order
+from strew.client.copy.receiver import receive
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
 from strew.client.push.request import Push
@@ -178,7 +180,7 @@ async def test_a_host_tries_the_sender_then_other_hosts_and_then_its_tunnel(
         unheard.bind((LOCAL, 0))
         async with sharing() as order:
             ticket, rules = order.offer.ticket, MergeRules(is_dry_run=folder == "dry run")
-            nodes = (Node((LOCAL,), ticket.port),) * knows_others
+            nodes = (HostAddresses((LOCAL,), ticket.port),) * knows_others
             if is_cut_off:
                 ticket = msgspec.structs.replace(ticket, port=unheard.getsockname()[1])
             line = order(folder, ticket=ticket.text, has_tunnel=True, rules=rules)
@@ -195,3 +197,20 @@ async def test_a_host_that_waits_for_its_order_says_that_it_is_alive(monkeypatch
     monkeypatch.setattr("strew.client.copy.receiver.ALIVE_EVERY_S", 0.01)
     async with host_with(b"") as (out, task):
         assert await out.first("alive", task)
+
+
+def test_a_host_refuses_an_input_whose_end_it_could_not_wait_for():
+    words = [sys.executable, "-m", "strew", "cp", "--receive", "--json"]
+    done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=60)
+    assert done.returncode == UsageError.exit_code and b"is for the hosts" in done.stdout
+
+
+@pytest.mark.parametrize("is_sender", [False, True])
+async def test_a_host_says_that_its_port_is_taken_unless_it_is_the_sender(is_sender, monkeypatch):
+    monkeypatch.setattr("strew.client.copy.receiver.is_own_address", lambda host: is_sender)
+    async with (
+        sharing() as order,
+        host_with(order("host", port=order.offer.ticket.port)) as (out, task),
+    ):
+        notes = (await out.first("fetched", task))["notes"]
+    assert any("is taken" in note for note in notes) != is_sender

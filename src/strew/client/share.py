@@ -162,7 +162,9 @@ async def _serving_files(
         manifest = local.manifest
         local.store.pin(manifest.id)  # this process is the origin
         vault = await in_thread(Vault, folder)
-        async with fleet.node(local.store, vault) as process:
+        async with open_sharer(
+            fleet.settings, local.store, fleet.key, fleet.confinement, vault
+        ) as process:
             process.artifacts.hold(manifest.id)  # it has no name yet
             async with last_push(own, f"/{manifest.name}", local, push, kept, out) as last:
                 last.attach(process.packs)
@@ -209,7 +211,8 @@ async def _local_path(request: Share, own: Settings, folder: Path, out: Listener
         return path
     if is_path(source):
         return expanded(source)
-    from strew.client.get.get import Get, getting_patiently  # takes long to import
+    from strew.client.get.get import getting_patiently  # takes long to import
+    from strew.client.get.request import Get
 
     fetch = Get(reference=source, output=f"{folder}/input/")
     async with getting_patiently(fetch, own, out) as got:

@@ -31,13 +31,7 @@ from strew.discovery.announce.patterns import follows
 from strew.discovery.announce.protocol import LIVES_THERE, Handout, MachineFacts, decoded
 from strew.discovery.announce.redirects import REFERRED_WITHIN_S
 from strew.discovery.announce.registry import IDLE_INTERVAL_S
-from strew.errors import (
-    DeniedError,
-    NotFoundError,
-    ProtocolError,
-    StrewError,
-    UnavailableError,
-)
+from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.net.listening import ALL_V4, ALL_V6

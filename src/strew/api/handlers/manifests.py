@@ -9,11 +9,7 @@ from typing import Protocol
 from aiohttp import hdrs, web
 
 from strew.api.client.arriving import Arriving
-from strew.api.formats.values import (
-    BASE,
-    HELD,
-    PACK,
-)
+from strew.api.formats.values import BASE, HELD, PACK
 from strew.api.handlers.redirects import Redirects
 from strew.api.server.gate import Handler, may_also_read
 from strew.api.server.packed_manifests import PACKED_FROM_BYTES, PackedManifests

@@ -25,7 +25,6 @@ _MAKER: Final = """\
 import gc, sys
 gc.disable()
 names, *sys.path[:] = sys.argv[1:]
-sys.modules["rich"] = None  # structlog would import it, for tracebacks
 import strew.cli.receiving
 from strew.client.loading import without_authorities
 with without_authorities():
@@ -38,12 +37,12 @@ else is installed or in use here."""
 
 
 class Part(msgspec.Struct, frozen=True):
-    """A tar archive, compressed with gzip. `room_bytes`: the space for it and for its files."""
+    """A tar archive, compressed with gzip. `disk_bytes`: the space for it and for its files."""
 
     name: str
     archive: bytes
     sha256: str
-    room_bytes: int
+    disk_bytes: int
 
 
 async def make_parts(names: Sequence[str]) -> list[Part]:
