@@ -10,6 +10,7 @@ import os
 import stat
 from array import array
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 from itertools import chain, islice, pairwise
 from pathlib import Path
 
@@ -58,7 +59,8 @@ its size, and the time of its last change."""
 _WORD = (1 << 64) - 1
 
 
-class KeptAttributes(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class KeptAttributes:
     """What is kept of files beside names, content, permissions and links.
 
     `times`: of the last modification, or one time for all files (in ns), or none. `owners`: owner,
@@ -237,16 +239,17 @@ def scan(
     return source
 
 
-class _Looking(msgspec.Struct):
+@dataclass(slots=True)
+class _Looking:
     """Walks through a folder, and collects its entries and the paths that cannot be published."""
 
     root: str
     kept: KeptAttributes
     is_wanted: IsWanted | None
-    identities: "array[int]" = msgspec.field(default_factory=lambda: array("Q"))
-    refused: dict[str, list[str]] = msgspec.field(default_factory=dict)
+    identities: "array[int]" = field(default_factory=lambda: array("Q"))
+    refused: dict[str, list[str]] = field(default_factory=dict)
     """Paths that cannot be published, by the reason."""
-    first_names: dict[tuple[int, int], str] = msgspec.field(default_factory=dict)
+    first_names: dict[tuple[int, int], str] = field(default_factory=dict)
     """The first name of each file that has several."""
     special: int = 0
     """Files with rights that are not kept."""
@@ -419,7 +422,7 @@ def size_of(path: Path, kept: KeptAttributes = PLAIN) -> int | None:
         if not path.is_dir():
             return _stored_bytes(path.stat())
         size_bytes, folders = 0, [(os.fspath(path), kept.selection.top())]
-        kept = msgspec.structs.replace(kept, follows_links=False)
+        kept = replace(kept, follows_links=False)
         while folders:
             folder, match = folders.pop()
             for name, inner in _selected_in(folder, match, kept):
