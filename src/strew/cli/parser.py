@@ -4,7 +4,6 @@ import difflib
 import inspect
 import re
 from collections.abc import Callable, Iterable
-from dataclasses import is_dataclass
 from functools import cache
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
@@ -17,7 +16,6 @@ from cyclopts import (
     UnknownOptionError,
     UnusedCliTokensError,
 )
-from msgspec import structs
 
 from strew.cli.inputs.parameters import FLAG_GROUPS, CommandApp, Heading, Parameter
 from strew.client.output.text import one_line
@@ -78,8 +76,9 @@ def _annotate(owner: Any) -> None:
     flags, and of the groups that it takes."""
     hints = get_type_hints(owner, include_extras=True)
     for hint in hints.values():
-        for group in filter(is_dataclass, reversed(getattr(hint, "__mro__", ()))):
-            _annotate(group)
+        for group in reversed(getattr(hint, "__mro__", ())):
+            if hasattr(group, "__dataclass_fields__"):
+                _annotate(group)
     owner.__annotations__ = {name: _annotated(hints[name]) for name in owner.__annotations__}
     if owner in FLAG_GROUPS:
         _translated(FLAG_GROUPS[owner])(owner)
@@ -95,7 +94,7 @@ def _annotated(hint: object) -> object:
 
 
 def _translated(parameter: Parameter) -> cyclopts.Parameter:
-    given = {name: value for name, value in structs.asdict(parameter).items() if value is not None}
+    given = {name: value for name, value in vars(parameter).items() if value is not None}
     if isinstance(parameter.group, Heading):
         given["group"] = _section(parameter.group)
     return cyclopts.Parameter(**given)

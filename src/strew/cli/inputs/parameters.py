@@ -5,6 +5,7 @@ hands them to cyclopts for all others."""
 
 import inspect
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from msgspec import Struct
@@ -20,7 +21,8 @@ class Heading(Struct, frozen=True):
     sort_key: int
 
 
-class Parameter(Struct, frozen=True, eq=False, kw_only=True):
+@dataclass(kw_only=True, eq=False, repr=False)
+class Parameter:
     """Describes an argument in `Annotated`, or decorates a dataclass whose fields are flags. The
     fields are those of `cyclopts.Parameter`, and None stands for its default."""
 

@@ -41,7 +41,7 @@ def bind_plain(app: CommandApp, tokens: Sequence[str]) -> inspect.BoundArguments
     groups: dict[str, dict[str, Any]] = {}
     try:
         # backwards, so that a flag of two groups goes to the first one
-        for name, parameter in reversed(signature.parameters.items()):
+        for name, parameter in reversed([*signature.parameters.items()]):
             if parameter.kind is not parameter.KEYWORD_ONLY:
                 if _declared(hints[name])[0] not in _TEXT:
                     return None
