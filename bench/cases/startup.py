@@ -61,7 +61,9 @@ class _Fleet:
         serve = self._start("serve", "--listen", "127.0.0.1:0")
         self._at = f"127.0.0.1:{serve.wait_for('listening')['port']}"
         self._start("push", str(folder / "large"), "large:1", "--at", self._at).ended()
-        created = self._start("token", "new", "--role", "read", "--at", self._at)
+        created = self._start(
+            "token", "new", "--role", "read", "--scope", "large:*", "--at", self._at
+        )
         self._token = created.wait_for("result")["token"]
 
     def measure(self, number: int) -> Iterator[Sample]:
