@@ -23,7 +23,8 @@ from strew.client.get.arrival import arrival, published
 from strew.client.get.get import Got, getting_unless_recorded
 from strew.client.get.request import Get, Wording
 from strew.client.naming import own_signatory, withdraw
-from strew.client.push.push import Push, is_path, run_push, times_of
+from strew.client.push.push import run_push
+from strew.client.push.request import Push, is_path, times_of
 from strew.client.release.activate import Activate, run_activate
 from strew.client.release.waves import parse_share, parse_waves
 from strew.client.versions.finding import find_newest, patiently

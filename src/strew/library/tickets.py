@@ -10,7 +10,7 @@ from strew.client.connection import Deadline
 from strew.client.get.get import getting_patiently
 from strew.client.get.procedures import AND_SERVE
 from strew.client.get.request import Get
-from strew.client.push.push import Push, is_path, times_of
+from strew.client.push.request import Push, is_path, times_of
 from strew.content.selection import Patterns
 from strew.library.calls import Call, OnProgress, Operation, Reporter
 from strew.library.operations import absolute, fetching
