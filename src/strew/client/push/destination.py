@@ -17,13 +17,7 @@ from strew.client.fleet import waiting
 from strew.client.output.listener import Listener
 from strew.content.paths import display_name
 from strew.content.reference import Name
-from strew.errors import (
-    DeniedError,
-    NotFoundError,
-    ProtocolError,
-    StrewError,
-    UsageError,
-)
+from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, UsageError
 from strew.limits.backoff import Backoff
 from strew.security.trust.signing import Signatory
 

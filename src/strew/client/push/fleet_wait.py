@@ -25,9 +25,7 @@ from strew.client.output.listener import TransferListener, TransferState
 from strew.client.output.text import counted, travelled
 from strew.client.push.expected_nodes import SILENT, ExpectedNode, ExpectedNodes
 from strew.client.push.goals import PushGoal
-from strew.client.push.reporting import (
-    OriginTraffic,
-)
+from strew.client.push.reporting import OriginTraffic
 from strew.client.push.tracker_steps import Pushing
 from strew.client.release.history import returning_text
 from strew.client.release.rollout import pauses_for

@@ -17,17 +17,11 @@ from strew.client.loading import without_collection
 from strew.client.machine.kept import KEPT
 from strew.client.machine.state_folder import state_folder
 from strew.client.machine.temp_folder import BLOCK_BYTES, spool
-from strew.client.output.listener import (
-    Listener,
-    run_with_progress,
-)
+from strew.client.output.listener import Listener, run_with_progress
 from strew.client.push.request import Push
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.errors import (
-    InputChangedError,
-    IntegrityError,
-)
+from strew.errors import InputChangedError, IntegrityError
 from strew.settings.config import default_data_folder
 from strew.settings.settings import Settings
 from strew.store.ingest.own_folders import OwnFolders

@@ -36,10 +36,7 @@ from strew.client.push.sources import ImageSource, hand_over_address, hand_over_
 from strew.client.push.tracker_steps import HandOver, Pushed, Pushing
 from strew.client.release.rollout import require_staging
 from strew.client.release.waves import WaveRule
-from strew.client.remote_sources import (
-    check_scheme,
-    is_address,
-)
+from strew.client.remote_sources import check_scheme, is_address
 from strew.content.digest import ArtifactId
 from strew.content.image import Image, parse_image
 from strew.content.reference import LATEST, parse_name, parse_reference

@@ -6,12 +6,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import BinaryIO
 
-from strew.client.remote_sources import (
-    digest_in,
-    file_name_in,
-    is_address,
-    name_in,
-)
+from strew.client.remote_sources import digest_in, file_name_in, is_address, name_in
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.content.reference import LATEST, Name, parse_name
 from strew.errors import UsageError, quoted

@@ -22,10 +22,7 @@ from strew.client.push.notice import UploadNotice
 from strew.client.push.request import Push
 from strew.client.push.tracker_steps import HandedOver, HandOver
 from strew.client.push.upload import UPLOADING, is_intact_at, upload
-from strew.client.remote_sources import (
-    Import,
-    name_in,
-)
+from strew.client.remote_sources import Import, name_in
 from strew.content.digest import ArtifactId
 from strew.content.image import Image
 from strew.content.manifest import NEWEST_FORMAT

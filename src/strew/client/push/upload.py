@@ -22,11 +22,7 @@ from strew.client.connection import listen_towards, warn_of_node_certificate
 from strew.client.fleet import waiting
 from strew.client.keyring import keyring_for
 from strew.client.loading import without_collection
-from strew.client.output.listener import (
-    Listener,
-    TransferListener,
-    TransferState,
-)
+from strew.client.output.listener import Listener, TransferListener, TransferState
 from strew.client.push.last_push import LastPush
 from strew.client.push.local_input import LocalInput, require_unchanged
 from strew.client.push.notice import UploadNotice
