@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import random
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -327,6 +327,9 @@ class RunInTurn(Run):
         """The versions that were active on all machines, each once, the last first."""
         self.left: set[ArtifactId] = set()
         """Those that a rollback has left."""
+        self.just_left: ArtifactId | None = None
+        """The version that the last activation has left, if that was a rollback. A second rollback
+        returns to it."""
         self.removed: set[ArtifactId] = set()
         for machine in self.machines:
             machine.is_slow = False
@@ -348,16 +351,14 @@ class RunInTurn(Run):
         await self.let_run(3)
 
     def earlier(self, *, further: bool = False) -> list[ArtifactId]:
-        unfit = self.world.bad | self.removed
-        return [
-            artifact
-            for place, artifact in enumerate(self.active[1:])
-            if artifact not in unfit and (artifact not in self.left or not (place or further))
-        ]
+        left = self.left if further else self.left - {self.just_left}
+        unfit = self.world.bad | self.removed | left
+        return [artifact for artifact in self.active[1:] if artifact not in unfit]
 
     def became_active(self, artifact: ArtifactId) -> None:
         self.active = [artifact, *(other for other in self.active if other != artifact)]
         self.left.discard(artifact)
+        self.just_left = None
 
     async def release(self) -> object:
         artifact = ArtifactId(f"blake3:{len(self.versions) + 1:04x}{60 * '0'}")
@@ -387,6 +388,7 @@ class RunInTurn(Run):
         )
         command = Command()
         await self.finish(command, lambda: run_activate(request, SETTINGS, command, Deadline()))
+        self.just_left = None  # also if only the canaries had the version
         if artifact not in self.world.bad or waves == "100%":
             self.became_active(artifact)
         if artifact in self.world.bad and waves == "100%":
@@ -414,6 +416,7 @@ class RunInTurn(Run):
             if target not in self.left:
                 self.left.add(self.active[0])
             self.became_active(target)
+            self.just_left = self.active[1]
         return further
 
     async def remove(self) -> object:
@@ -427,7 +430,7 @@ class RunInTurn(Run):
 
 
 def run_seeds(
-    seeds: range, folder: Path, monkeypatch: pytest.MonkeyPatch, kind: type[Run] = Run
+    seeds: Iterable[int], folder: Path, monkeypatch: pytest.MonkeyPatch, kind: type[Run] = Run
 ) -> Counter[str]:
     """Run each seed on a virtual clock. Nothing runs in a thread, so a seed has one course."""
     seen = Counter[str]()
@@ -469,7 +472,9 @@ def test_a_release_does_what_its_flags_promise(
 def test_a_rollback_leads_where_the_user_expects(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert run_seeds(range(3), tmp_path, monkeypatch, RunInTurn)["a rollback skipped a version"]
+    """In seed 40, a wave fails and is undone between two rollbacks."""
+    seen = run_seeds((0, 1, 2, 40), tmp_path, monkeypatch, RunInTurn)
+    assert seen["a rollback skipped a version"]
 
 
 @pytest.mark.long
