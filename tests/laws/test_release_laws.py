@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from strew.cli.views.transfer import state_of
-from strew.client.connection import Deadline
+from strew.client.connection import Deadline, deadline
 from strew.client.push.push import Push, run_push
 from strew.client.release import rollout
 from strew.client.release.activate import Activate, run_activate
@@ -319,6 +319,19 @@ class Run:
                 self.seen["a deleted version was done"] += 1
 
 
+def strict(name: Name, waves: str) -> Activate:
+    """An activation that needs all machines, and undoes itself at the first failure."""
+    return Activate(
+        name=name,
+        quorum=parse_share("100%"),
+        max_failed=parse_share("0"),
+        waves=parse_waves(waves),
+        pause_s=0.0,
+        fail_if_away=False,
+        rollback_on_failure=True,
+    )
+
+
 class RunInTurn(Run):
     """Each command ends before the next begins, so that a user knows where a rollback must lead."""
 
@@ -377,16 +390,7 @@ class RunInTurn(Run):
         return str(name), way, is_bad
 
     async def activate_or_undo(self, name: Name, artifact: ArtifactId, waves: str) -> None:
-        request = Activate(
-            name=name,
-            quorum=parse_share("100%"),
-            max_failed=parse_share("0"),
-            waves=parse_waves(waves),
-            pause_s=0.0,
-            fail_if_away=False,
-            rollback_on_failure=True,
-        )
-        command = Command()
+        request, command = strict(name, waves), Command()
         await self.finish(command, lambda: run_activate(request, SETTINGS, command, Deadline()))
         self.just_left = None  # also if only the canaries had the version
         if artifact not in self.world.bad or waves == "100%":
@@ -427,6 +431,24 @@ class RunInTurn(Run):
         await self.world.withdraw(Name("app", str(self.versions.index(artifact) + 1)))
         await self.let_run(3)
         return self.versions.index(artifact) + 1
+
+
+class RunWithDeadlines(RunInTurn):
+    """Activates a version that slow machines lack, with short and long deadlines."""
+
+    async def run(self) -> None:
+        for machine in self.machines:
+            machine.is_slow = True
+        await self.let_run(int(COMES_BACK_S / TICK_S) + 1)
+        command = Command()
+        push = Push(source=ArtifactId(f"blake3:{64 * '1'}"), name="app:1", stage=True, wait=False)
+        await self.finish(command, lambda: run_push(push, SETTINGS, command, Deadline()))
+        for within_s in (0.1, 3.0, 5.0, 60.0):
+            await self.let_run(1)
+            with pytest.raises(PartialError, match="do not have app:1 yet"):
+                async with deadline(within_s) as limit:
+                    await run_activate(strict(Name("app", "1"), "100%"), SETTINGS, command, limit)
+            self.seen["an activation was refused"] += 1
 
 
 def run_seeds(
@@ -475,6 +497,12 @@ def test_a_rollback_leads_where_the_user_expects(
     """In seed 40, a wave fails and is undone between two rollbacks."""
     seen = run_seeds((0, 1, 2, 40), tmp_path, monkeypatch, RunInTurn)
     assert seen["a rollback skipped a version"]
+
+
+def test_a_refusal_comes_before_any_deadline(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert run_seeds([0], tmp_path, monkeypatch, RunWithDeadlines)["an activation was refused"]
 
 
 @pytest.mark.long

@@ -1,6 +1,7 @@
 """Makes a version that is already on the machines the active one, wave by wave."""
 
 import asyncio
+import contextlib
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
@@ -32,6 +33,7 @@ from strew.client.release.waves import Share, WaveRule, is_in_wave, keeps_versio
 from strew.client.release.way_back import Rollback
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
+from strew.discovery.announce.rate_limit import ANNOUNCE_EVERY_S
 from strew.errors import InputChangedError, NotFoundError, PartialError, UsageError
 from strew.protocol.history import History
 from strew.protocol.publication import Publication, named_s
@@ -43,10 +45,9 @@ STAGED_WITHIN_S = 60.0
 """Machines that lack a version for longer after it was published do not fetch it by themselves.
 Lower: a version that is just being staged is published again."""
 
-REPORTED_WITHIN_S = 5.0
+REPORTED_WITHIN_S = ANNOUNCE_EVERY_S
 """How long a machine may take to report that it has the version: by gossip, or by an announce that
-its rate limit holds back after the last one. Lower: an activation that follows its push at once may
-be refused; higher: a refusal is late."""
+its rate limit holds back after the last one."""
 
 REFETCH_PAUSE_S = 0.5
 
@@ -76,9 +77,10 @@ async def run_activate(
 ) -> int:
     """Activate, wait until each machine has done so, and give `out` the result. Returns the exit
     code. Raises PartialError if the rollout cannot begin, or stops."""
+    began_s = asyncio.get_running_loop().time()
     async with connected(settings, waits=for_restart(out)) as process:
         published = await _published(process, request.name)
-        return await _Waves(request, published, process, settings, out, limit).run()
+        return await _Waves(request, published, process, settings, out, limit).run(began_s)
 
 
 async def _published(process: NodeClient, name: Name) -> Publication:
@@ -124,10 +126,10 @@ class _Waves:
         self._before = History()
         """The history before the first wave."""
 
-    async def run(self) -> int:
-        """See `run_activate`."""
+    async def run(self, began_s: float) -> int:
+        """Do the work of `run_activate`, which was called at `began_s` on the loop's clock."""
         request, name, out = self._request, self._name, self._out
-        readiness, pointing = await self._until_ready(), self._rollout.pointing
+        readiness, pointing = await self._until_ready(began_s), self._rollout.pointing
         waves = readiness.waves(request.waves)
         facts: dict[str, Any] = {"reference": str(name), "artifact": self._artifact}
         reports: list[dict[str, Any]] = []
@@ -191,7 +193,7 @@ class _Waves:
     def _refusal(self, readiness: Readiness) -> PartialError | None:
         return readiness.refusal(str(self._name), self._request.quorum, self._request.waves)
 
-    async def _until_ready(self) -> Readiness:
+    async def _until_ready(self, began_s: float) -> Readiness:
         """Find out which machines have the version. Raises PartialError if too few have it."""
         readiness, published, now_s = await self._readiness(), self._published, clocks.unix_s()
         if not all(wave.is_all for wave in self._request.waves):
@@ -204,7 +206,7 @@ class _Waves:
         if readiness.lacking and self._refusal(readiness) and is_gone:
             readiness = await self._download(readiness)
         elif any(not n.lease_s or n.heard_s < REPORTED_WITHIN_S for n in readiness.lacking):
-            readiness = await self._heard_again(readiness)
+            readiness = await self._heard_again(readiness, began_s)
         if (refusal := self._refusal(readiness)) is not None:
             raise refusal
         if readiness.lacking:
@@ -214,14 +216,17 @@ class _Waves:
             )
         return readiness
 
-    async def _heard_again(self, readiness: Readiness) -> Readiness:
+    async def _heard_again(self, readiness: Readiness, began_s: float) -> Readiness:
         """Give machines the time to report that they have the version. The push may have seen
-        that at another tracker."""
-        now = asyncio.get_running_loop().time
+        that at another tracker. The wait ends halfway to the deadline at the latest, which leaves
+        time to activate or to refuse."""
+        now, within_s = asyncio.get_running_loop().time, self._limit.within_s
         until_s = now() + REPORTED_WITHIN_S
-        while self._refusal(readiness) and now() < until_s:
-            await asyncio.sleep(REFETCH_PAUSE_S)
-            readiness = await self._readiness()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(None if within_s is None else began_s + within_s / 2):
+                while self._refusal(readiness) and now() < until_s:
+                    await asyncio.sleep(REFETCH_PAUSE_S)
+                    readiness = await self._readiness()
         return readiness
 
     async def _require_labels(self, readiness: Readiness) -> None:
