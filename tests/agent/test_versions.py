@@ -114,6 +114,29 @@ async def test_the_history_is_kept_until_the_active_version_has_succeeded(tmp_pa
     assert await surplus(trial=False) == {artifact(1), artifact(2)}
 
 
+async def test_a_deleted_version_is_not_wanted_for_a_rollback_unless_an_origin_has_it(
+    tmp_path: Path,
+) -> None:
+    """The first activation makes it the way back, when all machines may have deleted it."""
+    names, versions = NameIndex(), Versions(tmp_path, 1, None)
+    for number in (1, 2):
+        names.put(published(f"app:{number}", number, NOW_S + number))
+    await versions.update(names)
+    await versions.remember(names, {artifact(1), artifact(2)})
+    names.put(published("app:current", 2, NOW_S + 4))
+    history = History().activating(artifact(1), NOW_S).activating(artifact(2), NOW_S)
+    names.put(withdrawal_of(SavedHistory("app", history), names.records()[-1].version, NOW_S))
+    await versions.update(names)
+    assert versions.surplus() == {artifact(1)}
+
+    await versions.remember(names, {artifact(2)})
+    assert await deleted(Versions(tmp_path, 1, None), *names.records()) == [1], "after a restart"
+
+    names.put(published("app:previous", 1, NOW_S + 3))
+    await versions.update(names)
+    assert not versions.surplus()
+
+
 async def test_the_last_version_that_succeeded_is_kept(tmp_path: Path) -> None:
     """Also after a restart, and until a newer one has succeeded."""
     names = NameIndex()

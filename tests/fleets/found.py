@@ -67,7 +67,7 @@ FOUND: dict[str, list[Plan]] = {
         Shape(trackers=0, layout="releases", settings=_KEEP_ONE),
         [push(1, SMALL, overlaps=True, at=["node1"])],
         push(2, EMPTY, at=["node2"]),
-        *(0.0, 0.002, 0.005),
+        *(0.0, 0.002, 0.005, 0.01),
     ),
     "a push that machines skip before its first report does not succeed": plans(
         Shape(trackers=0, nodes=3, far_nodes=2, has_nat=True),

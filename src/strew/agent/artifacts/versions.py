@@ -38,7 +38,14 @@ from strew.discovery.announce.patterns import follows, name_of
 from strew.protocol.history import history_of
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import ArtifactText, Publication, named_s
-from strew.protocol.releases import CURRENT, RELEASES_MAX, Deleted, is_pointer, is_previous
+from strew.protocol.releases import (
+    CURRENT,
+    PREVIOUS,
+    RELEASES_MAX,
+    Deleted,
+    is_pointer,
+    is_previous,
+)
 from strew.settings.settings import Settings
 from strew.store.system.saved import NeededFile
 from strew.tasks import in_thread
@@ -336,6 +343,11 @@ class Versions:
             if history.trial or active is None or active.result != "failed":
                 spare.append(history.before_rollout())  # the rollout may still undo itself
         needed = earlier[:1] + [entry for entry in spare if entry and entry.artifact in here]
+        if self._keep <= 1 and names.get(f"{name}:{PREVIOUS}") is None:
+            # The first activation found no earlier version at its origin. Nothing was kept for a
+            # rollback until then, so a version that was given up may be on no machine.
+            kept = self._verdicts[name].kept if name in self._verdicts else here
+            needed = [entry for entry in needed if entry.artifact in kept]
         return [ArtifactId(entry.artifact) for entry in needed]
 
     def _versions_named(self, name: str, names: NameIndex) -> list[Version]:
