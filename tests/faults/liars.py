@@ -1,8 +1,8 @@
 """Peers that lie: they announce like nodes, claim to have everything, and then do each harm that a
 machine with the fleet's key can do over the wire.
 
-They live in a thread of the test, on real sockets. A liar that is cut off comes back at once, again
-and again: it is for the nodes to stop dealing with it.
+They live in a thread of the test. A liar that is cut off comes back at once, again and again: it is
+for the nodes to stop dealing with it.
 """
 
 from __future__ import annotations
@@ -48,6 +48,10 @@ BACK_AFTER_S = 0.5
 
 AHEAD_BYTES_MAX = 4 << 20
 """It keeps so much on its way to one victim: without end, and not all at once."""
+
+ENDLESS_BYTES_PER_S = 3e6
+"""The rate of endless chunks to each victim: twice what its downlink carries. A loop without a
+pause would nearly stop the virtual clock."""
 
 
 class Liar:
@@ -205,7 +209,7 @@ class Endless(Liar):
             total = self.manifest.lengths[index]
             piece = self.garbage(index)[: min(total - 1, SLICE_BYTES_MAX)]
             link.send_slice(self.swarm, index, piece, total=total)
-            await asyncio.sleep(0)
+            await asyncio.sleep(len(piece) / ENDLESS_BYTES_PER_S)
 
 
 class Mute(Liar):
@@ -273,10 +277,16 @@ class Drip(Liar):
         self._arrived_s: dict[tuple[str, int], float] = {}
 
     def elsewhere_after_s(self) -> list[float]:
-        """For each chunk that was asked for, after how long the asker had it from another."""
+        """For each chunk that was asked for, after how long the asker had it from another.
+
+        The time before any node had the chunk does not count. The origin needs the whole transfer
+        to send each chunk once, so some leave it last whether or not they drip."""
+        first_s: dict[int, float] = {}
+        for (_, index), arrived_s in self._arrived_s.items():
+            first_s.setdefault(index, arrived_s)
         requests = self._requested_s.items()
         return [
-            self._arrived_s[chunk] - requested_s
+            self._arrived_s[chunk] - max(requested_s, first_s[chunk[1]])
             for chunk, requested_s in requests
             if chunk in self._arrived_s
         ]

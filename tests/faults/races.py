@@ -1,14 +1,17 @@
-"""A fleet of real processes that fetches one file after another, and how long each takes.
+"""A fleet that fetches one file after another, and how long each takes.
 
-Rates are limited so that two cores are not what it waits for. A promise is a multiple of B: the
-middle one of three runs of the same fleet to which nothing happens.
+A promise is a multiple of B, the time that the same fleet takes if nothing happens to it. Times are
+compared on the virtual clock, unless a test needs the kernel's network.
 """
 
 from __future__ import annotations
 
 import statistics
+import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from pathlib import Path
 
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -17,8 +20,7 @@ from tests.faults.liars import Liar
 from tests.machines import Api, Fleet, Machine
 from tests.members import make_file
 from tests.trees import same_bytes
-
-UNDISTURBED_RUNS = 3
+from tests.virtual.world import virtual_world
 
 WITHIN_B = 6.0
 """A run that takes longer fails before its time is compared."""
@@ -40,14 +42,17 @@ class Races:
         self.b_s = 0.0
         self.within_s = 60.0
 
-    def measure(self) -> float:
-        """B in seconds."""
+    def compare_with(self, b_s: float) -> None:
+        """Set B, and the timeout that follows from it."""
+        self.b_s, self.within_s = b_s, WITHIN_B * b_s
+
+    def measure(self, runs: int) -> float:
+        """Set B to the median of some undisturbed runs, and return it."""
         times_s = []
-        for _ in range(UNDISTURBED_RUNS):
+        for _ in range(runs):
             artifact = self.stage().id
             times_s.append(self.finish(artifact, self.publish(artifact)))
-        self.b_s = statistics.median(times_s)
-        self.within_s = WITHIN_B * self.b_s
+        self.compare_with(statistics.median(times_s))
         print(f"B = {self.b_s:.2f} s of {', '.join(f'{seconds:.2f}' for seconds in times_s)}")
         return self.b_s
 
@@ -109,6 +114,16 @@ def race(fleet: Fleet, names: Sequence[str], size_bytes: int, rate: str) -> Race
     machines = [fleet.node(name, "--rate", rate) for name in names]
     fleet.knows(*names)
     return Races(fleet, machines, size_bytes, fleet.at, fleet.api)
+
+
+def undisturbed_s(started: Callable[[Path], AbstractContextManager[Races]]) -> float:
+    """Measure B of a fleet in a virtual world of its own, so that several tests can share it."""
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        virtual_world(0, Path(folder), time.time()),
+        started(Path(folder)) as races,
+    ):
+        return races.measure(runs=1)
 
 
 def until_known(fleet: Fleet, liars: Sequence[Liar]) -> None:

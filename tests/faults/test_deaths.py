@@ -5,16 +5,18 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
 from strew.content.manifest import Manifest
 from strew.node.participation import STARVED_AFTER_S, ranges_of
 from tests.cli.processes import until
-from tests.faults.races import Races
+from tests.faults.races import Races, undisturbed_s
 from tests.members import Members, Process
 
-pytestmark = [pytest.mark.faults, pytest.mark.long]
+pytestmark = [pytest.mark.faults, pytest.mark.long, pytest.mark.virtual]
 
 NAMES = tuple(f"n{number}" for number in range(8))
 SIZE_BYTES = 24_000_000
@@ -42,9 +44,9 @@ class Fellowship(Races):
             machine.reaches(artifact, part, within_s=self.within_s)
 
 
-@pytest.fixture(scope="module")
-def races(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fellowship]:
-    with Members(tmp_path_factory.mktemp("fleet")) as fleet:
+@contextmanager
+def started(folder: Path) -> Iterator[Fellowship]:
+    with Members(folder) as fleet:
         tracker = fleet.tracker("tracker")
         origin = fleet.member("origin", "--rate-up", RATE, by=[tracker.at])
         by = [tracker.at, origin.at]
@@ -52,7 +54,18 @@ def races(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fellowship]:
         fleet.all_know(within_s=60.0)
         races = Fellowship(fleet, nodes, SIZE_BYTES, origin.at, origin.api)
         races.tracker, races.origin = tracker, origin
-        races.measure()
+        yield races
+
+
+@pytest.fixture(scope="module")
+def b_s() -> float:
+    return undisturbed_s(started)
+
+
+@pytest.fixture
+def races(tmp_path: Path, b_s: float) -> Iterator[Fellowship]:
+    with started(tmp_path) as races:
+        races.compare_with(b_s)
         yield races
 
 
@@ -75,8 +88,6 @@ def test_a_tracker_killed_at_thirty_percent(races: Fellowship, comes_back: bool)
     for machine in races.machines:  # nothing in flight was cut: nothing came twice
         assert machine.done(artifact, within_s=0.1)["fetched_bytes"] == SIZE_BYTES
     races.no_tracebacks()
-    if not comes_back:
-        tracker.start()
 
 
 def test_an_origin_killed_after_one_copy_is_out(races: Fellowship) -> None:
@@ -89,7 +100,6 @@ def test_an_origin_killed_after_one_copy_is_out(races: Fellowship) -> None:
     assert races.ratio("origin killed after one copy", took_s, 1.2) <= 1.2
     assert short < manifest.chunk_count, "all had it already"
     races.no_tracebacks()
-    races.origin.start()
 
 
 def test_an_origin_killed_half_out_and_back_after_a_minute(races: Fellowship) -> None:

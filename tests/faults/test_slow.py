@@ -5,15 +5,17 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
 from strew.content.reference import parse_address
 from tests.faults.liars import Drip, Liars
-from tests.faults.races import Races, race, until_known
+from tests.faults.races import Races, race, undisturbed_s, until_known
 from tests.machines import Fleet, Machine
 
-pytestmark = [pytest.mark.faults, pytest.mark.long]
+pytestmark = [pytest.mark.faults, pytest.mark.long, pytest.mark.virtual]
 
 NAMES = tuple(f"n{number}" for number in range(8))
 SLOW_NAMES = ("slow", "slower")
@@ -29,29 +31,34 @@ whose segments have 64 KiB, a receiver so slow opens its window less often than 
 senders' kernels give up (TCP_USER_TIMEOUT), and what such a link brought of a chunk is lost."""
 
 PROMISE_B = 1.3
-ELSEWHERE_WITHIN_S = 10.0
-"""A chunk that does not get on has come from another by then."""
+ELSEWHERE_WITHIN_S = 5.0
+"""A chunk that does not get on has come from another by then, once any node has it."""
+
+
+@contextmanager
+def started(folder: Path) -> Iterator[Races]:
+    with Fleet(folder, "--rate-up", RATE) as fleet:
+        yield race(fleet, NAMES, SIZE_BYTES, RATE)
 
 
 @pytest.fixture(scope="module")
-def races(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Races]:
-    with Fleet(tmp_path_factory.mktemp("fleet"), "--rate-up", RATE) as fleet:
-        races = race(fleet, NAMES, SIZE_BYTES, RATE)
-        races.measure()
+def b_s() -> float:
+    return undisturbed_s(started)
+
+
+@pytest.fixture
+def races(tmp_path: Path, b_s: float) -> Iterator[Races]:
+    with started(tmp_path) as races:
+        races.compare_with(b_s)
         yield races
 
 
 @pytest.fixture
-def two_more(races: Races, request: pytest.FixtureRequest) -> Iterator[list[Machine]]:
-    """Machines of this rate beside the others, for one test."""
-    name = request.node.name
-    rate = request.param
-    machines = [races.fleet.node(f"{prefix}-{name}", "--rate", rate) for prefix in SLOW_NAMES]
-    races.fleet.knows(*(machine.name for machine in machines))
-    yield machines
-    for machine in machines:
-        machine.kill()
-        del races.fleet.machines[machine.name]
+def two_more(races: Races, request: pytest.FixtureRequest) -> list[Machine]:
+    """Machines of this rate beside the others."""
+    machines = [races.fleet.node(name, "--rate", request.param) for name in SLOW_NAMES]
+    races.fleet.knows(*SLOW_NAMES)
+    return machines
 
 
 @pytest.mark.parametrize("two_more", [THIN], indirect=True)
@@ -92,7 +99,7 @@ def test_a_byte_a_second_holds_nobody_up(races: Races) -> None:
     assert waits_s, "nobody waited for a chunk that dripped"
     print(
         f"{len(waits_s)} chunks dripped, the last of which came from another "
-        f"{max(waits_s):.1f} s after it was asked for (promise {ELSEWHERE_WITHIN_S} s)"
+        f"{max(waits_s):.1f} s after it could (promise {ELSEWHERE_WITHIN_S} s)"
     )
     assert races.ratio("a fifth sends a byte a second", took_s, PROMISE_B) <= PROMISE_B
     assert max(waits_s) <= ELSEWHERE_WITHIN_S

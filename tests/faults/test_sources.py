@@ -25,7 +25,7 @@ RATE = "12M"
 WITHIN_S = 30.0
 
 STOPPED_COSTS_S = 15.0
-"""Longest that machines wait for what a stopped one was to send, on a machine that is busy."""
+"""Longest that machines wait for what a stopped one was to send."""
 
 RESUMES_WITHIN_S = 10.0
 """The promise: a transfer that was paused goes on so soon after there is room again."""
@@ -80,6 +80,7 @@ def test_an_origin_that_dies_is_not_missed_once_it_gave_all(fleet: Fleet, file: 
     all_have(fleet, file, manifest, *names)
 
 
+@pytest.mark.virtual
 def test_a_machine_that_stops_holds_nobody_up(fleet: Fleet, file: Path) -> None:
     names = ("one", "two", "three")
     for name in (*names, "stopped"):
