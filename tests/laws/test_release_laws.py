@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import random
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from strew.cli.views.transfer import state_of
-from strew.client.connection import Deadline
+from strew.client.connection import Deadline, deadline
 from strew.client.push.push import run_push
 from strew.client.push.request import Push
 from strew.client.release import rollout
@@ -320,6 +320,19 @@ class Run:
                 self.seen["a deleted version was done"] += 1
 
 
+def strict(name: Name, waves: str) -> Activate:
+    """An activation that needs all machines, and undoes itself at the first failure."""
+    return Activate(
+        name=name,
+        quorum=parse_share("100%"),
+        max_failed=parse_share("0"),
+        waves=parse_waves(waves),
+        pause_s=0.0,
+        fail_if_away=False,
+        rollback_on_failure=True,
+    )
+
+
 class RunInTurn(Run):
     """Each command ends before the next begins, so that a user knows where a rollback must lead."""
 
@@ -328,6 +341,9 @@ class RunInTurn(Run):
         """The versions that were active on all machines, each once, the last first."""
         self.left: set[ArtifactId] = set()
         """Those that a rollback has left."""
+        self.just_left: ArtifactId | None = None
+        """The version that the last activation has left, if that was a rollback. A second rollback
+        returns to it."""
         self.removed: set[ArtifactId] = set()
         for machine in self.machines:
             machine.is_slow = False
@@ -349,16 +365,14 @@ class RunInTurn(Run):
         await self.let_run(3)
 
     def earlier(self, *, further: bool = False) -> list[ArtifactId]:
-        unfit = self.world.bad | self.removed
-        return [
-            artifact
-            for place, artifact in enumerate(self.active[1:])
-            if artifact not in unfit and (artifact not in self.left or not (place or further))
-        ]
+        left = self.left if further else self.left - {self.just_left}
+        unfit = self.world.bad | self.removed | left
+        return [artifact for artifact in self.active[1:] if artifact not in unfit]
 
     def became_active(self, artifact: ArtifactId) -> None:
         self.active = [artifact, *(other for other in self.active if other != artifact)]
         self.left.discard(artifact)
+        self.just_left = None
 
     async def release(self) -> object:
         artifact = ArtifactId(f"blake3:{len(self.versions) + 1:04x}{60 * '0'}")
@@ -377,17 +391,9 @@ class RunInTurn(Run):
         return str(name), way, is_bad
 
     async def activate_or_undo(self, name: Name, artifact: ArtifactId, waves: str) -> None:
-        request = Activate(
-            name=name,
-            quorum=parse_share("100%"),
-            max_failed=parse_share("0"),
-            waves=parse_waves(waves),
-            pause_s=0.0,
-            fail_if_away=False,
-            rollback_on_failure=True,
-        )
-        command = Command()
+        request, command = strict(name, waves), Command()
         await self.finish(command, lambda: run_activate(request, SETTINGS, command, Deadline()))
+        self.just_left = None  # also if only the canaries had the version
         if artifact not in self.world.bad or waves == "100%":
             self.became_active(artifact)
         if artifact in self.world.bad and waves == "100%":
@@ -415,6 +421,7 @@ class RunInTurn(Run):
             if target not in self.left:
                 self.left.add(self.active[0])
             self.became_active(target)
+            self.just_left = self.active[1]
         return further
 
     async def remove(self) -> object:
@@ -427,8 +434,26 @@ class RunInTurn(Run):
         return self.versions.index(artifact) + 1
 
 
+class RunWithDeadlines(RunInTurn):
+    """Activates a version that slow machines lack, with short and long deadlines."""
+
+    async def run(self) -> None:
+        for machine in self.machines:
+            machine.is_slow = True
+        await self.let_run(int(COMES_BACK_S / TICK_S) + 1)
+        command = Command()
+        push = Push(source=ArtifactId(f"blake3:{64 * '1'}"), name="app:1", stage=True, wait=False)
+        await self.finish(command, lambda: run_push(push, SETTINGS, command, Deadline()))
+        for within_s in (0.1, 3.0, 5.0, 60.0):
+            await self.let_run(1)
+            with pytest.raises(PartialError, match="do not have app:1 yet"):
+                async with deadline(within_s) as limit:
+                    await run_activate(strict(Name("app", "1"), "100%"), SETTINGS, command, limit)
+            self.seen["an activation was refused"] += 1
+
+
 def run_seeds(
-    seeds: range, folder: Path, monkeypatch: pytest.MonkeyPatch, kind: type[Run] = Run
+    seeds: Iterable[int], folder: Path, monkeypatch: pytest.MonkeyPatch, kind: type[Run] = Run
 ) -> Counter[str]:
     """Run each seed on a virtual clock. Nothing runs in a thread, so a seed has one course."""
     seen = Counter[str]()
@@ -470,7 +495,15 @@ def test_a_release_does_what_its_flags_promise(
 def test_a_rollback_leads_where_the_user_expects(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert run_seeds(range(3), tmp_path, monkeypatch, RunInTurn)["a rollback skipped a version"]
+    """In seed 40, a wave fails and is undone between two rollbacks."""
+    seen = run_seeds((0, 1, 2, 40), tmp_path, monkeypatch, RunInTurn)
+    assert seen["a rollback skipped a version"]
+
+
+def test_a_refusal_comes_before_any_deadline(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert run_seeds([0], tmp_path, monkeypatch, RunWithDeadlines)["an activation was refused"]
 
 
 @pytest.mark.long
