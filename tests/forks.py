@@ -49,6 +49,7 @@ IMPORTED_LATER = (
     "strew.api.client.enrolling",
     "strew.cli.parser",
     "strew.cli.receiving",
+    "strew.client.copy.receiver",
     "strew.mirrors.parts",
     "strew.store.merge.store",
     "strew.tracker.service",

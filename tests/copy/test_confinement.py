@@ -14,7 +14,8 @@ from msgspec import structs
 
 from strew.agent.process import Process
 from strew.client.push.request import Push
-from strew.client.share import Share, shared
+from strew.client.share import shared
+from strew.client.share_request import Share
 from strew.client.tickets.fleet import NAME, joined
 from strew.client.tickets.ticket import Ticket
 from strew.content.manifest import Manifest

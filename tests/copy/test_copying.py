@@ -3,6 +3,8 @@ hosts."""
 
 import asyncio
 import resource
+import subprocess
+import sys
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,7 +22,7 @@ from strew.client.copy.ssh import Ssh
 from strew.client.copy.tunnel import frame
 from strew.client.get.download import Downloaded
 from strew.client.push.request import Push
-from strew.client.share import Share
+from strew.client.share_request import Share
 from strew.client.tickets.ticket import parse_ticket
 from strew.content.reference import Address
 from strew.content.selection import EVERYTHING, Selection
@@ -281,3 +283,10 @@ async def test_a_warning_at_the_end_of_a_shell_is_given_however_the_copy_ends(ho
             await hosts["a"].says(last)
             await task
     assert hosts.out.warnings[0] == "a: killed"
+
+
+def test_the_sender_imports_no_node_before_it_logs_in():
+    code = "import sys, strew.cli.commands.cp; print(*sys.modules)"
+    imported = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert "strew.client.copy.logins" in imported
+    assert not {"strew.agent.process", "strew.node.node"} & set(imported)

@@ -19,7 +19,8 @@ from strew.client.copy.receiver import receive
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
 from strew.client.push.request import Push
-from strew.client.share import Share, own_address, shared
+from strew.client.share import own_address, shared
+from strew.client.share_request import Share
 from strew.content.reference import Address
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import StrewError, UsageError

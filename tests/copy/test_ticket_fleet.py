@@ -8,7 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from strew.client.push.request import Push
-from strew.client.share import Share, shared
+from strew.client.share import shared
+from strew.client.share_request import Share
 from strew.client.tickets.fleet import (
     NAME,
     Contact,

@@ -18,7 +18,8 @@ from strew.client.get.procedures import AND_SERVE
 from strew.client.get.request import Get
 from strew.client.get.ticket_method import TicketMethod
 from strew.client.push.request import Push
-from strew.client.share import Share, shared
+from strew.client.share import shared
+from strew.client.share_request import Share
 from strew.client.tickets.fleet import NAME, joined
 from strew.client.tickets.ticket import parse_ticket
 from strew.content.digest import ArtifactId

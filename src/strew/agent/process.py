@@ -3,9 +3,7 @@ chunks, and stop."""
 
 from __future__ import annotations
 
-import contextlib
 import random
-import resource
 import secrets
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
@@ -35,6 +33,7 @@ from strew.api.server.server import HealthHandlers, application, serving
 from strew.api.server.turns import LoopTurns
 from strew.discovery.announce.announcer import SendAnnounce
 from strew.errors import UnavailableError
+from strew.net.accepting import raise_descriptor_limit
 from strew.net.clients import CLIENTS_MAX, CLIENTS_PER_HOST_MAX, ClientConnections
 from strew.net.hosts import ALL_INTERFACES, first_host
 from strew.net.port import HttpFactory
@@ -339,12 +338,3 @@ class Process:
         await in_thread(self._network.storing.stop)
         if self.tracing is not None:
             await in_thread(self.tracing.close)
-
-
-def raise_descriptor_limit() -> None:
-    """Take as many descriptors as the machine allows: each peer needs two, each node of a tracker
-    one or two. Where that is refused the limits of connections hold instead."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        with contextlib.suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

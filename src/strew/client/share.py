@@ -39,16 +39,15 @@ from strew.client.push.notice import UploadNotice
 from strew.client.push.request import Push, is_path
 from strew.client.push.tracker_steps import HandedOver, HandOver, Pushing
 from strew.client.remote_sources import check_scheme, is_address
+from strew.client.share_request import Share
 from strew.client.tickets.fleet import NAME, TicketFleet, all_interfaces, fleet_settings, hosts_of
 from strew.client.tickets.ticket import Ticket
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.content.paths import broken_name_rule
 from strew.content.reference import BUCKET_SCHEMES, LOCALHOST, Address
-from strew.errors import UsageError, quoted
+from strew.errors import UsageError
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.listening import ALL_V4, ALL_V6
-from strew.protocol.prefetches import is_image_address
 from strew.security.access.confinement import Confinement
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
@@ -56,41 +55,8 @@ from strew.store.disk import DiskStore
 from strew.store.system.textfile import expanded
 from strew.tasks import in_thread
 
-ANY_PORT: Final = Address(ALL_V4, 0)
-
 LOOK_EVERY_S: Final = 0.5
 """How often the sharer checks whether its node has found the files changed."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Share:
-    """What to share, and how. Raises UsageError if the source cannot be shared."""
-
-    push: Push
-    """The source, and what is kept of its files."""
-    input_name: str | None = None
-    """The name that the file on standard input gets."""
-    listen: Address = ANY_PORT
-    encrypts: bool = True
-    remembers: bool = False
-    """Whether the digests of a path are kept, so that its unchanged files are not read again."""
-    reads_all: bool = True
-    """Whether unchanged files are read even if their digests are known."""
-
-    def __post_init__(self) -> None:
-        source = self.push.source
-        if not isinstance(source, str):
-            if self.input_name is None:
-                raise UsageError("standard input needs a name", hint="give --file-name NAME")
-            if rule := broken_name_rule(self.input_name):
-                raise UsageError(f"--file-name {quoted(self.input_name)}: {rule}")
-        elif not source:
-            raise UsageError("the source is empty", hint="name a file or a folder")
-        elif is_image_address(source):
-            raise UsageError(
-                "a container image is not a file",
-                hint="save it as one first, or use 'strew push' in a fleet with mirrors",
-            )
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +69,11 @@ class Shared:
     last: LastPush | None
     """The keeper of the source's copy for later patches. A caller that ends the context by
     cancelling it says here that it has succeeded."""
+
+    @property
+    def address(self) -> Address:
+        """Where this machine reaches the node."""
+        return own_address(self.process)
 
     @property
     def sent_bytes(self) -> int:

@@ -132,7 +132,8 @@ def share(
         >>> (copy.path / "index.html").read_text()
         'hello'
     """
-    from strew.client.share import Share, shared  # a node takes long to import
+    from strew.client.share import shared  # a node takes long to import
+    from strew.client.share_request import Share
 
     settings, source = settings_of(options), os.fspath(path)
     kept = KeptAttributes(

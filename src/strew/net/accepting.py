@@ -9,6 +9,7 @@ are accepted. The last descriptors are reserved for files and outgoing connectio
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
 import resource
@@ -152,3 +153,12 @@ def _left_of(limit: int, listening: socket.socket) -> int:
     lowest = os.dup(listening.fileno())
     os.close(lowest)
     return limit - lowest if limit > 0 else sys.maxsize
+
+
+def raise_descriptor_limit() -> None:
+    """Take as many descriptors as the machine allows: each peer needs two, each node of a tracker
+    one or two. Where that is refused the limits of connections hold instead."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft != hard:
+        with contextlib.suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

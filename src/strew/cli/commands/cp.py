@@ -33,7 +33,6 @@ from strew.client.connection import deadline
 from strew.client.copy.copying import Copy, run_copy
 from strew.client.copy.host_files import read_hosts
 from strew.client.copy.hosts import parse_destination, unique
-from strew.client.copy.receiver import receive
 from strew.client.copy.shells import shell_for
 from strew.client.copy.slurm import job_hosts
 from strew.client.remote_sources import is_address, name_in
@@ -171,6 +170,8 @@ async def cp(
     configure_logs(found, quiet=True)
     end_with_terminal()
     if is_receiver:
+        from strew.client.copy.receiver import receive  # imports a node
+
         out.quiet = False  # its progress is for the command that has started it
         async with interruptible():
             await receive(found.settings, out)

@@ -1,9 +1,11 @@
 """Leads a copy: shares the source, has each host fetch the ticket, and tells how each one ended.
 
-Hosts log in while the source is read. One that has the files goes on serving until all have them.
-One that cannot connect to this machine gets the files from other hosts (`introductions`), or
-through its remote shell (`tunnel`).
+Hosts log in while the node is imported and the source is read. A host that has the files goes on
+serving until all have them. One that cannot connect to this machine gets the files from other hosts
+(`introductions`), or through its remote shell (`tunnel`).
 """
+
+from __future__ import annotations
 
 import asyncio
 import os
@@ -11,11 +13,10 @@ import resource
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import AsyncExitStack, aclosing, closing, suppress
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
-from strew.agent.process import raise_descriptor_limit
 from strew.api.formats.problem import error_kind
 from strew.client.connection import Deadline
 from strew.client.copy.introductions import Introductions
@@ -27,17 +28,23 @@ from strew.client.copy.shells import Session, Shell
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
 from strew.client.get.download import Downloaded
+from strew.client.loading import without_collection
 from strew.client.output.listener import Listener, TransferListener
 from strew.client.push.last_push import LastPush
 from strew.client.push.request import is_path
-from strew.client.share import Share, Shared, own_address, shared
+from strew.client.share_request import Share
 from strew.content.manifest import Manifest
 from strew.content.selection import EVERYTHING
 from strew.errors import ProtocolError, StrewError, UsageError
+from strew.late_imports import import_late
+from strew.net.accepting import raise_descriptor_limit
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MERGING, MergeRules
 from strew.store.system.textfile import expanded
 from strew.tasks import Tasks, in_thread, together
+
+if TYPE_CHECKING:
+    from strew.client.share import Shared
 
 DESCRIPTORS_OWN, DESCRIPTORS_EACH = 128, 8
 """Descriptors for this process itself, and for each host: four for its shell, and two for a link,
@@ -128,6 +135,10 @@ class _Copying:
     async def share(self, settings: Settings) -> None:
         """Share the source and show the progress, until cancelled. Raises StrewError if the source
         cannot be read, or changes."""
+        with without_collection():
+            await import_late("strew.client.share")
+        from strew.client.share import shared
+
         request = self._request
         async with shared(request.share, settings, self._out) as source:
             self._manifest, self.last = source.manifest, source.last
@@ -205,7 +216,7 @@ class _Copying:
             self._out.note(
                 f"{host.name} cannot connect to this machine: the copy goes through {program}"
             )
-        return SenderEnd(session, own_address(source.process), source.process.port.tunnels)
+        return SenderEnd(session, source.address, source.process.port.tunnels)
 
     def _end(self, host: Host, result: Downloaded | StrewError) -> None:
         host.end(result, self._loop.time() - self._began_s)
