@@ -7,8 +7,8 @@ from typing import Any
 from strew.agent.fleet.site_reporter import SiteReporter
 from strew.agent.links.traffic import EnteredBytes
 from strew.discovery.announce.protocol import Holding
-from strew.node.sites import Sites
 from strew.protocol.messages import Distance
+from strew.protocol.sites import Sites
 from tests.discovery.announce.makers import announce, artifact_id, peer_id
 
 ONE, OTHER = artifact_id("one"), artifact_id("other")

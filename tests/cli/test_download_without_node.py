@@ -48,7 +48,7 @@ def outsider_of(fleet: Members, serve: Process) -> tuple[Path, dict[str, str]]:
     (home := fleet.folder / "outsider").mkdir()
     new = ("token", "new", "--role", "read", "--scope", "model:*", "--data", str(serve.data))
     token = fleet.call(*new, "--at", serve.at).final["token"]
-    return home, environment(home, STREW_TOKEN=token, STREW_AT=serve.at)
+    return home, environment(home, STREW_TOKEN=token, STREW_AT=serve.at, STREW_SITE_RATE="1GB")
 
 
 def test_a_download_with_a_read_token_has_no_node_and_no_port(tmp_path: Path) -> None:

@@ -6,7 +6,6 @@ import pytest
 
 from strew.discovery.gossip.protocol import Member
 from strew.node.mesh import Mesh
-from strew.node.sites import APART_S, Sites
 from strew.protocol.messages import (
     Distance,
     DistanceChanged,
@@ -18,6 +17,7 @@ from strew.protocol.messages import (
     RoundTripFell,
     Send,
 )
+from strew.protocol.sites import APART_S, Sites
 from strew.protocol.zones import canonical
 from tests.node.test_node import HIGHER, KEY, LOWER, Play, peer
 

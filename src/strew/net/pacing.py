@@ -28,10 +28,10 @@ from strew.net.progress import PROGRESS_BYTES_MIN, PROGRESS_S
 from strew.net.sending import RateLimits
 from strew.node.passing import SLOW_BYTES_PER_S, IsAwaited, Passing
 from strew.node.site_rate import SiteRate
-from strew.node.sites import NEAR_S
 from strew.node.yielding import RATE_START, STEPS, BaseDelay, Yielding
 from strew.protocol.messages import Wire
 from strew.protocol.pacing import Claims, Echo, Pace, Priority
+from strew.protocol.sites import NEAR_S
 from strew.protocol.zones import parent_of
 
 BUSY_EVERY_S, IDLE_EVERY_S = 0.1, 1.0

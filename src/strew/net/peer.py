@@ -36,7 +36,6 @@ from strew.net.payload_loops import DataLoop, PayloadLoops
 from strew.net.receiving import SliceBuffer
 from strew.net.sending import RateLimits
 from strew.net.turns import Outgoing, Piece, ReadableChunk
-from strew.node.sites import EVEN_MAX_S
 from strew.protocol.codec import (
     CONTROL_FRAME_BYTES_MAX,
     ChunkHeader,
@@ -47,6 +46,7 @@ from strew.protocol.codec import (
 )
 from strew.protocol.hidden import NarrowPath
 from strew.protocol.messages import PeerFault, PeerId, Wire
+from strew.protocol.sites import EVEN_MAX_S
 from strew.security.access.wire import on_link
 
 CONTROL_BACKLOG_BYTES_MAX = 4 << 20

@@ -47,7 +47,6 @@ from strew.node.pending import (
     Withdrawn,
 )
 from strew.node.resting import FleetWanted, Resting
-from strew.node.sites import Sites
 from strew.node.sources import SAMPLE, PeerSources
 from strew.protocol.hidden import NewName
 from strew.protocol.messages import (
@@ -75,6 +74,7 @@ from strew.protocol.messages import (
 from strew.protocol.publication import Admits, Publication, is_withdrawn
 from strew.protocol.releases import DeploymentChanged
 from strew.protocol.resting import LinkRests, Rest
+from strew.protocol.sites import Sites
 from strew.protocol.zones import canonical
 
 DISCOVERY_EVENTS = (

@@ -5,7 +5,7 @@ peers do not ensure that where a fleet has many small sites. In the order of zon
 machines of a site are next to each other, so each member links to the next few: its *successors*.
 
 It also links to a random *sample* of the fleet. Over these links a manifest reaches all machines in
-a few steps, and they tell whether this machine is in the fleet's main site (strew.node.sites).
+a few steps, and they tell whether this machine is in the fleet's main site (strew.protocol.sites).
 """
 
 from __future__ import annotations

@@ -21,7 +21,6 @@ from strew.node.discovery import DISCOVERY_EVENTS, Discovery, JoinPeer, PlanWith
 from strew.node.participation import Participation
 from strew.node.peers import Address, PeerBook
 from strew.node.pending import SourceNamed
-from strew.node.sites import Sites
 from strew.node.sources import PeerSources
 from strew.protocol.gateways import InletIsSlow, MemberIsFar, OriginWanted
 from strew.protocol.hidden import NewName
@@ -68,6 +67,7 @@ from strew.protocol.messages import (
 from strew.protocol.packing import BasesKnown
 from strew.protocol.publication import Admits, admit_all
 from strew.protocol.resting import Rest
+from strew.protocol.sites import Sites
 from strew.protocol.zones import canonical
 from strew.swarm.pull.pull import CREDIT_DEFAULT, STALL_DEFAULT_S
 from strew.swarm.state.slots import SLOTS_DEFAULT, UploadSlots

@@ -32,9 +32,9 @@ from strew.limits.backoff import Backoff
 from strew.limits.bounded import BoundedMap
 from strew.node.participation import ORIGIN_ASKS_S, Participation
 from strew.node.peers import OpenLink
-from strew.node.sites import Sites
 from strew.protocol.messages import Action, Dial, Disconnect, Event, PeerId, Send
 from strew.protocol.resting import LinkRests, Rest, RestStep
+from strew.protocol.sites import Sites
 from strew.protocol.zones import are_apart
 
 LOOK_EVERY_S = 1.0

@@ -211,7 +211,7 @@ class BadChunk(Wire, frozen=True, array_like=True, gc=False):
 
 
 class Distance(Wire, frozen=True, array_like=True, gc=False):
-    """Whether the sender takes the receiver to be in another site (strew.node.sites). It is the
+    """Whether the sender takes the receiver to be in another site (strew.protocol.sites). It is the
     first message on a link, and about no swarm.
 
     `apart_s`: for this long the zone of both is a site of its own.
@@ -240,7 +240,7 @@ class Tick(Event, frozen=True, gc=False):
 
 
 class NeighbourJoined(Event, frozen=True, gc=False):
-    """A connected peer has joined this swarm, or is now `is_far` or no longer (strew.node.sites).
+    """A connected peer has joined this swarm, or is now `is_far` or no longer (protocol.sites).
     It listens at `host` and `port`, unless that is 0."""
 
     peer: PeerId

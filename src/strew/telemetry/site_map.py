@@ -1,6 +1,6 @@
 """Finds the sites of a fleet, for display.
 
-Each node knows which of its linked peers are in its site (strew.node.sites), and reports a few
+Each node knows which of its linked peers are in its site (strew.protocol.sites), and reports a few
 peers of both kinds. A site is a connected component of the near links. Machines are told apart by
 their ids, so those behind one NAT address are no special case.
 """

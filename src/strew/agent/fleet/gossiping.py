@@ -41,9 +41,9 @@ from strew.net.paths import is_own_address, min_rtt_s
 from strew.net.port import Port
 from strew.node import Moved, SeedsResolved
 from strew.node.resting import FleetWanted
-from strew.node.sites import EVEN_MAX_S, NEAR_S
 from strew.protocol.addresses import is_dialable, is_loopback, is_public
 from strew.protocol.messages import Datagram, DatagramReceived, SendDatagram
+from strew.protocol.sites import EVEN_MAX_S, NEAR_S
 from strew.protocol.zones import are_apart
 from strew.security.access.wire import in_datagram
 from strew.security.certificates.identity import require_certified

@@ -38,7 +38,6 @@ from strew.net.peer import PeerLink
 from strew.net.port import Identity, Port
 from strew.net.receiving import SliceBuffer
 from strew.node.passing import SMALL_BYTES
-from strew.node.sites import NEAR_S
 from strew.protocol.codec import ChunkHeader
 from strew.protocol.hidden import ManifestPart, ManifestWanted
 from strew.protocol.messages import (
@@ -66,6 +65,7 @@ from strew.protocol.pacing import PACING_MESSAGES, Priority, Stripe
 from strew.protocol.packing import Form, Unpacks
 from strew.protocol.paths import Attached, Stretched
 from strew.protocol.resting import LinkRests
+from strew.protocol.sites import NEAR_S
 from strew.security.access.confinement import Confinement
 from strew.security.certificates.keyring import Keyring
 from strew.store.disk import DiskStore

@@ -6,8 +6,8 @@ from strew.agent.fallbacks import Fallbacks
 from strew.api.formats.values import Fallback
 from strew.net.pacing import Pacer
 from strew.net.peer import PeerLink
-from strew.node.sites import NEAR_S
 from strew.protocol.messages import PeerId
+from strew.protocol.sites import NEAR_S
 from strew.protocol.zones import canonical
 
 NO_BBR = Fallback(

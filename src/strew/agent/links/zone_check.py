@@ -1,6 +1,6 @@
 """Finds *stretched* links: those whose ends have one zone, and are too far apart for one site.
 
-The zone still decides who shares with whom (strew.node.sites). But the user is warned, and the
+The zone still decides who shares with whom (strew.protocol.sites). But the user is warned, and the
 chunks on such a link count as having crossed the site's link.
 
 The kernel measures the round trips, so a busy process does not lengthen them. A queue does. So the
@@ -26,9 +26,9 @@ from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.net.paths import probed_rtt_s
 from strew.net.peer import PeerLink
-from strew.node.sites import EVEN_MAX_S
 from strew.protocol.messages import PeerId
 from strew.protocol.paths import Stretched
+from strew.protocol.sites import EVEN_MAX_S
 from strew.protocol.zones import canonical
 from strew.telemetry.site_map import STRETCHED_ZONE
 

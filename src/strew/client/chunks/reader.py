@@ -462,7 +462,7 @@ class ChunkReader:
 
     async def _is_far(self, address: Address) -> bool:
         """Whether a machine is in another site. One that cannot be judged counts as far."""
-        from strew.node.sites import seems_far
+        from strew.protocol.sites import seems_far
 
         holders = self._holders
         async with self._asking:

@@ -1,7 +1,7 @@
 """Notices that chunks reach this node's zone or site through something slow.
 
 A zone behind a slow link with a short round trip must not be in one plan with others, which would
-wait for it. It becomes a site of its own (strew.node.sites). One machine cannot tell a slow link
+wait for it. It becomes a site of its own (protocol.sites). One machine cannot tell a slow link
 from a slow sender, so the machines of a zone tell each other what they see, and the majority
 decides.
 
