@@ -25,6 +25,7 @@ from strew.client.tickets.ticket import parse_ticket
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.library.calls import Reporter
+from strew.node import Withdrawn
 from strew.settings.config import load
 from tests.cli.processes import environment
 from tests.library.conftest import WEIGHTS, write_model
@@ -86,9 +87,8 @@ async def test_no_holder_of_the_ticket_can_have_the_files_of_others_deleted() ->
             [node], artifact = nodes, source.manifest.id
             withdrawal = await source.process.publisher.withdraw(str(NAME), draft=True)
             assert not fleet.confinement.admits_name(withdrawal)
-            node.retention.named(withdrawal)
-            assert node.names.index().was_withdrawn(artifact)
-            await node.retention.check()
+            node.driver.carry_out([Withdrawn(withdrawal)])
+            await node.space.check()
             assert node.swarms.has_all(artifact)
     assert sorted(os.listdir("one")) == sorted(os.listdir("m")) == ["empty", "sub dir", "w.bin"]
 
