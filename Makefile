@@ -241,7 +241,7 @@ build/minimum/.stamp: $(VENV)/.run-stamp tests/minimum.py
 	@$(BIN)/python -m tests.minimum >build/minimum/constraints.txt
 	@PIP_CONSTRAINT=build/minimum/constraints.txt build/minimum/bin/python -m pip install -qq \
 		--disable-pip-version-check --editable '.[top,otel,postgres,cloud,csi]' \
-		greenlet hypothesis pytest pytest-asyncio pytest-timeout pytest-xdist
+		greenlet hypothesis pytest pytest-asyncio pytest-timeout pytest-xdist structlog
 	@touch $@
 
 test-minimum: build/minimum/.stamp
