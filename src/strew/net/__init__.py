@@ -9,8 +9,8 @@ chunks.
   `payload_loops`.
 * `sending` and `receiving` transfer chunks. `turns` is the order of sending. `limits`, `pacing`,
   `window`, `progress` and `paths` deal with rate limits, congestion, slow peers and lost packets.
-* `striping` gives a link more connections if `congestion` shows that losses slow it down, and
-  `stripes` uses them.
+* `subflow_policy` gives a link more connections if `congestion` shows that losses slow it down, and
+  `subflows` uses them.
 * `secured` is TLS. `secured_sending` and `sealed_slices` encrypt chunks, in buffers from `scratch`.
 * `web` protects the HTTP server from slow clients. `datagram` and `sealing` are for UDP.
   `introduction` asks for the identity of a node without a link.

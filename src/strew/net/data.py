@@ -24,7 +24,7 @@ from strew.net.sealed_slices import SliceOpener, SliceSealer
 from strew.net.secured import BUFFERED_BYTES_MAX, SecuredTransport
 from strew.net.secured_sending import SecuredChunkSender
 from strew.net.sending import ChunkSender, RateLimits
-from strew.net.stripes import Stripes
+from strew.net.subflows import Subflows
 from strew.net.turns import Outgoing
 from strew.net.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, Window
 from strew.protocol.codec import PAYLOAD_PLAIN, PAYLOAD_SEALED, ChunkHeader
@@ -65,9 +65,9 @@ class DataConnection:
         self._receiver: ChunkReceiver | None = None
         self._sender: ChunkSender | None = None
         self._window: Window | None = None
-        self._stripes: Stripes | None = None
-        self._new_stripes: list[socket.socket] = []
-        """The sockets of stripes that are on their way to its loop."""
+        self._subflows: Subflows | None = None
+        self._new_subflows: list[socket.socket] = []
+        """The sockets of subflows that are on their way to its loop."""
         self._after_tls: bytes | None = None
         """Until `start`, if TLS has ended with the handshake: what was received after it."""
         self._may_move = True
@@ -136,24 +136,24 @@ class DataConnection:
         self.data_loop.run(self._do, lambda sender: sender.set_rates(rates))
 
     @property
-    def takes_stripes(self) -> bool:
-        """Whether the connection can use stripes. Slices that stay in TLS cannot continue on
-        stripes."""
+    def takes_subflows(self) -> bool:
+        """Whether the connection can use subflows. Slices that stay in TLS cannot continue on
+        subflows."""
         return not isinstance(self._transport, SecuredTransport)
 
-    def add_stripe(self, sock: socket.socket, *, dialled: bool) -> None:
-        """Take over the socket of a stripe. The connection then stays on its event loop."""
+    def add_subflow(self, sock: socket.socket, *, dialled: bool) -> None:
+        """Take over the socket of a subflow. The connection then stays on its event loop."""
         self._may_move = False
-        self._new_stripes.append(sock)
-        self.data_loop.run(self._do, lambda sender: self._add_stripe(sender, dialled=dialled))
+        self._new_subflows.append(sock)
+        self.data_loop.run(self._do, lambda sender: self._add_subflow(sender, dialled=dialled))
 
-    def prefer_stripes(self) -> None:
-        self.data_loop.run(self._do, lambda sender: sender.prefer_stripes())
+    def prefer_subflows(self) -> None:
+        self.data_loop.run(self._do, lambda sender: sender.prefer_subflows())
 
     @property
-    def striped_bytes(self) -> int:
-        """Bytes that have reached this machine on stripes."""
-        return self._stripes.arrived_bytes if self._stripes is not None else 0
+    def subflow_bytes(self) -> int:
+        """Bytes that have reached this machine on subflows."""
+        return self._subflows.arrived_bytes if self._subflows is not None else 0
 
     def set_far(self, is_far: bool) -> None:
         if self._window is not None:
@@ -210,7 +210,7 @@ class DataConnection:
         raw = transport.raw if isinstance(transport, SecuredTransport) else transport
         if self._closed or raw.is_closing():
             return
-        if self._stripes is not None:
+        if self._subflows is not None:
             receiver.resume()
             return
         sock = None
@@ -277,11 +277,11 @@ class DataConnection:
         else:
             call(self._sender)
 
-    def _add_stripe(self, sender: ChunkSender, *, dialled: bool) -> None:
+    def _add_subflow(self, sender: ChunkSender, *, dialled: bool) -> None:
         assert self._receiver is not None
-        if self._stripes is None:
-            self._stripes = sender.stripes = Stripes(self._receiver, self._lost)
-        self._stripes.add(self._new_stripes.pop(0), dialled=dialled)
+        if self._subflows is None:
+            self._subflows = sender.subflows = Subflows(self._receiver, self._lost)
+        self._subflows.add(self._new_subflows.pop(0), dialled=dialled)
 
     def _close(self) -> None:
         self._closed = True
@@ -290,10 +290,10 @@ class DataConnection:
             self._sender.close()
         if self._receiver is not None:
             self._receiver.stop()
-        if self._stripes is not None:
-            self._stripes.close()
-        while self._new_stripes:
-            self._new_stripes.pop().close()
+        if self._subflows is not None:
+            self._subflows.close()
+        while self._new_subflows:
+            self._new_subflows.pop().close()
 
     # --- events (ChunkSink) ----------------------------------------------------------------------
 

@@ -354,7 +354,7 @@ class PeerLink:
         """Bytes that have reached this machine on the data connection, read or not."""
         if self.sockets is None or self.closed:
             return 0
-        return arrived_bytes(self.sockets[1]) + self.data.striped_bytes
+        return arrived_bytes(self.sockets[1]) + self.data.subflow_bytes
 
     @property
     def packets_rtt_s(self) -> float:

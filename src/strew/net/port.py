@@ -52,7 +52,7 @@ from strew.net.paths import (
 from strew.net.payload_loops import PayloadLoops, Threads
 from strew.net.peer import ControlEncoder, LinkOwner, PeerLink
 from strew.net.secured import FIRST_BYTE, SecuredTransport
-from strew.net.striping import Striping
+from strew.net.subflow_policy import SubflowPolicy
 from strew.net.web import WebConnection
 from strew.protocol.codec import (
     CAN_ENCRYPT,
@@ -218,7 +218,9 @@ class Port:
         self._paths = Paths()
         self._path_timer: asyncio.TimerHandle | None = None
         self._tasks = Tasks()
-        self.striping = Striping(lambda link: self._tasks.start(self._dial_stripe(link)))
+        self.subflow_policy = SubflowPolicy(
+            lambda link: self._tasks.start(self._dial_subflow(link))
+        )
         self.on_path_check: Callable[[], None] = lambda: None
         """Called each time that the round trips of the links have been measured."""
         self.on_failed_handshake: Callable[[str, StrewError], None] | None = None
@@ -436,11 +438,11 @@ class Port:
             if not isinstance(error, OSError):
                 raise
 
-    async def _dial_stripe(self, link: PeerLink) -> None:
-        """Open a stripe to the address at which a link was dialled. It has small segments, so its
+    async def _dial_subflow(self, link: PeerLink) -> None:
+        """Open a subflow to the address at which a link was dialled. It has small segments, so its
         path needs no check."""
         hello = self._hello(link.session, "stripe", secrets.token_bytes(32))
-        failed = partial(self.striping.on_failure, link)
+        failed = partial(self.subflow_policy.on_failure, link)
         protocol: asyncio.BaseProtocol
         protocol = HandshakeProtocol(Handshake(self._key, hello), True, self._established, failed)
         if link.is_secured:
@@ -471,12 +473,12 @@ class Port:
 
     def _check_paths(self) -> None:
         """Replace links that lose large packets by links with small segments, measure round trips,
-        and find the links that need stripes."""
+        and find the links that need subflows."""
         loop = asyncio.get_running_loop()
         self._path_timer = loop.call_later(until_beat_s(PATH_CHECK_S), self._check_paths)
         for link in list(self.links.values()):
             link.measure_round_trip()
-            self.striping.check(link)
+            self.subflow_policy.check(link)
         for link in self._narrow_links():
             if not self._paths.are_narrow(link.host, loop.time()):
                 _log.warning(
@@ -532,7 +534,7 @@ class Port:
         completes the link."""
         is_secured, is_certified = _protection_of(transport)
         if hello.channel == "stripe":
-            self._add_stripe(hello, transport, rest, dialled)
+            self._add_subflow(hello, transport, rest, dialled)
             return
         if not self._admits(hello.encryption, is_secured=is_secured, is_certified=is_certified):
             transport.close()
@@ -589,10 +591,10 @@ class Port:
         if future is not None and not future.done():
             future.set_result(link)
 
-    def _add_stripe(
+    def _add_subflow(
         self, hello: Hello, transport: asyncio.Transport, rest: bytes, dialled: bool
     ) -> None:
-        """Give a stripe to its link, or close it. It must come from the same dial as the link, and
+        """Give a subflow to its link, or close it. It must come from the same dial as the link, and
         have the same protection."""
         link, raw = self.links.get(PeerId(hello.node)), _raw(transport)
         if (
@@ -601,7 +603,7 @@ class Port:
             and (link.is_secured, link.is_certified) == _protection_of(transport)
             and not rest
         ):
-            self.striping.add(link, transport)
+            self.subflow_policy.add(link, transport)
         self.clients.remove(raw)
         raw.abort()
 
@@ -631,7 +633,7 @@ class Port:
             self._paths.note(link.host, asyncio.get_running_loop().time())
         if self.links.get(link.peer) is link:
             del self.links[link.peer]
-        self.striping.forget(link)
+        self.subflow_policy.forget(link)
 
     async def close(self) -> None:
         """Stop listening and close all links, without telling their owner."""

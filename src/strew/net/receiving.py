@@ -183,7 +183,7 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         self.before_chunk: Callable[[ChunkHeader], None] | None = None
         """Called before a chunk begins. If it calls `pause`, the chunk begins with `resume`."""
         self.on_ready: Callable[[], None] | None = None
-        """Called when `received_bytes` has grown, and when a pause ends (strew.net.stripes)."""
+        """Called when `received_bytes` has grown, and when a pause ends (strew.net.subflows)."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)

@@ -19,7 +19,7 @@ from strew.errors import NotFoundError
 from strew.logs import Logger
 from strew.net.limits import PACED_QUANTUM_BYTES_MIN, Buckets, ByteRate
 from strew.net.linux import TCP_NOTSENT_LOWAT
-from strew.net.stripes import Stripes
+from strew.net.subflows import Subflows
 from strew.net.turns import Outgoing, SendQueue, Slicing
 from strew.protocol.codec import (
     INTERLEAVED_MAX,
@@ -108,10 +108,10 @@ class ChunkSender:
         self.payload_bytes = 0
         self._stream_bytes = 0
         """All that was handed to the kernel, with headers and tags."""
-        self.stripes: Stripes | None = None
-        self._prefers_stripes = False
-        self._striped: Stripes | None = None
-        """The stripes, once they have replaced the socket."""
+        self.subflows: Subflows | None = None
+        self._prefers_subflows = False
+        self._subflows_in_use: Subflows | None = None
+        """The subflows, once they have replaced the socket."""
 
     def put(self, outgoing: Outgoing) -> None:
         """Queue a chunk."""
@@ -131,9 +131,9 @@ class ChunkSender:
         if self._slicing is None:
             self._slicing = Slicing(is_distant=is_distant)
 
-    def prefer_stripes(self) -> None:
-        """Send on the stripes as soon as there are some."""
-        self._prefers_stripes = True
+    def prefer_subflows(self) -> None:
+        """Send on the subflows as soon as there are some."""
+        self._prefers_subflows = True
 
     def set_rates(self, rates: RateLimits) -> None:
         """Change the limits, also for the chunk that is being sent."""
@@ -258,7 +258,7 @@ class ChunkSender:
 
     def _has_left(self) -> bool:
         self._flush()
-        return self._striped is not None or bool(self._poll.poll(0))
+        return self._subflows_in_use is not None or bool(self._poll.poll(0))
 
     def _flush(self) -> None:
         """Send what a subclass has kept back. Raises BlockingIOError if some of it remains."""
@@ -270,28 +270,28 @@ class ChunkSender:
     def _watch(self, wants: bool) -> None:
         if wants == self._writing:
             return
-        if self._striped is not None:
-            self._striped.when_room(self._pump if wants else None)
+        if self._subflows_in_use is not None:
+            self._subflows_in_use.when_room(self._pump if wants else None)
         elif wants:
             self._loop.add_writer(self._fd, self._pump)
         else:
             self._loop.remove_writer(self._fd)
         self._writing = wants
 
-    def _use_stripes(self, stripes: Stripes) -> None:
-        """Change from the socket to the stripes, once there are several. The change comes between
+    def _use_subflows(self, subflows: Subflows) -> None:
+        """Change from the socket to the subflows, once there are several. The change comes between
         two slices, because the receiver may sleep until all of a slice is in its socket
         (strew.net.window). Raises BlockingIOError."""
-        if self._striped is None and stripes.count > 1:
+        if self._subflows_in_use is None and subflows.count > 1:
             self._flush()
             self._watch(False)
-            self._striped = stripes
-        stripes.fit(self.sending_rate)
+            self._subflows_in_use = subflows
+        subflows.fit(self.sending_rate)
 
     def _next(self) -> bool:
         """Begin a slice of the chunk whose turn it is; False if there is none."""
-        if self._prefers_stripes and self.stripes is not None:
-            self._use_stripes(self.stripes)
+        if self._prefers_subflows and self.subflows is not None:
+            self._use_subflows(self.subflows)
         slicing = self._slicing
         if slicing is not None:
             slicing.measure(self.payload_bytes, self._loop.time())
@@ -384,11 +384,13 @@ class ChunkSender:
             if self._pending:
                 return 0
         try:
-            if self._striped is None:
+            if self._subflows_in_use is None:
                 count = os.sendfile(self._fd, fd, offset, wanted)
                 self._stream_bytes += count
             else:
-                count = self._put(os.pread(fd, min(wanted, self._striped.block_bytes), offset))
+                count = self._put(
+                    os.pread(fd, min(wanted, self._subflows_in_use.block_bytes), offset)
+                )
         except OSError as error:
             if error.errno not in _READ_ERRORS:
                 raise
@@ -412,10 +414,10 @@ class ChunkSender:
 
     def _put(self, data: bytes | memoryview, flags: int = 0) -> int:
         """Hand bytes to the kernel; returns how many it took. Raises BlockingIOError."""
-        if self._striped is None:
+        if self._subflows_in_use is None:
             count = self.socket.send(data, flags)
         else:
-            count = self._striped.send(self._stream_bytes, data)
+            count = self._subflows_in_use.send(self._stream_bytes, data)
         self._stream_bytes += count
         return count
 

@@ -42,7 +42,7 @@ from strew.protocol.messages import (
     Wire,
     ZoneText,
 )
-from strew.protocol.pacing import Claims, Echo, Pace, Priority, Stripe
+from strew.protocol.pacing import Claims, Echo, Pace, Priority, SubflowOffer
 from strew.protocol.packing import Unpacks
 from strew.protocol.paths import Attached, Stretched
 from strew.protocol.resting import Rest
@@ -108,7 +108,7 @@ _TYPES: dict[int, type[Wire]] = {
     0x2B: Claims,
     0x2C: Unpacks,
     0x2D: Rest,
-    0x2F: Stripe,
+    0x2F: SubflowOffer,
     0x38: Attached,
     0x39: Stretched,
 }

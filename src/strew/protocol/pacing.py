@@ -57,8 +57,9 @@ class Echo(Wire, frozen=True, array_like=True, gc=False):
     rtt_us: Number = 0
 
 
-class Stripe(Wire, frozen=True, array_like=True, gc=False):
-    """The sender accepts stripes for this link (strew.net.striping). It is about no swarm."""
+class SubflowOffer(Wire, frozen=True, array_like=True, gc=False):
+    """The sender accepts subflows for this link (strew.net.subflow_policy). It is about no
+    swarm."""
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -79,4 +80,4 @@ class Claims(Wire, frozen=True, array_like=True, gc=False):
     claims: Annotated[list[Claim], msgspec.Meta(max_length=CLAIMS_MAX)]
 
 
-PACING_MESSAGES: frozenset[type[Wire]] = frozenset((Priority, Pace, Echo, Claims, Stripe))
+PACING_MESSAGES: frozenset[type[Wire]] = frozenset((Priority, Pace, Echo, Claims, SubflowOffer))

@@ -61,7 +61,7 @@ from strew.protocol.messages import (
     SendChunk,
     Wire,
 )
-from strew.protocol.pacing import PACING_MESSAGES, Priority, Stripe
+from strew.protocol.pacing import PACING_MESSAGES, Priority, SubflowOffer
 from strew.protocol.packing import Form, Unpacks
 from strew.protocol.paths import Attached, Stretched
 from strew.protocol.resting import LinkRests
@@ -328,8 +328,8 @@ class Links:
             self._zone_check.on_message(link, message)
         elif type(message) not in PACING_MESSAGES:
             self._driver.tell(MessageReceived(link.peer, message))
-        elif type(message) is Stripe:
-            self.port.striping.on_offer(link)
+        elif type(message) is SubflowOffer:
+            self.port.subflow_policy.on_offer(link)
         elif type(message) is Priority and message.swarm:
             self.priorities.on_message(link, message)
         else:

@@ -11,11 +11,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from strew.net import striping
+from strew.net import subflow_policy
 from strew.net.congestion import is_slowed_by_loss
-from strew.net.stripes import BLOCK_HEAD, Stripes
-from strew.net.striping import SLOWED_CHECKS, STRIPES
-from strew.protocol.pacing import Stripe
+from strew.net.subflow_policy import SLOWED_CHECKS, SUBFLOWS
+from strew.net.subflows import BLOCK_HEAD, Subflows
+from strew.protocol.pacing import SubflowOffer
 from tests.net import ends
 from tests.net.ends import Station, StoredChunk, header, no_descriptor_left, two_linked, until
 from tests.security.certificates.issued import Issuer
@@ -28,8 +28,8 @@ async def pair(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Pair]:
     monkeypatch.setattr(ends, "PAYLOAD_LOOPS", 2 if "threads" in request.param else 0)
-    monkeypatch.setattr(striping, "is_slowed_by_loss", lambda sock: True)
-    monkeypatch.setattr("strew.net.stripes.BLOCK_BYTES_MAX", 20_000)
+    monkeypatch.setattr(subflow_policy, "is_slowed_by_loss", lambda sock: True)
+    monkeypatch.setattr("strew.net.subflows.BLOCK_BYTES_MAX", 20_000)
     async with no_descriptor_left():
         both = await two_linked(Issuer(tmp_path) if "tls" in request.param else None)
         yield both
@@ -40,21 +40,21 @@ async def pair(
 def notice_losses(sender: Station) -> None:
     sender.link.is_far = True
     for _ in range(SLOWED_CHECKS):
-        sender.port.striping.check(sender.link)
+        sender.port.subflow_policy.check(sender.link)
 
 
-def stripes_of(station: Station) -> Stripes | None:
-    return station.link.data._stripes
+def subflows_of(station: Station) -> Subflows | None:
+    return station.link.data._subflows
 
 
-async def stripe(sender: Station, receiver: Station) -> None:
+async def subflow(sender: Station, receiver: Station) -> None:
     notice_losses(sender)
     for station in (receiver, sender):
         await until(station.owner.messages.__len__)
-        assert station.owner.messages.pop()[1] == Stripe(0)
-        station.port.striping.on_offer(station.link)
+        assert station.owner.messages.pop()[1] == SubflowOffer(0)
+        station.port.subflow_policy.on_offer(station.link)
     await until(
-        lambda: all((s := stripes_of(e)) and s.count == STRIPES for e in (sender, receiver))
+        lambda: all((s := subflows_of(e)) and s.count == SUBFLOWS for e in (sender, receiver))
     )
 
 
@@ -66,7 +66,7 @@ def send(sender: Station, indexes: range) -> dict[int, bytes]:
 
 
 @pytest.mark.parametrize("direction", [1, -1], ids=["from the dialler", "from the listener"])
-async def test_chunks_continue_on_stripes_while_the_receiver_is_behind(
+async def test_chunks_continue_on_subflows_while_the_receiver_is_behind(
     pair: Pair, direction: int
 ) -> None:
     sender, receiver = pair[::direction]
@@ -75,7 +75,7 @@ async def test_chunks_continue_on_stripes_while_the_receiver_is_behind(
     receiver.owner.kept, receiver.link.data_loop.pool.limit = [], 1
     chunks |= send(sender, range(1, 3))
     await until(lambda: receiver.port.buffers_wanted)
-    await stripe(sender, receiver)
+    await subflow(sender, receiver)
     chunks |= send(sender, range(3, 8))
     back = send(receiver, range(2))
     for count in range(2, 9):
@@ -83,8 +83,8 @@ async def test_chunks_continue_on_stripes_while_the_receiver_is_behind(
         receiver.link.data_loop.run(receiver.owner.kept.pop().release)
     await until(lambda: len(sender.owner.chunks) == 2 and len(sender.owner.sent) == 8)
     assert (receiver.owner.chunks, sender.owner.chunks) == (chunks, back)
-    assert receiver.link.arrived_bytes > receiver.link.data.striped_bytes > 5 * 600_000
-    assert sender.link.data.striped_bytes < 600_000, "the other direction has lost nothing"
+    assert receiver.link.arrived_bytes > receiver.link.data.subflow_bytes > 5 * 600_000
+    assert sender.link.data.subflow_bytes < 600_000, "the other direction has lost nothing"
 
 
 async def test_a_peer_that_skips_the_offer_gets_its_chunks_as_before(pair: Pair) -> None:
@@ -92,40 +92,42 @@ async def test_a_peer_that_skips_the_offer_gets_its_chunks_as_before(pair: Pair)
     notice_losses(low)
     chunks = send(low, range(2))
     await until(lambda: high.owner.chunks == chunks)
-    assert stripes_of(low) is None
+    assert subflows_of(low) is None
 
 
 @pytest.mark.parametrize("is_offered", [False, True], ids=["unasked", "of another session"])
-async def test_a_refused_stripe_leaves_the_link_as_it_is(pair: Pair, is_offered: bool) -> None:
+async def test_a_refused_subflow_leaves_the_link_as_it_is(pair: Pair, is_offered: bool) -> None:
     low, high = pair
     if is_offered:
-        high.port.striping.on_offer(high.link)
+        high.port.subflow_policy.on_offer(high.link)
         low.link.session = "00"
     notice_losses(low)
-    low.port.striping.on_offer(low.link)
-    await until(lambda: low.port.striping._offers[low.link].stripes == STRIPES and high.is_settled)
+    low.port.subflow_policy.on_offer(low.link)
+    await until(
+        lambda: low.port.subflow_policy._offers[low.link].subflows == SUBFLOWS and high.is_settled
+    )
     chunks = send(low, range(2))
     await until(lambda: high.owner.chunks == chunks)
-    assert stripes_of(high) is None and not low.owner.lost
+    assert subflows_of(high) is None and not low.owner.lost
 
 
 @pytest.mark.parametrize("last", [b"", BLOCK_HEAD.pack(0, 1)], ids=["closed", "overlapping"])
-async def test_a_broken_stripe_ends_the_link(pair: Pair, last: bytes) -> None:
+async def test_a_broken_subflow_ends_the_link(pair: Pair, last: bytes) -> None:
     low, high = pair
-    await stripe(low, high)
+    await subflow(low, high)
     send(low, range(1))
     await until(lambda: high.owner.chunks)
-    stripes = stripes_of(low)
-    assert stripes is not None
+    subflows = subflows_of(low)
+    assert subflows is not None
     if last:
-        stripes._all[0].socket.send(last)
+        subflows._all[0].socket.send(last)
     else:
-        stripes._all[0].socket.shutdown(socket.SHUT_WR)
+        subflows._all[0].socket.shutdown(socket.SHUT_WR)
     await until(lambda: low.owner.lost and high.owner.lost)
-    assert "stripe" in high.owner.lost[0][1]
+    assert "subflow" in high.owner.lost[0][1]
 
 
-def test_only_losses_without_a_queue_and_without_bbr_call_for_stripes() -> None:
+def test_only_losses_without_a_queue_and_without_bbr_call_for_subflows() -> None:
     def is_slowed(
         name: bytes = b"cubic",
         rtt_us: int = 62_000,
