@@ -55,8 +55,8 @@ from strew.errors import (
     UsageError,
 )
 from strew.fleet_key import FleetKey
+from strew.net.datagram_cipher import DATAGRAM_BYTES_MAX, DatagramCipher, DatagramFault
 from strew.net.handshake import Handshake
-from strew.net.sealing import DATAGRAM_BYTES_MAX, DatagramFault, Seal
 from strew.packing import records
 from strew.protocol import codec
 from strew.protocol.publication import Publication
@@ -287,7 +287,7 @@ def exchange(data: bytes) -> None:
 
 def sealed(data: bytes) -> None:
     """A raw datagram: without the fleet key it is never accepted."""
-    assert isinstance(Seal(KEY).open(data, 0.0), DatagramFault)
+    assert isinstance(DatagramCipher(KEY).open(data, 0.0), DatagramFault)
 
 
 def signature(data: bytes) -> None:

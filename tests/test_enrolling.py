@@ -17,7 +17,7 @@ from strew.agent.fleet.known_tokens import READERS_FILE, Saved
 from strew.discovery.dht import krpc
 from strew.fleet_key import FleetKey
 from strew.net.datagram import Label
-from strew.net.sealing import Seal
+from strew.net.datagram_cipher import DatagramCipher
 from strew.security.certificates.holding import Holding
 from strew.security.certificates.identity import Certified
 from tests.virtual.machines import Site
@@ -220,7 +220,7 @@ def hears(key: FleetKey, node: Computer, port: int = 7301) -> bool:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.settimeout(0.5)
         ping = krpc.encode(krpc.Ping(b"aa", sender=krpc.NodeId(1), read_only=True))
-        udp.sendto(Seal(key).seal(Label.DHT, ping), (node.machine.host, port))
+        udp.sendto(DatagramCipher(key).encrypt(Label.DHT, ping), (node.machine.host, port))
         try:
             return bool(udp.recv(2000))
         except TimeoutError:

@@ -79,8 +79,8 @@ def test_trackers_at_rest_rarely_ask_each_other(
     join(second, first)
     second.admin("token", "revoke", first.token(role="read")[:16])
     time.sleep(2)
-    sealed, seal = [], copying.seal_copy
-    monkeypatch.setattr(copying, "seal_copy", lambda *given: sealed.append(1) or seal(*given))
+    sealed, seal = [], copying.encrypt_copy
+    monkeypatch.setattr(copying, "encrypt_copy", lambda *given: sealed.append(1) or seal(*given))
     time.sleep(3 * COPY_HELD_S)
     assert 4 <= len(sealed) <= 8
 

@@ -16,7 +16,7 @@ from strew.discovery.gossip import protocol
 from strew.discovery.gossip.protocol import Member, Ping
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.datagram import Label
-from strew.net.sealing import SEAL_BYTES, Seal
+from strew.net.datagram_cipher import CIPHER_OVERHEAD_BYTES, DatagramCipher
 from strew.protocol.messages import PeerId
 from tests.cli.processes import until
 from tests.members import Members, Process, make_file
@@ -240,8 +240,8 @@ class Stranger:
         self._socket.bind(("127.0.0.1", 0))
         self._socket.settimeout(HEARD_WITHIN_S)
         self._to = (node.host, node.port)
-        self.seal = Seal(key)
-        self._opener = Seal(key)
+        self.cipher = DatagramCipher(key)
+        self._decryptor = DatagramCipher(key)
 
     def __enter__(self) -> "Stranger":
         return self
@@ -258,12 +258,12 @@ class Stranger:
 
     def asks(self, transaction: bytes) -> bytes:
         """The datagram of such a question."""
-        return self.seal.seal(Label.DHT, krpc.encode(self.ping(transaction)))
+        return self.cipher.encrypt(Label.DHT, krpc.encode(self.ping(transaction)))
 
     def hears(self) -> bytes:
         """The transaction of the next answer that comes."""
         data, _ = self._socket.recvfrom(1 << 16)
-        message = self._opener.open(data, time.monotonic())
+        message = self._decryptor.open(data, time.monotonic())
         assert isinstance(message, bytes), message
         return krpc.decode(message).transaction
 
@@ -290,16 +290,25 @@ def test_a_node_drops_and_counts_bad_datagrams_and_answers_none(
         question = stranger.asks(b"true")
         stranger.send(question)
         assert stranger.hears() == b"true"  # what is right is answered, so answers would be heard
-        forged = bytearray(stranger.seal.seal(Label.GOSSIP, gossip))
+        forged = bytearray(stranger.cipher.encrypt(Label.GOSSIP, gossip))
         forged[-1] ^= 1
         relabelled = bytearray(stranger.asks(b"else"))
         relabelled[0] = Label.GOSSIP
         bad = {
-            "length": [b"", b"\x11", b"\x11" + bytes(65_506), b"\x12" * (SEAL_BYTES - 1)],
+            "length": [
+                b"",
+                b"\x11",
+                b"\x11" + bytes(65_506),
+                b"\x12" * (CIPHER_OVERHEAD_BYTES - 1),
+            ],
             "label": [b"\x00", b"\xff" * 100, krpc.encode(stranger.ping(b"bare"))],
-            "tag": [bytes(forged), bytes(relabelled), Seal(foreign).seal(Label.GOSSIP, gossip)],
+            "tag": [
+                bytes(forged),
+                bytes(relabelled),
+                DatagramCipher(foreign).encrypt(Label.GOSSIP, gossip),
+            ],
             "replay": [question, question],
-            "malformed": [stranger.seal.seal(label, b"\xc1") for label in (0x11, 0x12)],
+            "malformed": [stranger.cipher.encrypt(label, b"\xc1") for label in (0x11, 0x12)],
         }
         for datagrams in bad.values():
             for datagram in datagrams:

@@ -24,13 +24,13 @@ from bench.harness.fleet import KEY
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.net.handshake import Handshake
-from strew.net.sealed_slices import TAG_BYTES, Secrets, SliceOpener, SliceSealer
 from strew.net.secured import RECORD_BYTES_MAX
+from strew.net.slice_cipher import TAG_BYTES, Secrets, SliceDecryptor, SliceEncryptor
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     CONTROL_FRAME_BYTES_MAX,
     MUST_ENCRYPT,
-    PAYLOAD_SEALED,
+    PAYLOAD_ENCRYPTED,
     SLICE_BYTES_MAX,
     TYPE_CHUNK,
     ChunkHeader,
@@ -112,7 +112,10 @@ class EncryptedFrames(Frames):
 
     def __init__(self, connection: socket.socket, keys: Secrets) -> None:
         super().__init__(connection)
-        self._sending, self._receiving = SliceSealer(keys.sending), SliceOpener(keys.receiving)
+        self._sending, self._receiving = (
+            SliceEncryptor(keys.sending),
+            SliceDecryptor(keys.receiving),
+        )
         self._plain = memoryview(bytearray(FRAME_BYTES_MAX))
         self._encrypted = memoryview(bytearray(FRAME_BYTES_MAX))
 
@@ -120,12 +123,12 @@ class EncryptedFrames(Frames):
         frame = self._plain[: CHUNK_HEADER_BYTES + header.slice_bytes]
         frame[:CHUNK_HEADER_BYTES] = pack_chunk_header(header)
         os.preadv(fd, [frame[CHUNK_HEADER_BYTES:]], start)
-        length_bytes = self._sending.seal_frame(frame, self._encrypted)
+        length_bytes = self._sending.encrypt_frame(frame, self._encrypted)
         self._connection.sendall(self._encrypted[:length_bytes])
 
     def _receive_header(self) -> tuple[ChunkHeader, int]:
         raw = self._connection.recv(CHUNK_HEADER_BYTES + TAG_BYTES, socket.MSG_WAITALL)
-        header = unpack_chunk_header(self._receiving.open_header(raw))
+        header = unpack_chunk_header(self._receiving.decrypt_header(raw))
         if not header.slice_bytes:
             return header, 0
         self._receiving.begin_slice(header.slice_bytes)
@@ -141,7 +144,7 @@ class Link:
         self.node, self._epoch, self._session = (secrets.token_hex(16) for _ in range(3))
         self._control, control = self._dial(port, "control")
         connection, data = self._dial(port, "data")
-        assert data.peer is not None and data.peer.payload == PAYLOAD_SEALED
+        assert data.peer is not None and data.peer.payload == PAYLOAD_ENCRYPTED
         self.other = data.peer.node
         """The id of the node."""
         keys = Secrets.of(data.own.nonce, data.peer.nonce, dialled=True)
@@ -155,7 +158,9 @@ class Link:
         connection = keyring.client.wrap_socket(connect(port), server_hostname=keyring.server_name)
         me = (PROTOCOL_VERSION, self.node, self._epoch, self._session)
         nonce = secrets.token_bytes(32)
-        hello = Hello(*me, channel, 0, "", nonce, encryption=MUST_ENCRYPT, payload=PAYLOAD_SEALED)
+        hello = Hello(
+            *me, channel, 0, "", nonce, encryption=MUST_ENCRYPT, payload=PAYLOAD_ENCRYPTED
+        )
         handshake = Handshake(KEY, hello)
         connection.sendall(handshake.start())
         while not handshake.done:

@@ -30,8 +30,8 @@ from strew.discovery.gossip.protocol import EXCHANGES_MAX, Differences, Entries,
 from strew.errors import NotFoundError, ProtocolError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.net.datagram import DatagramPort, Label
+from strew.net.datagram_cipher import DatagramCipher
 from strew.net.hosts import own_host
-from strew.net.sealing import Seal
 from strew.protocol.messages import swarm_key_of
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import until
@@ -315,12 +315,12 @@ async def test_only_exchanges_with_other_members_without_datagrams_cause_a_warni
     driver = Mock(now=itertools.count().__next__, spawn=asyncio.create_task)
     driver.node.me, driver.node.gossip = me.id, None
     carrier = Gossiping(driver, KEY, clients, Mock(), (), dht_open=False)
-    seal = Seal(KEY)
+    cipher = DatagramCipher(KEY)
     for _ in range(3):
         carrier.exchange(Exchange(partner.host, partner.port, Entries(me)))
         await loop_turns()
         if case == "datagrams arrive":
-            ping = seal.seal(Label.GOSSIP, encode(Ping(partner, 1)))
+            ping = cipher.encrypt(Label.GOSSIP, encode(Ping(partner, 1)))
             carrier.port.datagram_received(ping, (partner.host, partner.port))
     assert warnings.call_count == (case == "blocked")
 

@@ -29,8 +29,8 @@ from strew.security.access.joining import (
     ChallengeRequest,
     JoinAnswer,
     Welcome,
+    encrypt_welcome,
     prove,
-    seal,
 )
 from strew.security.access.tokens import id_of, verifier_of
 from strew.security.audit import AUDIT_FILE, AuditLog
@@ -264,7 +264,7 @@ async def test_a_false_issuer_is_found_out(tmp_path: Path) -> None:
         seen.append(await request.read())
         greeting = ChallengeRequest(id_of(token), bytes(32))
         false = secrets.token_bytes(32)
-        sealed = seal(false, prove(false, greeting, bytes(56)), Welcome("cd" * 32))
+        sealed = encrypt_welcome(false, prove(false, greeting, bytes(56)), Welcome("cd" * 32))
         body = msgspec.json.encode(JoinAnswer(sealed))
         return web.Response(body=body, content_type="application/json")
 

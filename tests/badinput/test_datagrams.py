@@ -18,7 +18,7 @@ from strew.discovery.dht import bencode
 from strew.discovery.gossip.protocol import Entries, Member, MemberState, Ping, Tidings, encode
 from strew.fleet_key import FleetKey
 from strew.net.datagram import Label
-from strew.net.sealing import Seal
+from strew.net.datagram_cipher import DatagramCipher
 from strew.protocol.messages import PeerId
 from tests.badinput.daemons import Daemons, running_daemons
 from tests.cli.processes import until
@@ -131,34 +131,34 @@ def test_a_datagram_that_is_none_is_counted_and_not_answered(
 def test_another_fleets_datagram_is_not_answered(
     daemons: Daemons, outsider: Outsider, daemon: str
 ) -> None:
-    seal = Seal(FleetKey(b"another fleet's key of 32 bytes!"))
+    cipher = DatagramCipher(FleetKey(b"another fleet's key of 32 bytes!"))
     before = dropped(daemons, daemon, "tag")
-    outsider.send(daemons, daemon, seal.seal(Label.GOSSIP, encode(Ping(member(outsider), 7))))
+    outsider.send(daemons, daemon, cipher.encrypt(Label.GOSSIP, encode(Ping(member(outsider), 7))))
     until(lambda: dropped(daemons, daemon, "tag") > before, "the datagram to be counted")
     assert outsider.hears(SILENT_S) is None
 
 
 @at_both
-def test_a_datagram_is_taken_once_and_only_as_it_was_sealed(
+def test_a_datagram_is_taken_once_and_only_as_it_was_encrypted(
     daemons: Daemons, outsider: Outsider, daemon: str
 ) -> None:
-    seal = Seal(daemons.key)
-    sealed = seal.seal(Label.GOSSIP, encode(Ping(member(outsider), 7)))
-    damaged = sealed[:-1] + bytes([sealed[-1] ^ 1])
+    cipher = DatagramCipher(daemons.key)
+    encrypted = cipher.encrypt(Label.GOSSIP, encode(Ping(member(outsider), 7)))
+    damaged = encrypted[:-1] + bytes([encrypted[-1] ^ 1])
     tags = dropped(daemons, daemon, "tag")
     outsider.send(daemons, daemon, damaged)
     until(lambda: dropped(daemons, daemon, "tag") > tags, "the damage to be seen")
     assert outsider.hears(0.05) is None
-    outsider.send(daemons, daemon, sealed)
+    outsider.send(daemons, daemon, encrypted)
     assert outsider.hears(ANSWER_WITHIN_S), "an honest ping is answered"
     replays = dropped(daemons, daemon, "replay")
     for _ in range(3):
-        outsider.send(daemons, daemon, sealed)
+        outsider.send(daemons, daemon, encrypted)
     until(lambda: dropped(daemons, daemon, "replay") >= replays + 3, "the replays to be seen")
 
 
 def bad_messages(sender: Member) -> dict[str, bytes]:
-    """What may be sealed by a member that is broken, or in bad hands."""
+    """What may be encrypted by a member that is broken, or in bad hands."""
     pack = msgspec.msgpack.encode
     true = msgspec.to_builtins(sender)
     ping = pack([1, true, 7])
@@ -182,12 +182,12 @@ def bad_messages(sender: Member) -> dict[str, bytes]:
 
 @at_both
 @pytest.mark.parametrize("name", bad_messages(Member(PeerId("b" * 32), "127.0.0.1", 9)))
-def test_what_is_sealed_and_breaks_a_rule_is_counted(
+def test_what_is_encrypted_and_breaks_a_rule_is_counted(
     daemons: Daemons, outsider: Outsider, daemon: str, name: str
 ) -> None:
     message = bad_messages(member(outsider))[name]
     before = dropped(daemons, daemon, "malformed")
-    outsider.send(daemons, daemon, Seal(daemons.key).seal(Label.GOSSIP, message))
+    outsider.send(daemons, daemon, DatagramCipher(daemons.key).encrypt(Label.GOSSIP, message))
     until(lambda: dropped(daemons, daemon, "malformed") > before, "the message to be counted")
 
 
@@ -200,7 +200,7 @@ def test_a_rumour_that_one_is_dead_is_refuted(daemons: Daemons, outsider: Outsid
         now = me_of(daemons, "node").incarnation
         claim = Member(me.id, me.host, me.port, incarnation=now, state=state, by="c" * 32)
         tidings = encode(Tidings(member(outsider), (claim,)))
-        outsider.send(daemons, "node", Seal(daemons.key).seal(Label.GOSSIP, tidings))
+        outsider.send(daemons, "node", DatagramCipher(daemons.key).encrypt(Label.GOSSIP, tidings))
         until(lambda old=now: me_of(daemons, "node").incarnation > old, "the rumour to be refuted")
     assert me_of(daemons, "node").state == MemberState.ALIVE
     nodes = json.loads(daemons.ask("serve", "GET", "/api/v1/gossip/nodes").body)

@@ -10,7 +10,7 @@ import socket
 import sys
 
 from strew.net.datagram import Label
-from strew.net.sealing import DATAGRAM_BYTES_MAX
+from strew.net.datagram_cipher import DATAGRAM_BYTES_MAX
 
 SOCKETS = 64
 """As many source ports: a flood comes from anywhere."""

@@ -27,12 +27,12 @@ from strew.net.datagram import (
     Label,
     UnprovenHosts,
 )
-from strew.net.sealing import (
+from strew.net.datagram_cipher import (
+    CIPHER_OVERHEAD_BYTES,
     DATAGRAM_BYTES_MAX,
     MESSAGE_BYTES_MAX,
-    SEAL_BYTES,
+    DatagramCipher,
     DatagramFault,
-    Seal,
 )
 from strew.protocol.messages import Datagram, DatagramReceived
 from tests.net.ends import KEY, OTHER_KEY, loop_turns, no_descriptor_left, until
@@ -174,7 +174,7 @@ async def test_a_port_that_is_closed_by_what_came_takes_no_more() -> None:
     await close(low)
 
 
-async def test_messages_of_each_kind_go_between_two_ports_sealed() -> None:
+async def test_messages_of_each_kind_go_between_two_ports_encrypted() -> None:
     low, high = await two()
     sent = [Note("hello"), Alert("hello"), Query(b"who?")]
     for message in sent:
@@ -207,7 +207,7 @@ async def test_on_the_wire_nothing_can_be_read() -> None:
         sock.setblocking(False)
         low.port.send(LOOPBACK, sock.getsockname()[1], Note("the name of the artifact"))
         data = await asyncio.get_running_loop().sock_recv(sock, 65_536)
-    assert data[0] == Label.GOSSIP and len(data) == SEAL_BYTES + 25
+    assert data[0] == Label.GOSSIP and len(data) == CIPHER_OVERHEAD_BYTES + 25
     assert b"artifact" not in data
     await close(low)
 
@@ -298,13 +298,13 @@ def test_a_source_that_floods_is_silent_for_the_named_time() -> None:
     low = Endpoint()
     low.receive(b"\x00junk", FLOOD, times=STRANGER_PER_S + 1)
     assert low.dropped == {"label": STRANGER_PER_S + 1}
-    stranger = Seal(KEY)
+    stranger = DatagramCipher(KEY)
     for now in (0.0, 1.0, SILENCE_S - 0.001):
         low.now = 1000.0 + now
-        low.receive(stranger.seal(Label.GOSSIP, b".let me in"), FLOOD)
+        low.receive(stranger.encrypt(Label.GOSSIP, b".let me in"), FLOOD)
     assert not low.events and low.port.dropped[DatagramFault.FLOOD] == 3
     low.now = 1000.0 + SILENCE_S
-    low.receive(stranger.seal(Label.GOSSIP, b".let me in"), FLOOD)
+    low.receive(stranger.encrypt(Label.GOSSIP, b".let me in"), FLOOD)
     assert low.messages == [Note("let me in")]
 
 
@@ -325,38 +325,38 @@ def test_as_many_as_are_allowed_are_no_flood() -> None:
 
 
 def test_other_sources_do_not_feel_a_flood() -> None:
-    low, stranger = Endpoint(), Seal(KEY)
+    low, stranger = Endpoint(), DatagramCipher(KEY)
     low.receive(b"\x00junk", FLOOD, times=1000)
-    low.receive(stranger.seal(Label.GOSSIP, b".hello"), HONEST)
+    low.receive(stranger.encrypt(Label.GOSSIP, b".hello"), HONEST)
     assert low.messages == [Note("hello")]
 
 
 def test_a_flood_in_a_members_name_does_not_shut_it_out() -> None:
-    low, member, newcomer = Endpoint(), Seal(KEY), Seal(KEY)
-    low.receive(member.seal(Label.GOSSIP, b".before"), HONEST)
+    low, member, newcomer = Endpoint(), DatagramCipher(KEY), DatagramCipher(KEY)
+    low.receive(member.encrypt(Label.GOSSIP, b".before"), HONEST)
     low.receive(os.urandom(200), HONEST, times=1000)
-    low.receive(member.seal(Label.GOSSIP, b".after"), HONEST)
-    low.receive(newcomer.seal(Label.GOSSIP, b".first"), HONEST)
+    low.receive(member.encrypt(Label.GOSSIP, b".after"), HONEST)
+    low.receive(newcomer.encrypt(Label.GOSSIP, b".first"), HONEST)
     assert low.messages == [Note("before"), Note("after")]
     low.now += SILENCE_S
-    low.receive(newcomer.seal(Label.GOSSIP, b".second"), HONEST)
+    low.receive(newcomer.encrypt(Label.GOSSIP, b".second"), HONEST)
     assert low.messages[-1] == Note("second")
 
 
 def test_members_of_one_host_are_not_counted_as_its_strangers() -> None:
     low = Endpoint()
     for _ in range(10 * STRANGER_PER_S):
-        low.receive(Seal(KEY).seal(Label.GOSSIP, b".hello"))
+        low.receive(DatagramCipher(KEY).encrypt(Label.GOSSIP, b".hello"))
     assert len(low.events) == 10 * STRANGER_PER_S and not low.dropped
 
 
 def test_a_member_that_floods_loses_what_is_too_much_and_is_heard_again_at_once() -> None:
-    low, member = Endpoint(), Seal(KEY)
+    low, member = Endpoint(), DatagramCipher(KEY)
     for _ in range(3000):
-        low.receive(member.seal(Label.GOSSIP, b".hello"))
+        low.receive(member.encrypt(Label.GOSSIP, b".hello"))
     assert len(low.events) == 1000 and low.dropped == {"flood": 2000}
     low.now += 1.0
-    low.receive(member.seal(Label.GOSSIP, b".sorry"))
+    low.receive(member.encrypt(Label.GOSSIP, b".sorry"))
     assert low.messages[-1] == Note("sorry")
 
 
@@ -398,9 +398,9 @@ def test_without_it_plain_datagrams_are_a_foreign_label() -> None:
     assert low.dropped == {"label": 1} and not low.events
 
 
-def test_with_it_the_sealed_form_is_a_foreign_label() -> None:
+def test_with_it_the_encrypted_form_is_a_foreign_label() -> None:
     low = Endpoint(kinds=(TEXTS, PLAIN_QUERIES))
-    low.receive(Seal(KEY).seal(Label.DHT, b"dwho?e"))
+    low.receive(DatagramCipher(KEY).encrypt(Label.DHT, b"dwho?e"))
     assert low.dropped == {"label": 1} and not low.events
 
 
@@ -429,15 +429,15 @@ def test_plain_datagrams_count_as_a_strangers_also_when_they_are_good() -> None:
 
 
 def test_every_reason_has_its_counter() -> None:
-    low, member = Endpoint(kinds=(TEXTS, PLAIN_QUERIES)), Seal(KEY)
-    good, other = (member.seal(Label.GOSSIP, b".hello") for _ in range(2))
+    low, member = Endpoint(kinds=(TEXTS, PLAIN_QUERIES)), DatagramCipher(KEY)
+    good, other = (member.encrypt(Label.GOSSIP, b".hello") for _ in range(2))
     low.receive(good)
     low.receive(good)
     low.receive(b"")
     low.receive(other[:40])
     low.receive(b"\x13" + other[1:])
     low.receive(other[:-1] + bytes([other[-1] ^ 1]))
-    low.receive(member.seal(Label.GOSSIP, b"?"))
+    low.receive(member.encrypt(Label.GOSSIP, b"?"))
     low.receive(b"dwho?")
     assert low.messages == [Note("hello")]
     assert low.dropped == {"replay": 1, "length": 2, "label": 1, "tag": 1, "malformed": 2}
@@ -460,7 +460,7 @@ async def test_a_message_is_sent_after_the_address_that_was_asked_is_gone() -> N
     asking, asked = await Endpoint().listen(), Endpoint()
     await asked.port.listen("0.0.0.0", 0)
     gone = struct.pack("I4s4s", 1, *[socket.inet_aton("192.0.2.7")] * 2)
-    question = Seal(KEY).seal(TEXTS.label, TEXTS.encode(Note("question")))
+    question = DatagramCipher(KEY).encrypt(TEXTS.label, TEXTS.encode(Note("question")))
     arrival = [(socket.IPPROTO_IP, IP_PKTINFO, gone)]
     asked.port.datagram_received(question, (LOOPBACK, asking.port.port), arrival)
     assert asked.messages == [Note("question")]
@@ -494,14 +494,14 @@ def test_random_bytes_never_raise(datagrams: list[bytes], openly: bool) -> None:
 @given(st.sampled_from([Label.GOSSIP, Label.DHT]), st.binary(max_size=MESSAGE_BYTES_MAX))
 def test_random_bytes_of_a_member_never_raise(label: Label, message: bytes) -> None:
     low = Endpoint()
-    low.receive(Seal(KEY).seal(label, message))
+    low.receive(DatagramCipher(KEY).encrypt(label, message))
     assert len(low.events) + low.port.dropped[DatagramFault.MALFORMED] == 1
 
 
 @given(st.data())
 def test_a_true_datagram_with_anything_changed_is_dropped(data: st.DataObject) -> None:
     low = Endpoint(kinds=(TEXTS,))
-    datagram = bytearray(Seal(KEY).seal(Label.GOSSIP, b".hello"))
+    datagram = bytearray(DatagramCipher(KEY).encrypt(Label.GOSSIP, b".hello"))
     start = data.draw(st.integers(0, len(datagram) - 1))
     piece = data.draw(st.binary(min_size=1, max_size=40))
     changed = bytes(datagram[:start] + piece + datagram[start + len(piece) :])

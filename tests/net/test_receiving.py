@@ -81,13 +81,13 @@ class Reader:
     """A receiver and the stream that a kernel would hand it, in pieces of any size."""
 
     def __init__(
-        self, *, buffers: int = 4, rate: float | None = None, keep: bool = False, opener=None
+        self, *, buffers: int = 4, rate: float | None = None, keep: bool = False, decryptor=None
     ) -> None:
         self.sink = Sink(keep)
         self.pool = BufferPool(buffers)
         self.clock = 100.0
         self.bucket = ByteRate(rate, lambda: self.clock)
-        self.receiver = ChunkReceiver(self.pool, self.bucket, self.sink, None, opener)
+        self.receiver = ChunkReceiver(self.pool, self.bucket, self.sink, None, decryptor)
         self.transport = Pipe()
         self.receiver.connection_made(self.transport)
         self.waiting = b""

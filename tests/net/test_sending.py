@@ -32,8 +32,8 @@ from tests.net.ends import StoredChunk, header, loop_turns, socket_pair, until
 from tests.security.certificates.issued import Issuer
 
 
-def chunk(index: int, size: int, opener) -> Outgoing:
-    return Outgoing(header(index, size), [Piece(size, opener)])
+def chunk(index: int, size: int, decryptor) -> Outgoing:
+    return Outgoing(header(index, size), [Piece(size, decryptor)])
 
 
 class Line:

@@ -123,7 +123,11 @@ class MemberProcess(OriginProcess, ABC):
         super().__init__(core, storage, network, guard, on_transfer)
         driver, protection, names = self.driver, self.protection, self.names
         self._turning = Turning(
-            driver, protection, names, network.gossiping.port.seal, lambda: self.trackers.fleet_size
+            driver,
+            protection,
+            names,
+            network.gossiping.port.cipher,
+            lambda: self.trackers.fleet_size,
         )
         self._locking = Locking(
             core.peer,

@@ -1,6 +1,6 @@
 """The data connection of a link: sends and receives chunks.
 
-If it has TLS, that ends with the handshake, and sealed slices follow (strew.net.sealed_slices) or
+If it has TLS, that ends with the handshake, and encrypted slices follow (strew.net.slice_cipher) or
 plain ones, as both Hellos allow. With a released version the slices stay in TLS.
 
 It begins on the main loop, and may move to a thread between two incoming chunks. The socket then
@@ -20,14 +20,14 @@ from strew.logs import Logger
 from strew.net.limits import Buckets
 from strew.net.payload_loops import DataLoop, PayloadLoops, ThreadLoop
 from strew.net.receiving import ChunkReceiver, SliceBuffer
-from strew.net.sealed_slices import SliceOpener, SliceSealer
 from strew.net.secured import BUFFERED_BYTES_MAX, SecuredTransport
 from strew.net.secured_sending import SecuredChunkSender
 from strew.net.sending import ChunkSender, RateLimits
+from strew.net.slice_cipher import SliceDecryptor, SliceEncryptor
 from strew.net.subflows import Subflows
 from strew.net.turns import Outgoing
 from strew.net.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, Window
-from strew.protocol.codec import PAYLOAD_PLAIN, PAYLOAD_SEALED, ChunkHeader
+from strew.protocol.codec import PAYLOAD_ENCRYPTED, PAYLOAD_PLAIN, ChunkHeader
 from strew.protocol.messages import PeerFault
 from strew.tasks import Tasks
 
@@ -80,15 +80,15 @@ class DataConnection:
     def open(self, transport: asyncio.Transport, rtt_s: float) -> socket.socket:
         """Take over a transport whose reading is paused. Returns a socket that stays the same on
         any loop. Raises OSError."""
-        cipher: SecuredTransport | SliceSealer | None = None
-        opener = None
+        cipher: SecuredTransport | SliceEncryptor | None = None
+        decryptor = None
         if isinstance(transport, SecuredTransport):
             cipher, terms = transport, transport.payload
-            if terms is not None and terms.form >= PAYLOAD_SEALED:
+            if terms is not None and terms.form >= PAYLOAD_ENCRYPTED:
                 self._after_tls, transport, cipher = transport.leave(), transport.raw, None
                 if terms.form != PAYLOAD_PLAIN:
-                    cipher = SliceSealer(terms.secrets.sending)
-                    opener = SliceOpener(terms.secrets.receiving)
+                    cipher = SliceEncryptor(terms.secrets.sending)
+                    decryptor = SliceDecryptor(terms.secrets.receiving)
         self._transport = transport
         loop, buckets = asyncio.get_running_loop(), self._buckets
         sock, sent, lost = transport.get_extra_info("socket"), self._sent, self._lost
@@ -100,7 +100,7 @@ class DataConnection:
         self._window = Window(self._sender.socket, buckets, self._loops, buffered_bytes)
         self._window.fix_buffer(rtt_s)
         self._receiver = ChunkReceiver(
-            self.data_loop.pool, buckets.down, self, self._window, opener
+            self.data_loop.pool, buckets.down, self, self._window, decryptor
         )
         self._receiver.before_chunk = lambda header: self._consider_move(header, receives=True)
         transport.set_protocol(self._receiver)

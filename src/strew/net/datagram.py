@@ -1,7 +1,7 @@
 """The UDP port, with the same number as the TCP port. The first byte of a datagram tells its kind.
 
 Each `Kind` (gossip, the distributed hash table) has its own encoding. This module encrypts and
-decrypts (strew.net.sealing). Kinds with `Label.PLAIN` are not encrypted: BEP 5 messages are
+decrypts (strew.net.datagram_cipher). Kinds with `Label.PLAIN` are not encrypted: BEP 5 messages are
 bencoded dictionaries (BEP 3), which all begin with a `d`.
 
 Anyone can send to a UDP port, with a forged source address. So datagrams are limited, and the
@@ -38,8 +38,8 @@ from strew.errors import ProtocolError
 from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.limits.token_bucket import TokenBucket
+from strew.net.datagram_cipher import DATAGRAM_BYTES_MAX, DatagramCipher, DatagramFault
 from strew.net.listening import ALL_V4, ALL_V6, V4_MAPPED, datagram_socket, is_mapped
-from strew.net.sealing import DATAGRAM_BYTES_MAX, DatagramFault, Seal
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import Datagram, DatagramReceived
 
@@ -72,7 +72,7 @@ Ancillary = list[tuple[int, int, bytes]]
 
 
 class Label(IntEnum):
-    """The first byte of a datagram. Its upper half is the version of the sealed layout, 1."""
+    """The first byte of a datagram. Its upper half is the version of the encrypted layout, 1."""
 
     GOSSIP = 0x11
     DHT = 0x12
@@ -151,7 +151,7 @@ class DatagramPort:
         self._kind_of = {message: kind for kind in kinds for message in kind.messages}
         self._received = received
         self._clock = clock
-        self.seal = Seal(key)
+        self.cipher = DatagramCipher(key)
         self._sources = UnprovenHosts()
         self._socket: socket.socket | None = None
         self._is_mapped = False
@@ -194,7 +194,7 @@ class DatagramPort:
         kind = self._kind_of[type(message)]
         data = kind.encode(message)
         if kind.label != Label.PLAIN:
-            data = self.seal.seal(kind.label, data)
+            data = self.cipher.encrypt(kind.label, data)
         assert len(data) <= DATAGRAM_BYTES_MAX, f"{len(data)} bytes of {type(message).__name__}"
         address = (V4_MAPPED + host if self._is_mapped and ":" not in host else host, port)
         source = self._reached_at.get((host, port), [])
@@ -244,14 +244,14 @@ class DatagramPort:
 
     def _decode(self, data: bytes, host: str, now: float) -> Datagram | DatagramFault:
         """Apply the limits, decrypt and decode."""
-        if not self.seal.knows(data) and self._sources.is_blocked(host, now):
+        if not self.cipher.knows(data) and self._sources.is_blocked(host, now):
             return DatagramFault.FLOOD
         kind = self._kinds.get(data[0]) if data else None
         message: bytes | DatagramFault
         if kind is None:
             message = DatagramFault.LABEL if data else DatagramFault.LENGTH
         elif kind.label != Label.PLAIN:
-            message = self.seal.open(data, now)
+            message = self.cipher.open(data, now)
         else:
             message = data if self._sources.charge(host, now) else DatagramFault.FLOOD
         if isinstance(message, DatagramFault):

@@ -11,8 +11,8 @@ from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableErro
 from strew.net.countdown import Countdown
 from strew.net.handshake import Handshake
 from strew.net.paths import min_rtt_s
-from strew.net.sealed_slices import Secrets
 from strew.net.secured import PayloadTerms, SecuredTransport
+from strew.net.slice_cipher import Secrets
 from strew.protocol.codec import Hello
 from strew.security.certificates.identity import require_certified
 

@@ -321,8 +321,8 @@ class PeerLink:
         if self._control is not None and not self.closed:
             self._control.send(self._encoder.encode(message))
 
-    def send_chunk(self, header: ChunkHeader, opener: Callable[[], ReadableChunk]) -> None:
-        self.send_pieces(header, [Piece(header.total, opener)])
+    def send_chunk(self, header: ChunkHeader, decryptor: Callable[[], ReadableChunk]) -> None:
+        self.send_pieces(header, [Piece(header.total, decryptor)])
 
     def send_pieces(self, header: ChunkHeader, pieces: list[Piece]) -> None:
         if self._data is not None and not self.closed:

@@ -57,8 +57,8 @@ from strew.net.web import WebConnection
 from strew.protocol.codec import (
     CAN_ENCRYPT,
     MUST_ENCRYPT,
+    PAYLOAD_ENCRYPTED,
     PAYLOAD_PLAIN,
-    PAYLOAD_SEALED,
     PREFACE,
     Hello,
 )
@@ -295,7 +295,7 @@ class Port:
             signed_http=True,
             takes_runs=True,
             encryption=self._encryption,
-            payload=PAYLOAD_PLAIN if me.takes_plain_payload else PAYLOAD_SEALED,
+            payload=PAYLOAD_PLAIN if me.takes_plain_payload else PAYLOAD_ENCRYPTED,
         )
 
     @property

@@ -10,7 +10,7 @@ from typing import Protocol
 from strew.errors import ProtocolError, UnavailableError
 from strew.net.limits import ByteRate
 from strew.net.progress import StallCheck
-from strew.net.sealed_slices import TAG_BYTES, SliceOpener
+from strew.net.slice_cipher import TAG_BYTES, SliceDecryptor
 from strew.net.window import Window
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
@@ -147,10 +147,10 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         bucket: ByteRate,
         sink: ChunkSink,
         window: Window | None = None,
-        opener: SliceOpener | None = None,
+        decryptor: SliceDecryptor | None = None,
     ) -> None:
-        self._opener = opener
-        self._tag_bytes = TAG_BYTES if opener is not None else 0
+        self._decryptor = decryptor
+        self._tag_bytes = TAG_BYTES if decryptor is not None else 0
         """What follows each header and each slice."""
         self._head_bytes = CHUNK_HEADER_BYTES + self._tag_bytes
         self._window = window
@@ -291,10 +291,10 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         if buffer is not None:
             if beyond:
                 self._head[:beyond] = buffer.view[end : end + beyond]
-            if self._opener is not None:
-                sealed = self._pool.exchange(buffer)
+            if self._decryptor is not None:
+                encrypted = self._pool.exchange(buffer)
                 try:
-                    self._opener.open_rest(sealed[:end], buffer.view)
+                    self._decryptor.decrypt_rest(encrypted[:end], buffer.view)
                 except UnavailableError as error:
                     buffer.release()
                     self._end(error.message)
@@ -306,8 +306,8 @@ class ChunkReceiver(asyncio.BufferedProtocol):
 
     def _split_if_slow(self, header: ChunkHeader) -> None:
         """Give the sink what has come of a slice of a run, if the download limit makes that slow.
-        Megabytes of runs may have been in the kernel's buffers when the limit fell. The tag of a
-        sealed slice is still to come, but no chunk is stored without its digest."""
+        Megabytes of runs may have been in the kernel's buffers when the limit fell. The tag of an
+        encrypted slice is still to come, but no chunk is stored without its digest."""
         rate, buffer, filled = self._bucket.rate_bytes_per_s, self._buffer, self._filled
         if rate is None or buffer is None or filled < rate * SLOW_RUN_S:
             return
@@ -316,19 +316,19 @@ class ChunkReceiver(asyncio.BufferedProtocol):
             offset, rest_bytes = header.offset + filled, header.slice_bytes - filled
             self._header = header._replace(offset=offset, slice_bytes=rest_bytes)
             self._buffer, self._filled = next_buffer, 0
-            if self._opener is not None:
-                sealed = self._pool.exchange(buffer)
-                self._opener.open_part(sealed[:filled], buffer.view)
+            if self._decryptor is not None:
+                encrypted = self._pool.exchange(buffer)
+                self._decryptor.decrypt_part(encrypted[:filled], buffer.view)
             self._sink.on_slice(header._replace(slice_bytes=filled), buffer)
 
     def _read_header(self) -> ChunkHeader:
-        """Parse the received header, after decrypting it if it is sealed. Raises ProtocolError and
-        UnavailableError."""
-        if self._opener is None:
+        """Parse the received header, after decrypting it if it is encrypted. Raises ProtocolError
+        and UnavailableError."""
+        if self._decryptor is None:
             return unpack_chunk_header(self._head)
-        header = unpack_chunk_header(self._opener.open_header(bytes(self._head)))
+        header = unpack_chunk_header(self._decryptor.decrypt_header(bytes(self._head)))
         if header.slice_bytes:
-            self._opener.begin_slice(header.slice_bytes)
+            self._decryptor.begin_slice(header.slice_bytes)
         return header
 
     def _header_complete(self) -> None:

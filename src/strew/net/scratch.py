@@ -21,7 +21,7 @@ class _Scratch(threading.local):
     def __init__(self) -> None:
         self.received = _memory(PIECE_BYTES)
         self.plain = _memory(PIECE_BYTES + mmap.PAGESIZE)  # with room for headers and tags
-        self.sealed = _memory(PIECE_BYTES + mmap.PAGESIZE)
+        self.encrypted = _memory(PIECE_BYTES + mmap.PAGESIZE)
 
 
 def _memory(size_bytes: int) -> memoryview:

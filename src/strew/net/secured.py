@@ -20,7 +20,7 @@ from typing import Any, NamedTuple, cast
 from strew.errors import DeniedError, StrewError, UnavailableError
 from strew.net.countdown import Countdown
 from strew.net.scratch import scratch
-from strew.net.sealed_slices import Secrets
+from strew.net.slice_cipher import Secrets
 from strew.security.certificates.identity import CERTIFIED, Certified
 from strew.security.certificates.refusals import refusal
 

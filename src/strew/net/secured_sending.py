@@ -17,14 +17,15 @@ from collections.abc import Callable
 
 from strew.net.limits import Buckets
 from strew.net.scratch import PIECE_BYTES, scratch
-from strew.net.sealed_slices import SliceSealer
 from strew.net.secured import SecuredTransport
 from strew.net.sending import ChunkSender
+from strew.net.slice_cipher import SliceEncryptor
 from strew.protocol.codec import ChunkHeader
 
 
 class SecuredChunkSender(ChunkSender):
-    """A ChunkSender that encrypts with a connection's TLS, or with the sealer that follows it."""
+    """A ChunkSender that encrypts with a connection's TLS, or with the encryptor that follows
+    it."""
 
     def __init__(
         self,
@@ -33,7 +34,7 @@ class SecuredChunkSender(ChunkSender):
         buckets: Buckets,
         sent: Callable[[ChunkHeader, bool], None],
         lost: Callable[[str], None],
-        cipher: SecuredTransport | SliceSealer,
+        cipher: SecuredTransport | SliceEncryptor,
     ) -> None:
         super().__init__(loop, sock, buckets, sent, lost)
         self._cipher = cipher
@@ -81,14 +82,16 @@ class SecuredChunkSender(ChunkSender):
             with contextlib.suppress(BlockingIOError):
                 self._flush()
             return
-        sealed, cipher = scratch.sealed, self._cipher
-        sealed_bytes = cipher.seal_frame(data, sealed) if is_frame else cipher.seal(data, sealed)
+        encrypted, cipher = scratch.encrypted, self._cipher
+        encrypted_bytes = (
+            cipher.encrypt_frame(data, encrypted) if is_frame else cipher.encrypt(data, encrypted)
+        )
         try:
-            sent_bytes = self._put(sealed[:sealed_bytes])
+            sent_bytes = self._put(encrypted[:encrypted_bytes])
         except BlockingIOError:
             sent_bytes = 0
-        if sent_bytes < sealed_bytes:
-            self._encrypted.append(memoryview(bytes(sealed[sent_bytes:sealed_bytes])))
+        if sent_bytes < encrypted_bytes:
+            self._encrypted.append(memoryview(bytes(encrypted[sent_bytes:encrypted_bytes])))
 
     def _flush(self) -> None:
         """Write encrypted data to the socket. Raises BlockingIOError if it does not take all."""

@@ -3,8 +3,8 @@
 Without BBR, TCP takes each lost packet for congestion, so the rate of one connection depends on
 loss and round trip and not on the link. Several connections have several times that rate.
 
-The bytes are those that the data connection would have carried, so they are sealed in the same way.
-They travel in blocks, each on any subflow that has room. A block begins with its offset in the
+The bytes are those that the data connection would have carried, so they are encrypted in the same
+way. They travel in blocks, each on any subflow that has room. A block begins with its offset in the
 whole stream. The receiver reads a block only when its turn has come, so early ones wait in the
 kernel and take no memory here. The listener begins each subflow with an empty block, to show that
 it accepts it. strew.net.subflow_policy decides which links get subflows.

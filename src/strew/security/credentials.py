@@ -11,7 +11,7 @@ from strew import clocks
 from strew.fleet_key import LETTER, FleetKey, Role, bearer_of
 from strew.security.access.links import SESSION, is_open
 from strew.security.access.node_tokens import derive, salt_of
-from strew.security.access.signing import SIGNATURE, Freshness, Nonces, Signed, read, seal
+from strew.security.access.signing import SIGNATURE, Freshness, Nonces, Signed, encrypt_secret, read
 from strew.security.access.tokens import Fault, Grant, Tokens, id_of, is_token, verifier_of
 from strew.security.vault import Vault
 
@@ -26,10 +26,10 @@ class Shown(NamedTuple):
     secret: bytes = b""
     """The key of the signature."""
 
-    def seal(self, text: str) -> bytes:
+    def encrypt(self, text: str) -> bytes:
         """Encrypt a secret for the sender of this request."""
         assert self.signed is not None
-        return seal(self.secret, self.signed.mac, text)
+        return encrypt_secret(self.secret, self.signed.mac, text)
 
 
 class Credentials:

@@ -24,14 +24,14 @@ from strew.discovery.gossip.exchange import (
     ExchangeRequested,
 )
 from strew.discovery.gossip.protocol import ExchangeMessage
-from strew.net.sealing import SEAL_BYTES
+from strew.net.datagram_cipher import CIPHER_OVERHEAD_BYTES
 from strew.protocol.messages import Datagram, DatagramReceived, Event, SendDatagram
 from strew_experiments.sim.network import Flow, Host, Network
 from strew_experiments.sim.peers import DIAL_GIVEN_UP_S, FRAME_BYTES_MAX, PROCESS_S
 from strew_experiments.sim.world import World
 
 UDP_IP_BYTES = 28
-DATAGRAM_HEAD_BYTES = UDP_IP_BYTES + SEAL_BYTES
+DATAGRAM_HEAD_BYTES = UDP_IP_BYTES + CIPHER_OVERHEAD_BYTES
 """Overhead of a datagram."""
 
 EXCHANGE_HEAD_BYTES = 300

@@ -12,10 +12,10 @@ from strew.security.access.joining import (
     Challenges,
     JoinRequest,
     Welcome,
+    decrypt_welcome,
+    encrypt_welcome,
     prove,
     proves,
-    seal,
-    unseal,
 )
 from strew.security.access.tokens import id_of, verifier_of
 
@@ -34,14 +34,14 @@ def test_the_way_of_a_join() -> None:
     challenge = issuer().make(REQUEST, 100.0, b"d" * 16)
     proved = prove(VERIFIER, REQUEST, challenge)
     assert issuer().holds(proved, 100.5) and proves(VERIFIER, proved)
-    assert unseal(VERIFIER, proved, seal(VERIFIER, proved, WELCOME)) == WELCOME
+    assert decrypt_welcome(VERIFIER, proved, encrypt_welcome(VERIFIER, proved, WELCOME)) == WELCOME
 
 
 def test_nothing_that_travels_holds_the_secret_or_the_key() -> None:
     challenge = issuer().make(REQUEST, 100.0, b"d" * 16)
     proved = prove(VERIFIER, REQUEST, challenge)
     sent = msgspec.json.encode(REQUEST) + challenge + msgspec.json.encode(proved)
-    sent += seal(VERIFIER, proved, WELCOME)
+    sent += encrypt_welcome(VERIFIER, proved, WELCOME)
     for secret in (b"S" * 43, VERIFIER, KEY_TEXT.encode(), bytes.fromhex(KEY_TEXT), b"ed25519"):
         assert secret not in sent
 
@@ -76,17 +76,17 @@ def test_a_challenge_of_ones_own_making_does_not_hold() -> None:
 
 def test_a_welcome_from_a_process_without_the_token_is_refused() -> None:
     proved = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"d" * 16))
-    false = seal(verifier_of(TOKEN[:-1] + "T"), proved, WELCOME)
-    for sealed in (false, b"", b"x" * 100, seal(VERIFIER, proved, WELCOME)[:-1]):
+    false = encrypt_welcome(verifier_of(TOKEN[:-1] + "T"), proved, WELCOME)
+    for sealed in (false, b"", b"x" * 100, encrypt_welcome(VERIFIER, proved, WELCOME)[:-1]):
         with pytest.raises(DeniedError, match="did not issue this join token"):
-            unseal(VERIFIER, proved, sealed)
+            decrypt_welcome(VERIFIER, proved, sealed)
 
 
 def test_a_recorded_welcome_does_not_fit_another_exchange() -> None:
     first = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"d" * 16))
     second = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"e" * 16))
     with pytest.raises(DeniedError):
-        unseal(VERIFIER, second, seal(VERIFIER, first, WELCOME))
+        decrypt_welcome(VERIFIER, second, encrypt_welcome(VERIFIER, first, WELCOME))
 
 
 @pytest.mark.parametrize(

@@ -16,9 +16,9 @@ from strew.security.access.signing import (
     Nonces,
     RequestKey,
     Signed,
-    open_sealed,
+    decrypt_secret,
+    encrypt_secret,
     read,
-    seal,
     sign,
 )
 
@@ -116,10 +116,10 @@ def test_a_secret_in_an_answer_is_for_its_caller() -> None:
     headers = sign(NODE, "POST", "/", b"", "0" * 32, RANDOM_BYTES)
     found = read("POST", "/", headers)
     assert found is not None
-    sealed = seal(NODE.secret, found.mac, "a token")
+    sealed = encrypt_secret(NODE.secret, found.mac, "a token")
     assert b"a token" not in sealed
-    assert open_sealed(NODE, headers, sealed) == "a token"
+    assert decrypt_secret(NODE, headers, sealed) == "a token"
     again = sign(NODE, "POST", "/", b"", "0" * 32, b"x" * 16)
     for key, request in ((RequestKey("n", bytes(32)), headers), (NODE, again), (NODE, {})):
         with pytest.raises(DeniedError):
-            open_sealed(key, request, sealed)
+            decrypt_secret(key, request, sealed)

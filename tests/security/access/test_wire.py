@@ -40,24 +40,24 @@ def test_every_datagram_has_a_row() -> None:
     sent = set(get_args(protocol.Message)) | set(krpc.MESSAGES) | {krpc.UnknownQuery}
     assert set(DATAGRAMS) == sent
     for kind in get_args(protocol.Message):
-        assert DATAGRAMS[kind] is Proof.SEALED, "gossip never comes in the open"
+        assert DATAGRAMS[kind] is Proof.ENCRYPTED, "gossip never comes in the open"
 
 
 def test_what_has_no_row_is_not_taken() -> None:
     class Invented(Datagram, frozen=True):
         pass
 
-    assert not wire.in_datagram(Invented(), sealed=True)
-    assert not wire.in_datagram(Invented(), sealed=False)
+    assert not wire.in_datagram(Invented(), encrypted=True)
+    assert not wire.in_datagram(Invented(), encrypted=False)
     assert not wire.begins_link(0x7F)
 
 
 def test_gossip_in_the_open_is_not_taken() -> None:
     plain = krpc.Failure(b"aa", 203, "no")
-    assert wire.in_datagram(plain, sealed=False) and wire.in_datagram(plain, sealed=True)
+    assert wire.in_datagram(plain, encrypted=False) and wire.in_datagram(plain, encrypted=True)
     sender = protocol.Member(id="1" * 32, host="10.0.0.1", port=7301)
-    assert wire.in_datagram(protocol.Ping(sender, 1), sealed=True)
-    assert not wire.in_datagram(protocol.Ping(sender, 1), sealed=False)
+    assert wire.in_datagram(protocol.Ping(sender, 1), encrypted=True)
+    assert not wire.in_datagram(protocol.Ping(sender, 1), encrypted=False)
 
 
 def test_a_nodes_port_keeps_to_the_table(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -67,10 +67,10 @@ def test_a_nodes_port_keeps_to_the_table(monkeypatch: pytest.MonkeyPatch) -> Non
     assert isinstance(gossip.decode(ping), protocol.Ping)
     query = krpc.encode(krpc.Failure(b"aa", 203, "no"))
     assert table.decode(query) == open_table.decode(query)
-    monkeypatch.setattr(wire, "DATAGRAMS", {krpc.Failure: Proof.SEALED})
+    monkeypatch.setattr(wire, "DATAGRAMS", {krpc.Failure: Proof.ENCRYPTED})
     assert table.decode(query)
     for kind, data in ((gossip, ping), (open_table, query)):
-        with pytest.raises(ProtocolError, match="not accepted unsealed"):
+        with pytest.raises(ProtocolError, match="not accepted unencrypted"):
             kind.decode(data)
 
 

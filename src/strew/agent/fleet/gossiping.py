@@ -94,24 +94,25 @@ _log = Logger(__name__)
 
 
 def kinds(*, dht_open: bool) -> Sequence[Kind[protocol.Message] | Kind[krpc.Krpc]]:
-    """The datagrams of this node; strew.security.access.wire says which of them must be sealed."""
+    """The datagrams of this node; strew.security.access.wire says which of them must be
+    encrypted."""
     gossip: Kind[protocol.Message] = Kind(
         Label.GOSSIP,
         protocol.Message.__args__,
         protocol.encode,
-        partial(_decode_datagram, protocol.decode, sealed=True),
+        partial(_decode_datagram, protocol.decode, encrypted=True),
     )
     label = Label.PLAIN if dht_open else Label.DHT
-    read = partial(_decode_datagram, krpc.decode, sealed=not dht_open)
+    read = partial(_decode_datagram, krpc.decode, encrypted=not dht_open)
     return (gossip, Kind(label, krpc.MESSAGES, krpc.encode, read))
 
 
-def _decode_datagram(decode: Callable[[bytes], M], data: bytes, *, sealed: bool) -> M:
-    """Decode a datagram. Raises ProtocolError if it is malformed, or should be sealed and is
+def _decode_datagram(decode: Callable[[bytes], M], data: bytes, *, encrypted: bool) -> M:
+    """Decode a datagram. Raises ProtocolError if it is malformed, or should be encrypted and is
     not."""
     message = decode(data)
-    if not in_datagram(message, sealed=sealed):
-        raise ProtocolError(f"{type(message).__name__} is not accepted unsealed")
+    if not in_datagram(message, encrypted=encrypted):
+        raise ProtocolError(f"{type(message).__name__} is not accepted unencrypted")
     return message
 
 

@@ -32,9 +32,9 @@ from strew.errors import StrewError
 from strew.lifecycle.messages import Outcome
 from strew.logs import Logger
 from strew.net.datagram import DatagramPort
+from strew.net.datagram_cipher import DatagramFault
 from strew.net.limits import Buckets
 from strew.net.port import Port
-from strew.net.sealing import DatagramFault
 from strew.protocol.messages import Ban, Banned
 from strew.security.trust.policy import RefusalKind
 from strew.settings.settings import Settings

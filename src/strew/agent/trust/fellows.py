@@ -205,7 +205,7 @@ class Fellows:
         issuer = await self._admit(asked, applicant, source)  # it may be evicted by now
         self._note_changes()
         copy = self._copy_after(cursor, issuer)
-        answer = await in_thread(copying.seal_copy, asked, applicant, issuer.authority, copy)
+        answer = await in_thread(copying.encrypt_copy, asked, applicant, issuer.authority, copy)
         return json_response(answer)
 
     async def _admit(self, asked: FellowRequest, applicant: Applicant, source: str) -> Issuer:

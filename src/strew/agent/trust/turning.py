@@ -26,7 +26,7 @@ from strew.agent.trust.protection import Protection
 from strew.api.client.client import NodeClient
 from strew.discovery.announce.protocol import spread_of
 from strew.fleet_key import FleetKey
-from strew.net.sealing import Seal
+from strew.net.datagram_cipher import DatagramCipher
 from strew.node import Remembered
 from strew.protocol.publication import Publication
 from strew.protocol.records import Eviction, Lock
@@ -57,13 +57,13 @@ class Turning:
         driver: Driver,
         protection: Protection,
         names: KnownNames,
-        seal: Seal,
+        cipher: DatagramCipher,
         fleet_size: Callable[[], int],
     ) -> None:
         self._driver = driver
         self._protection = protection
         self._names = names
-        self._seal = seal
+        self._cipher = cipher
         self._fleet_size = fleet_size
         self._issuer: Issuer | None = None
         self._is_due = False
@@ -73,14 +73,14 @@ class Turning:
     def take(self, shared: SharedKey, *, at_once: bool = False) -> None:
         """Begin to use a key. `at_once` is for the start of a process."""
         self.shared, key = shared, FleetKey(shared.secret)
-        self._seal.accept(key)
+        self._cipher.accept(key)
         if at_once:
-            self._seal.send_with(key)
-            self._seal.drop_before(key)
+            self._cipher.send_with(key)
+            self._cipher.drop_before(key)
         else:
             spread_s, later = spread_of(self._fleet_size()), asyncio.get_running_loop().call_later
-            later(spread_s + SEND_AFTER_S, self._seal.send_with, key)
-            later(2 * spread_s + SEND_AFTER_S + OLD_FOR_S, self._seal.drop_before, key)
+            later(spread_s + SEND_AFTER_S, self._cipher.send_with, key)
+            later(2 * spread_s + SEND_AFTER_S + OLD_FOR_S, self._cipher.drop_before, key)
         for record in shared.reasons:  # their rumour may have had a key that this process lacked
             if self._names.by_gossip().get(record.reference) != record:
                 self._driver.tell(Remembered(record, ()))

@@ -130,11 +130,11 @@ from strew.security.access.joining import (
     RenewAnswer,
     RenewRequest,
     Welcome,
+    decrypt_welcome,
     prove,
-    unseal,
 )
 from strew.security.access.node_tokens import TOKEN_SALT, Readers
-from strew.security.access.signing import SIGNATURE, RequestKey, open_sealed
+from strew.security.access.signing import SIGNATURE, RequestKey, decrypt_secret
 from strew.security.access.tokens import TokenRole, id_of, verifier_of
 from strew.security.certificates.keyring import Keyring
 from strew.security.trust import dsse
@@ -199,7 +199,9 @@ class NodeClient(Connection):
         sent = answer.request_info.headers
         if SIGNATURE in sent:
             assert self._key is not None
-            body = open_sealed(RequestKey.from_fleet_key(self._key, Role.NODE), sent, body).encode()
+            body = decrypt_secret(
+                RequestKey.from_fleet_key(self._key, Role.NODE), sent, body
+            ).encode()
         return self._decode(body, Readers)
 
     async def exchange(self, body: bytes) -> bytes:
@@ -714,7 +716,7 @@ class NodeClient(Connection):
             report = self._decode(await self._body(answer, CONTROL_BODY_BYTES_MAX), TokenReport)
             if report.sealed:
                 key = RequestKey.from_token(bearer_of(self._node[hdrs.AUTHORIZATION]))
-                text = open_sealed(key, answer.request_info.headers, report.sealed)
+                text = decrypt_secret(key, answer.request_info.headers, report.sealed)
                 report = msgspec.structs.replace(report, token=text, sealed=b"")
         return report
 
@@ -756,7 +758,7 @@ class NodeClient(Connection):
             return said.reason
         token = bearer_of(self._token[hdrs.AUTHORIZATION])
         signer = signer_of(token, answer.headers.get(TOKEN_SALT, ""))
-        return FleetKey.parse(open_sealed(signer, answer.request_info.headers, said.sealed))
+        return FleetKey.parse(decrypt_secret(signer, answer.request_info.headers, said.sealed))
 
     async def user_certificate(self, request: bytes) -> bytes:
         """The certificate for this client's token, for a request in PEM."""
@@ -778,7 +780,7 @@ class NodeClient(Connection):
         verifier = verifier_of(token)
         said = prove(verifier, request, await self.challenge(request))
         answer = self._decode(await self._post_json("/api/v1/join", said), JoinAnswer)
-        return unseal(verifier, said, answer.sealed)
+        return decrypt_welcome(verifier, said, answer.sealed)
 
     async def challenge(self, request: ChallengeRequest) -> bytes:
         """The first step of joining and of enrolling."""

@@ -28,10 +28,10 @@ from strew.security.access.joining import (
     Machine,
     RenewRequest,
     Welcome,
+    decrypt_welcome,
     member_verifier,
     prove,
     statement_of,
-    unseal,
 )
 from strew.security.access.tokens import id_of, pin_of, verifier_of
 from strew.security.certificates import copying, derived
@@ -95,7 +95,7 @@ async def enrol(
     request = ChallengeRequest(shown, secrets.token_bytes(NONCE_BYTES))
     said = prove(verifier, request, await client.challenge(request), machine.covered)
     answer = await client.enrol(EnrolRequest(said, machine))
-    welcome = unseal(verifier, said, answer.sealed)
+    welcome = decrypt_welcome(verifier, said, answer.sealed)
     with contextlib.suppress(*UNREADABLE):
         authority = x509.load_pem_x509_certificate(welcome.authority.encode())
         is_pinned = pin is None or _has_pin(authority, welcome.lineage, pin)

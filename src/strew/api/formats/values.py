@@ -518,7 +518,7 @@ class Fallback(msgspec.Struct, frozen=True):
 
 class NodeSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """strew.node.Node.snapshot. `swarms` are by artifact, and so are the fetches without a swarm
-    in `inactive`; `dht_open` says whether its DHT messages are unsealed."""
+    in `inactive`; `dht_open` says whether its DHT messages are unencrypted."""
 
     id: str
     zone: str = ""

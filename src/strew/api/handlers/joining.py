@@ -32,9 +32,9 @@ from strew.security.access.joining import (
     RenewAnswer,
     RenewRequest,
     Welcome,
+    encrypt_welcome,
     member_verifier,
     proves,
-    seal,
     statement_of,
 )
 from strew.security.access.tokens import Record
@@ -144,7 +144,7 @@ class JoinHandlers:
             raise DeniedError(f"join token {record.id} is for a tracker", hint=_ANOTHER)
         await self._use(request, record)
         welcome = Welcome(self._key.text, self._anchors())
-        return json_response(JoinAnswer(seal(record.verifier, said, welcome)))
+        return json_response(JoinAnswer(encrypt_welcome(record.verifier, said, welcome)))
 
     async def _enrol(self, request: web.Request) -> web.Response:
         from strew.security.certificates.authority import applicant_in
@@ -186,7 +186,7 @@ class JoinHandlers:
             self._is_locked(),
             authority.lineage_pem.decode(),
         )
-        sealed = seal(verifier, said, welcome)
+        sealed = encrypt_welcome(verifier, said, welcome)
         return json_response(EnrolAnswer(sealed, authority.sign(statement_of(said, sealed))))
 
     async def _renew(self, request: web.Request) -> web.Response:

@@ -90,7 +90,7 @@ class StateHandlers:
             reason = f"this token has role {token.role if token is not None else 'read'}"
         elif not token.gets_key:
             reason = f"token {token.id} is of an earlier version of strew"
-        elif (sealed := self._gate.sealed_key(request)) is None:
+        elif (sealed := self._gate.encrypted_key(request)) is None:
             reason = "the request must be signed, and use TLS"
         else:
             self._gate.note(request, "fleet-key")

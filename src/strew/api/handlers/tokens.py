@@ -16,7 +16,7 @@ from strew.api.formats.values import (
     TokenRequest,
 )
 from strew.api.server.bodies import body_of
-from strew.api.server.gate import Gate, Handler, sealed_for_caller, shown_by
+from strew.api.server.gate import Gate, Handler, encrypted_for_caller, shown_by
 from strew.api.server.responses import json_response
 from strew.api.server.turns import Turns, encoding_with, send_json
 from strew.discovery.announce.protocol import decoded
@@ -102,7 +102,7 @@ class TokenHandlers:
             scope=record.scope,
         )
         report = token_report(record, self._vault)
-        sealed = sealed_for_caller(text)
+        sealed = encrypted_for_caller(text)
         if sealed is not None:
             return json_response(msgspec.structs.replace(report, sealed=sealed), status=201)
         return json_response(msgspec.structs.replace(report, token=text), status=201)

@@ -275,9 +275,9 @@ class Gate:
         """Whether callers may only read one artifact."""
         return self.guard.confinement is not None and self.guard.confinement.artifact is not None
 
-    def sealed_key(self, request: web.Request) -> bytes | None:
+    def encrypted_key(self, request: web.Request) -> bytes | None:
         """The fleet key, encrypted for the caller; None unless the request is signed and in TLS."""
-        return sealed_for_caller(self._key.text) if _is_secured(request) else None
+        return encrypted_for_caller(self._key.text) if _is_secured(request) else None
 
     def names(self) -> NameIndex:
         """The names that this process knows."""
@@ -748,10 +748,10 @@ def shown_by() -> str:
     return shown.grant.by if shown is not None else ""
 
 
-def sealed_for_caller(text: str) -> bytes | None:
+def encrypted_for_caller(text: str) -> bytes | None:
     """A secret that only the sender of this request can read; None if the request is not signed."""
     shown = _proved.get()
-    return shown.seal(text) if shown is not None and shown.signed is not None else None
+    return shown.encrypt(text) if shown is not None and shown.signed is not None else None
 
 
 def _who() -> dict[str, str]:

@@ -241,7 +241,7 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     **dict.fromkeys(OCI_WRITES.values(), DescribedOperation("Always refused.", ANY, status=405)),
     "announce": DescribedOperation("A node reports its state, and gets peers.", Handout, Announce),
     "telemetry": DescribedOperation("A node reports on its transfers.", TelemetryWanted, Telemetry),
-    "readers": DescribedOperation("The read tokens that nodes accept, sealed.", BYTES),
+    "readers": DescribedOperation("The read tokens that nodes accept, encrypted.", BYTES),
     "gossip": DescribedOperation("One message of a gossip exchange.", BYTES, BYTES),
     "certify": DescribedOperation("Renew the certificate of this connection.", PEM, BYTES),
     "reading": DescribedOperation(
@@ -326,7 +326,7 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
         "Begin to join by a token.", ChallengeAnswer, ChallengeRequest
     ),
     "join": DescribedOperation(
-        "Prove a join token; the answer is sealed.", JoinAnswer, JoinRequest
+        "Prove a join token; the answer is encrypted.", JoinAnswer, JoinRequest
     ),
     "enrol": DescribedOperation(
         "Prove a join token or the fleet key, and get a certificate.", EnrolAnswer, EnrolRequest

@@ -260,13 +260,13 @@ def statement_of(request: JoinRequest, sealed: bytes) -> bytes:
     return b"welcome" + request.nonce + request.challenge + sealed
 
 
-def seal(verifier: bytes, request: JoinRequest, welcome: Welcome) -> bytes:
+def encrypt_welcome(verifier: bytes, request: JoinRequest, welcome: Welcome) -> bytes:
     """Encrypt the response. The challenge must be taken before, so that this happens once."""
     key, context = _key_of(verifier, request)
     return AESGCM(key).encrypt(_GCM_NONCE, msgspec.json.encode(welcome), context)
 
 
-def unseal(verifier: bytes, request: JoinRequest, sealed: bytes) -> Welcome:
+def decrypt_welcome(verifier: bytes, request: JoinRequest, sealed: bytes) -> Welcome:
     """Decrypt the response. Raises DeniedError if the process that sent it does not know the
     token."""
     key, context = _key_of(verifier, request)

@@ -167,18 +167,18 @@ class Nonces:
         return Freshness.STALE
 
 
-def seal(secret: bytes, mac: bytes, text: str) -> bytes:
+def encrypt_secret(secret: bytes, mac: bytes, text: str) -> bytes:
     """Encrypt a secret in the response to a signed request. Each signature is accepted once and has
     its own AES key, so GCM's nonce may be fixed."""
-    return AESGCM(_sealing_key(secret, mac)).encrypt(_GCM_NONCE, text.encode(), None)
+    return AESGCM(_encryption_key(secret, mac)).encrypt(_GCM_NONCE, text.encode(), None)
 
 
-def open_sealed(key: RequestKey, headers: Mapping[str, str], sealed: bytes) -> str:
+def decrypt_secret(key: RequestKey, headers: Mapping[str, str], sealed: bytes) -> str:
     """Decrypt the response to a request with these headers. Raises DeniedError if the process that
     sent it does not know the key."""
     mac = _MAC.fullmatch(headers.get(SIGNATURE, ""))
     try:
-        opened = AESGCM(_sealing_key(key.secret, base64.b64decode(mac[1] if mac else "")))
+        opened = AESGCM(_encryption_key(key.secret, base64.b64decode(mac[1] if mac else "")))
         return opened.decrypt(_GCM_NONCE, sealed, None).decode()
     except (InvalidTag, ValueError):
         raise DeniedError(
@@ -199,7 +199,7 @@ def _mac(secret: bytes, base: bytes) -> bytes:
     return hmac.digest(secret, base, "sha256")
 
 
-def _sealing_key(secret: bytes, mac: bytes) -> bytes:
+def _encryption_key(secret: bytes, mac: bytes) -> bytes:
     return hmac.digest(secret, b"strew answer 1" + mac, "sha256")
 
 

@@ -27,9 +27,10 @@ class Proof(Enum):
     with an HMAC (strew.net.handshake)."""
     LINK = "link"
     """The connection has finished the handshake and belongs to a link."""
-    SEALED = "sealed"
-    """The datagram is encrypted with a key derived from the fleet key (strew.net.sealing)."""
-    SEALED_OR_OPEN = "sealed or open"
+    ENCRYPTED = "encrypted"
+    """The datagram is encrypted with a key derived from the fleet key
+    (strew.net.datagram_cipher)."""
+    ENCRYPTED_OR_OPEN = "encrypted or open"
     """The datagram is encrypted, or plain with `--dht-open`. Such messages are only hints: an
     address is trusted after it has returned what was sent to it (strew.discovery.dht)."""
 
@@ -76,14 +77,14 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
 """Messages on a control connection."""
 
 DATAGRAMS: Final[Mapping[type[Datagram], Proof]] = {
-    **dict.fromkeys(get_args(protocol.Message), Proof.SEALED),
-    krpc.Ping: Proof.SEALED_OR_OPEN,
-    krpc.FindNode: Proof.SEALED_OR_OPEN,
-    krpc.GetPeers: Proof.SEALED_OR_OPEN,
-    krpc.AnnouncePeer: Proof.SEALED_OR_OPEN,
-    krpc.UnknownQuery: Proof.SEALED_OR_OPEN,
-    krpc.Answer: Proof.SEALED_OR_OPEN,
-    krpc.Failure: Proof.SEALED_OR_OPEN,
+    **dict.fromkeys(get_args(protocol.Message), Proof.ENCRYPTED),
+    krpc.Ping: Proof.ENCRYPTED_OR_OPEN,
+    krpc.FindNode: Proof.ENCRYPTED_OR_OPEN,
+    krpc.GetPeers: Proof.ENCRYPTED_OR_OPEN,
+    krpc.AnnouncePeer: Proof.ENCRYPTED_OR_OPEN,
+    krpc.UnknownQuery: Proof.ENCRYPTED_OR_OPEN,
+    krpc.Answer: Proof.ENCRYPTED_OR_OPEN,
+    krpc.Failure: Proof.ENCRYPTED_OR_OPEN,
 }
 """Messages in datagrams."""
 
@@ -98,7 +99,7 @@ def on_link(message: Wire) -> bool:
     return CONTROL.get(type(message)) is Proof.LINK
 
 
-def in_datagram(message: Datagram, *, sealed: bool) -> bool:
+def in_datagram(message: Datagram, *, encrypted: bool) -> bool:
     """Whether a message is allowed in an encrypted or a plain datagram."""
     proof = DATAGRAMS.get(type(message))
-    return proof is Proof.SEALED_OR_OPEN or (sealed and proof is Proof.SEALED)
+    return proof is Proof.ENCRYPTED_OR_OPEN or (encrypted and proof is Proof.ENCRYPTED)

@@ -92,7 +92,7 @@ def proves_signing_key(asked: FellowRequest, signer: PublicKey) -> bool:
     return signer.verifies(asked.proof, _statement(asked))
 
 
-def seal_copy(
+def encrypt_copy(
     asked: FellowRequest, applicant: Applicant, authority: Authority, copy: Copy
 ) -> FellowAnswer:
     """Encrypt a copy for the sender of a request, and sign it."""

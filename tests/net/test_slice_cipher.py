@@ -1,4 +1,5 @@
-"""Sealed frames: their bytes, what a change on the way does, and which form two nodes agree on."""
+"""Encrypted frames: their bytes, what a change on the way does, and which form two nodes agree
+on."""
 
 import itertools
 import random
@@ -10,14 +11,14 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from msgspec import structs
 
-from strew.net import sealed_slices
+from strew.net import slice_cipher
 from strew.net.port import Identity
 from strew.net.scratch import PIECE_BYTES
-from strew.net.sealed_slices import Secrets, SliceOpener, SliceSealer
+from strew.net.slice_cipher import Secrets, SliceDecryptor, SliceEncryptor
 from strew.protocol.codec import (
+    PAYLOAD_ENCRYPTED,
     PAYLOAD_IN_TLS,
     PAYLOAD_PLAIN,
-    PAYLOAD_SEALED,
     SLICE_BYTES_MAX,
     TYPE_BREAK,
     TYPE_CHUNK,
@@ -31,21 +32,21 @@ from tests.security.certificates.issued import Issuer
 SECRET = Secrets.of(b"d" * 32, b"l" * 32, dialled=True).sending
 
 
-@pytest.fixture(params=sorted({False, sealed_slices.AT_ONCE}))
+@pytest.fixture(params=sorted({False, slice_cipher.AT_ONCE}))
 def any_library(request, monkeypatch):
     """Also as with a version of cryptography that takes no slice in one call."""
-    monkeypatch.setattr(sealed_slices, "AT_ONCE", request.param)
+    monkeypatch.setattr(slice_cipher, "AT_ONCE", request.param)
 
 
-def sealed(stream, piece_bytes=1 << 20):
-    sealer, out, found = SliceSealer(SECRET), memoryview(bytearray(2 * len(stream) + 99)), b""
+def encrypted(stream, piece_bytes=1 << 20):
+    encryptor, out, found = SliceEncryptor(SECRET), memoryview(bytearray(2 * len(stream) + 99)), b""
     for start in range(0, len(stream), piece_bytes):
-        found += out[: sealer.seal(memoryview(stream)[start : start + piece_bytes], out)]
+        found += out[: encryptor.encrypt(memoryview(stream)[start : start + piece_bytes], out)]
     return found
 
 
 def test_the_bytes_are_those_that_the_protocol_describes(monkeypatch, any_library):
-    monkeypatch.setattr(sealed_slices, "BYTES_PER_KEY", 70)
+    monkeypatch.setattr(slice_cipher, "BYTES_PER_KEY", 70)
     frames = [slice_of(n, b"abc") for n in range(3)]
     secret, expected = b"dialler" + b"d" * 32 + b"l" * 32, b""
     for of_one_key in (frames[:2], frames[2:]):
@@ -54,11 +55,13 @@ def test_the_bytes_are_those_that_the_protocol_describes(monkeypatch, any_librar
         records = [part for frame in of_one_key for part in (frame[:32], frame[32:])]
         for number, record in enumerate(records):
             expected += key.encrypt(number.to_bytes(12), record, None)
-    assert sealed(b"".join(frames)) == expected
-    for ways in itertools.product((SliceSealer.seal, SliceSealer.seal_frame), repeat=len(frames)):
-        sealer, out, found = SliceSealer(SECRET), memoryview(bytearray(99)), b""
-        for seal, frame in zip(ways, frames, strict=True):
-            found += out[: seal(sealer, memoryview(frame), out)]
+    assert encrypted(b"".join(frames)) == expected
+    for ways in itertools.product(
+        (SliceEncryptor.encrypt, SliceEncryptor.encrypt_frame), repeat=len(frames)
+    ):
+        encryptor, out, found = SliceEncryptor(SECRET), memoryview(bytearray(99)), b""
+        for cipher, frame in zip(ways, frames, strict=True):
+            found += out[: cipher(encryptor, memoryview(frame), out)]
         assert found == expected
 
 
@@ -69,41 +72,41 @@ def test_each_direction_has_its_own_secret_even_with_equal_nonces():
 
 @pytest.mark.parametrize("seed", range(20))
 async def test_slices_arrive_however_both_sides_cut_the_stream(seed, monkeypatch, any_library):
-    monkeypatch.setattr(sealed_slices, "BYTES_PER_KEY", 500)
+    monkeypatch.setattr(slice_cipher, "BYTES_PER_KEY", 500)
     rng = random.Random(seed)
     chunks = [rng.randbytes(rng.choice((1, 15, 16, 48, 700))) for _ in range(12)]
     broken = pack_chunk_header(ChunkHeader(TYPE_BREAK, 7, 99, 0, 2, 0, 0, 0))
     stream = slice_of(99, b"x", total=2) + broken
     stream += b"".join(slice_of(n, chunk) for n, chunk in enumerate(chunks))
-    reader = Reader(opener=SliceOpener(SECRET))
+    reader = Reader(decryptor=SliceDecryptor(SECRET))
     reader.sink.unwanted = {3, 4, 99}
-    reader.comes(sealed(stream, rng.randint(1, 90)), rng.choice((1, 7, 50, 9999)))
+    reader.comes(encrypted(stream, rng.randint(1, 90)), rng.choice((1, 7, 50, 9999)))
     assert reader.sink.slices == [(n, 0, c) for n, c in enumerate(chunks) if n not in (3, 4)]
     assert (reader.sink.broken, reader.sink.lost) == ([99], [])
 
 
 async def test_any_changed_byte_ends_the_connection_before_its_slice_is_used(any_library):
-    wire = sealed(slice_of(1, b"payload"))
+    wire = encrypted(slice_of(1, b"payload"))
     for place in range(len(wire)):
         changed = bytearray(wire)
         changed[place] ^= 1
-        reader = Reader(opener=SliceOpener(SECRET))
+        reader = Reader(decryptor=SliceDecryptor(SECRET))
         reader.comes(bytes(changed))
         assert (reader.sink.slices, reader.pool.in_use) == ([], 0)
         assert "changed on the way" in reader.sink.lost[0]
 
 
 async def test_a_repeated_frame_ends_the_connection():
-    reader = Reader(opener=SliceOpener(SECRET))
-    reader.comes(2 * sealed(slice_of(1, b"payload")))
+    reader = Reader(decryptor=SliceDecryptor(SECRET))
+    reader.comes(2 * encrypted(slice_of(1, b"payload")))
     assert (len(reader.sink.slices), len(reader.sink.lost)) == (1, 1)
 
 
 async def test_a_run_that_a_limit_makes_slow_is_decrypted_in_parts():
     data = random.Random(1).randbytes(400_000)
     head = ChunkHeader(TYPE_CHUNK, 7, 1, 0, len(data), 0, 0, len(data), 0, 3)
-    reader = Reader(rate=100_000, opener=SliceOpener(SECRET))
-    reader.comes(sealed(pack_chunk_header(head) + data))
+    reader = Reader(rate=100_000, decryptor=SliceDecryptor(SECRET))
+    reader.comes(encrypted(pack_chunk_header(head) + data))
     while reader.waiting:
         reader.clock += 1.0
         reader.receiver.resume()
@@ -116,25 +119,25 @@ async def test_a_run_that_a_limit_makes_slow_is_decrypted_in_parts():
 async def test_a_chunk_of_one_piece_needs_no_context_at_either_end(
     tmp_path, monkeypatch, any_library
 ):
-    contexts, issuer = Mock(wraps=sealed_slices.Cipher), Issuer(tmp_path)
-    monkeypatch.setattr(sealed_slices, "Cipher", contexts)
+    contexts, issuer = Mock(wraps=slice_cipher.Cipher), Issuer(tmp_path)
+    monkeypatch.setattr(slice_cipher, "Cipher", contexts)
     low, high = [await Station(n, credentials=issuer.named(n)).listen() for n in (LOW, HIGH)]
     data = random.Random(1).randbytes(PIECE_BYTES)
     async with tapped(low, high):
         low.link.send_chunk(header(1, len(data)), lambda: StoredChunk(data))
         await until(lambda: high.owner.chunks)
     assert high.owner.chunks == {1: data}
-    assert contexts.call_count == (0 if sealed_slices.AT_ONCE else 2)
+    assert contexts.call_count == (0 if slice_cipher.AT_ONCE else 2)
 
 
 @pytest.mark.parametrize(
     ("dialler", "listener", "is_readable"),
     [
-        (PAYLOAD_SEALED, PAYLOAD_SEALED, False),
-        (PAYLOAD_PLAIN, PAYLOAD_SEALED, False),
-        (PAYLOAD_SEALED, PAYLOAD_PLAIN, False),
+        (PAYLOAD_ENCRYPTED, PAYLOAD_ENCRYPTED, False),
+        (PAYLOAD_PLAIN, PAYLOAD_ENCRYPTED, False),
+        (PAYLOAD_ENCRYPTED, PAYLOAD_PLAIN, False),
         (PAYLOAD_IN_TLS, PAYLOAD_PLAIN, False),
-        (PAYLOAD_SEALED, PAYLOAD_IN_TLS, False),
+        (PAYLOAD_ENCRYPTED, PAYLOAD_IN_TLS, False),
         (PAYLOAD_PLAIN, PAYLOAD_PLAIN, True),
     ],
 )

@@ -48,10 +48,10 @@ after 2^16 starts, a number that large fleets reach."""
 _HEADER = struct.Struct(f">B{SENDER_BYTES}sQ")
 _NONCE = struct.Struct(">4xQ")
 
-SEAL_BYTES = _HEADER.size + 16
+CIPHER_OVERHEAD_BYTES = _HEADER.size + 16
 """Size of the header and the tag: 41 bytes."""
 
-MESSAGE_BYTES_MAX = DATAGRAM_BYTES_MAX - SEAL_BYTES
+MESSAGE_BYTES_MAX = DATAGRAM_BYTES_MAX - CIPHER_OVERHEAD_BYTES
 """Maximum size of a message: 1359 bytes."""
 
 WINDOW = 1024
@@ -122,7 +122,7 @@ def _key_of(shared: FleetKey, sender: bytes) -> bytes:
     return shared.proof(b"datagram", sender)
 
 
-class SealedSender:
+class KnownSender:
     """A process of the fleet, known by its datagrams. The cipher is made for each datagram, which
     takes a microsecond; keeping it would take 2.5 kB."""
 
@@ -139,10 +139,10 @@ class _Accepted(NamedTuple):
     because an evicted machine can forge counters with the old one."""
 
     key: FleetKey
-    senders: BoundedMap[bytes, SealedSender]
+    senders: BoundedMap[bytes, KnownSender]
 
 
-class Seal:
+class DatagramCipher:
     """Encrypts as one sender, and decrypts datagrams of all others.
 
     Create one for each process. A copy would reuse nonces.
@@ -171,7 +171,7 @@ class Seal:
         if key in keys:
             del self._accepted[keys.index(key) + 1 :]
 
-    def seal(self, label: int, message: bytes) -> bytes:
+    def encrypt(self, label: int, message: bytes) -> bytes:
         """Encrypt a message of at most `MESSAGE_BYTES_MAX`."""
         assert len(message) <= MESSAGE_BYTES_MAX, f"a message of {len(message)} bytes"
         counter = self._counter
@@ -186,7 +186,7 @@ class Seal:
 
     def open(self, datagram: bytes, now: float) -> bytes | DatagramFault:
         """Decrypt a datagram; a Fault if it is rejected. `now` is in seconds."""
-        if not SEAL_BYTES <= len(datagram) <= DATAGRAM_BYTES_MAX:
+        if not CIPHER_OVERHEAD_BYTES <= len(datagram) <= DATAGRAM_BYTES_MAX:
             return DatagramFault.LENGTH
         header = datagram[: _HEADER.size]
         _, name, counter = _HEADER.unpack(header)
@@ -194,7 +194,7 @@ class Seal:
             return DatagramFault.REPLAY
         fault = DatagramFault.TAG
         for shared, senders in self._accepted:
-            sender = senders.get(name) or SealedSender(shared, name, now)
+            sender = senders.get(name) or KnownSender(shared, name, now)
             if not sender.window.is_new(counter):
                 fault = DatagramFault.REPLAY
                 continue

@@ -75,7 +75,7 @@ class _Records:
         return self._nonce(CHUNK_HEADER_BYTES)
 
 
-class SliceSealer(_Records):
+class SliceEncryptor(_Records):
     """Encrypts the frames that are sent, in pieces of any size."""
 
     def __init__(self, secret: bytes) -> None:
@@ -84,7 +84,7 @@ class SliceSealer(_Records):
         self._slice: Encryption | None = None
         self._left_bytes = 0
 
-    def seal(self, data: memoryview, out: memoryview) -> int:
+    def encrypt(self, data: memoryview, out: memoryview) -> int:
         """Write what is to be sent for `data` to `out`, and return its length. `out` needs room for
         a header more, and for two tags for each frame."""
         filled = 0
@@ -92,7 +92,7 @@ class SliceSealer(_Records):
             if self._slice is None:
                 count = CHUNK_HEADER_BYTES - len(self._head)
                 self._head += data[:count]
-                end = self._seal_header() if len(self._head) == CHUNK_HEADER_BYTES else b""
+                end = self._encrypt_header() if len(self._head) == CHUNK_HEADER_BYTES else b""
             else:
                 count = min(len(data), self._left_bytes)
                 filled += self._slice.update_into(data[:count], out[filled:])
@@ -105,11 +105,11 @@ class SliceSealer(_Records):
             data = data[count:]
         return filled
 
-    def seal_frame(self, frame: memoryview, out: memoryview) -> int:
-        """Like `seal`, for exactly one header and all of its slice, which is not empty."""
+    def encrypt_frame(self, frame: memoryview, out: memoryview) -> int:
+        """Like `encrypt`, for exactly one header and all of its slice, which is not empty."""
         assert self._slice is None and not self._head
         if not AT_ONCE:
-            return self.seal(frame, out)
+            return self.encrypt(frame, out)
         head, payload = frame[:CHUNK_HEADER_BYTES], frame[CHUNK_HEADER_BYTES:]
         start, end = CHUNK_HEADER_BYTES + TAG_BYTES, len(frame) + 2 * TAG_BYTES
         nonce = self._header_nonce()  # first, as it may turn the key
@@ -117,18 +117,18 @@ class SliceSealer(_Records):
         self._whole.encrypt_into(self._nonce(len(payload)), payload, None, out[start:end])
         return end
 
-    def _seal_header(self) -> bytes:
+    def _encrypt_header(self) -> bytes:
         head, self._head = self._head, b""
         nonce = self._header_nonce()
-        sealed = self._whole.encrypt(nonce, head, None)
+        encrypted = self._whole.encrypt(nonce, head, None)
         self._left_bytes = unpack_chunk_header(head).slice_bytes
         if self._left_bytes:
             mode = modes.GCM(self._nonce(self._left_bytes))
             self._slice = Cipher(self._algorithm, mode).encryptor()
-        return sealed
+        return encrypted
 
 
-class SliceOpener(_Records):
+class SliceDecryptor(_Records):
     """Decrypts the frames that are received. Raises UnavailableError for one that was changed: the
     peer is not to blame for that."""
 
@@ -138,10 +138,10 @@ class SliceOpener(_Records):
         self._slice: AEADDecryptionContext | None = None
         """Set once a part of the slice is decrypted."""
 
-    def open_header(self, sealed: bytes) -> bytes:
+    def decrypt_header(self, encrypted: bytes) -> bytes:
         nonce = self._header_nonce()
         try:
-            return self._whole.decrypt(nonce, sealed, None)
+            return self._whole.decrypt(nonce, encrypted, None)
         except InvalidTag:
             raise _changed() from None
 
@@ -150,22 +150,22 @@ class SliceOpener(_Records):
         is not opened."""
         self._slice_nonce, self._slice = self._nonce(length_bytes), None
 
-    def open_part(self, sealed: memoryview, out: memoryview) -> None:
-        """Decrypt the next bytes of the slice. Only `open_rest` proves them."""
+    def decrypt_part(self, encrypted: memoryview, out: memoryview) -> None:
+        """Decrypt the next bytes of the slice. Only `decrypt_rest` proves them."""
         if self._slice is None:
             self._slice = Cipher(self._algorithm, modes.GCM(self._slice_nonce)).decryptor()
-        self._slice.update_into(sealed, out)
+        self._slice.update_into(encrypted, out)
 
-    def open_rest(self, sealed: memoryview, out: memoryview) -> None:
-        """Decrypt all that is left of the slice, and check the tag with which `sealed` ends."""
-        length_bytes = len(sealed) - TAG_BYTES
+    def decrypt_rest(self, encrypted: memoryview, out: memoryview) -> None:
+        """Decrypt all that is left of the slice, and check the tag with which `encrypted` ends."""
+        length_bytes = len(encrypted) - TAG_BYTES
         try:
             if AT_ONCE and self._slice is None:
-                self._whole.decrypt_into(self._slice_nonce, sealed, None, out[:length_bytes])
+                self._whole.decrypt_into(self._slice_nonce, encrypted, None, out[:length_bytes])
             else:
-                self.open_part(sealed[:length_bytes], out)
+                self.decrypt_part(encrypted[:length_bytes], out)
                 assert self._slice is not None
-                self._slice.finalize_with_tag(bytes(sealed[length_bytes:]))
+                self._slice.finalize_with_tag(bytes(encrypted[length_bytes:]))
         except InvalidTag:
             raise _changed() from None
 
