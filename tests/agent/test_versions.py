@@ -257,6 +257,6 @@ async def test_names_that_arrive_during_an_update_are_judged_too(
     async def arrive(_: object) -> None:
         names.put(published("app:1", 1, NOW_S - 1.0))
 
-    monkeypatch.setattr("strew.api.server.turns.LoopTurns.step", arrive)
+    monkeypatch.setattr("strew.api.server.loop_turns.LoopTurns.step", arrive)
     await versions.update(names)
     assert versions.surplus() == {artifact(1)}

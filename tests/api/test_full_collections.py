@@ -5,11 +5,11 @@ import sys
 
 import pytest
 
-from strew.api.server.turns import SMALL_BLOCKS
+from strew.api.server.loop_turns import SMALL_BLOCKS
 
 CHURN = """
 import collections, gc, sys
-from strew.api.server.turns import rare_full_collections
+from strew.api.server.loop_turns import rare_full_collections
 
 has_cycles, living = sys.argv[1] == "True", collections.deque(maxlen=20_000)
 ballast = [str(number) for number in range(int(sys.argv[2]))]

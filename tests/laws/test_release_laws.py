@@ -477,7 +477,7 @@ def run_seeds(
     for module in ("agent.artifacts.versions", "tracker.view.followers"):
         monkeypatch.setattr(f"strew.{module}.in_thread", at_once)
     monkeypatch.setattr("strew.store.system.saved.write_whole", Path.write_bytes)
-    monkeypatch.setattr("strew.api.server.turns.TURN_S", float("inf"))
+    monkeypatch.setattr("strew.api.server.loop_turns.TURN_S", float("inf"))
     monkeypatch.setattr("strew.client.release.activate.clocks", SimpleNamespace(unix_s=now_s))
     monkeypatch.setattr(rollout, "POLL_S", TICK_S / 2)
     for seed in seeds:

@@ -29,8 +29,8 @@ from strew.mirrors.parts import MirrorParts
 from strew.mirrors.service import _Running
 from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources import retries, silence
-from strew.mirrors.sources.kept import SAMPLE_BYTES_MAX, SAMPLES_MAX, sample_places
-from strew.mirrors.sources.turns import Turns
+from strew.mirrors.sources.kept import SAMPLE_BYTES_MAX, SAMPLES_MAX, sample_ranges
+from strew.mirrors.sources.request_scheduler import RequestScheduler
 from strew.store.chunks.journal import WrittenRanges
 from tests.agent import gossiping_fleet
 from tests.cli.processes import until
@@ -297,7 +297,7 @@ async def test_kept_bytes_that_differed_are_not_joined_with_their_replacement(
 
 @pytest.mark.parametrize("size_bytes", [64, 1000, 300_000, 10**12])
 def test_samples_are_a_small_share_with_the_end(size_bytes: int) -> None:
-    places = sample_places(size_bytes)
+    places = sample_ranges(size_bytes)
     assert places[0][1] == size_bytes and (len(places) == 1 or places[-1][0] == 0)
     assert 0 < sum(end - first for first, end in places) <= size_bytes / 50
 
@@ -392,8 +392,8 @@ async def test_a_mirror_begins_again_if_ranges_are_refused(node: Node, source: S
 
 
 async def test_an_earlier_file_gets_its_turns_before_one_that_began_sooner() -> None:
-    turns = Turns()
-    later, earlier, next_of_earlier = (turns.next_place(rank) for rank in (1, 0, 0))
+    scheduler = RequestScheduler()
+    later, earlier, next_of_earlier = (scheduler.next_position(rank) for rank in (1, 0, 0))
     assert earlier < next_of_earlier < later
 
 

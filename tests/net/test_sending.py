@@ -19,8 +19,8 @@ from strew.errors import NotFoundError
 from strew.net.limits import Buckets
 from strew.net.secured import SecuredTransport
 from strew.net.secured_sending import SecuredChunkSender
+from strew.net.send_queue import Outgoing, Piece
 from strew.net.sending import UNREADABLE_PAUSE_S, ChunkSender
-from strew.net.turns import Outgoing, Piece
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     SLICE_BYTES_MAX,

@@ -19,9 +19,9 @@ from strew.swarm.layout import (
     FANOUTS,
     HUGE_FANOUT,
     HUGE_MIN,
+    PHASES,
     STAR_MAX,
     STRIPES_MIN,
-    TURNS,
     GroupOrder,
     Layout,
     deal,
@@ -60,8 +60,8 @@ def test_the_number_of_stripes_minimises_the_busiest_uplink(
     """What the entries send to other groups counts."""
 
     def copies(stripes: int) -> float:
-        in_all_turns = -(-TURNS * (size - 1 + extra) // (size // stripes))
-        return max(1.0, in_all_turns / TURNS / stripes)
+        in_all_phases = -(-PHASES * (size - 1 + extra) // (size // stripes))
+        return max(1.0, in_all_phases / PHASES / stripes)
 
     chosen = stripes_of(size, fanout, extra)
     near = range(max(STRIPES_MIN, fanout - FANOUT_SPREAD), fanout + FANOUT_SPREAD + 1)
@@ -74,9 +74,9 @@ def test_no_size_of_a_single_group_makes_a_bottleneck() -> None:
     of them send thirteen copies of every twelfth chunk."""
     for size in range(STAR_MAX + 1, 10_000):
         stripes = stripes_of(size, FANOUT if size < HUGE_MIN else HUGE_FANOUT)
-        in_all_turns = -(-TURNS * (size - 1) // (size // stripes))
+        in_all_phases = -(-PHASES * (size - 1) // (size // stripes))
         most = 1.06 if size < 60 else 1.035
-        assert in_all_turns <= most * TURNS * stripes, size
+        assert in_all_phases <= most * PHASES * stripes, size
 
 
 # --- the star -------------------------------------------------------------------------------------
@@ -125,11 +125,11 @@ def groups_with_holes(draw: st.DrawFn) -> tuple[bytes, int, int]:
 
 
 def loads(found: Layout, present: bytes, stripe: int, extra: int) -> list[float]:
-    """How many copies of a stripe's chunk each of its inner nodes sends, on average of all turns,
+    """How many copies of a stripe's chunk each of its inner nodes sends, on average of all phases,
     from the entry on."""
     size = len(present)
     return [
-        sum(len(found.sent_to(place, turn)) for turn in range(TURNS)) / TURNS
+        sum(len(found.sent_to(place, phase)) for phase in range(PHASES)) / PHASES
         + (extra if place < found.stripes else 0)
         for place in range(size)
         if present[place] and is_inner(place, size, found.stripes, stripe)
@@ -139,7 +139,7 @@ def loads(found: Layout, present: bytes, stripe: int, extra: int) -> list[float]
 @given(groups_with_holes())
 @example((present_but(60, {10, 50}), 6, 0))  # the idlest machine stands behind place 10
 @example((present_but(71, {12, 63}), 7, 0))
-def test_with_empty_places_each_stripe_reaches_every_machine_once_in_each_turn(
+def test_with_empty_places_each_stripe_reaches_every_machine_once_in_each_phase(
     group: tuple[bytes, int, int],
 ) -> None:
     """From the entry on, so no machine is its own ancestor: it would be reached twice, or never.
@@ -147,12 +147,12 @@ def test_with_empty_places_each_stripe_reaches_every_machine_once_in_each_turn(
     present, stripes, extra = group
     found = layout(present, stripes, extra)
     machines = Counter(place for place, is_present in enumerate(present) if is_present)
-    for turn in range(TURNS):
+    for phase in range(PHASES):
         sends = 0
         for stripe in range(stripes):
             got, passing = Counter({stripe: 1}), [stripe]
             while passing:
-                sent = found.sent_to(passing.pop(), turn)
+                sent = found.sent_to(passing.pop(), phase)
                 sends += len(sent)
                 got.update(sent)
                 passing += [
@@ -160,7 +160,7 @@ def test_with_empty_places_each_stripe_reaches_every_machine_once_in_each_turn(
                 ]
                 assert len(passing) <= len(present), "in a circle"
             assert got == machines
-        all_sends = sum(len(found.sent_to(place, turn)) for place in range(len(present)))
+        all_sends = sum(len(found.sent_to(place, phase)) for place in range(len(present)))
         assert sends == all_sends, "a machine that is not reached sends nothing"
 
 
@@ -188,16 +188,16 @@ def test_one_empty_place_overloads_no_machine(size: int, data: st.DataObject) ->
         assert max(sent) <= -(-(size - 2) // len(sent)) + 1
         if hole // stripes > stripes:  # all behind it are leaves, anybody's to send to
             whole = -(-(size - 1) // (size // stripes))
-            assert max(sent) <= max(whole, (size - 2) / len(sent)) + 1 / TURNS
+            assert max(sent) <= max(whole, (size - 2) / len(sent)) + 1 / PHASES
     for place in range(size):
         if not is_inner(place, size, stripes, hole % stripes):
             kept = [target for target in before.branches[place] if target != hole]
             assert list(after.branches[place]) == kept
-            turns = [
+            phases = [
                 [target for target in before.sent_to(place, t) if target != hole]
-                for t in range(TURNS)
+                for t in range(PHASES)
             ]
-            assert [list(after.sent_to(place, t)) for t in range(TURNS)] == turns
+            assert [list(after.sent_to(place, t)) for t in range(PHASES)] == phases
 
 
 @pytest.mark.parametrize("size", [200, 250, 1000])
@@ -332,7 +332,9 @@ def test_released_nodes_compute_the_same_trees() -> None:
             stripes = stripes_of(size, fanout, extra)
             present = bytes(place < stripes or rng.random() >= 0.06 for place in range(size))
             found = layout(present, stripes, extra)
-            sends = [[list(found.sent_to(p, turn)) for turn in range(TURNS)] for p in range(size)]
+            sends = [
+                [list(found.sent_to(p, phase)) for phase in range(PHASES)] for p in range(size)
+            ]
             hasher.update(repr((stripes, sends, found.weights)).encode())
         order = GroupOrder([size] * 7)
         hasher.update(

@@ -14,8 +14,8 @@ from strew.protocol.messages import PeerId, Plan, PlanMember
 from strew.swarm.layout import (
     FANOUT,
     FANOUTS,
+    PHASES,
     STAR_MAX,
-    TURNS,
     GroupOrder,
     deal,
     depth,
@@ -199,14 +199,14 @@ def test_with_any_empty_places_every_machine_gets_every_chunk_once(
     assert reached(course(all_routes_of(fleet_plan), index)) == Counter(all_members(fleet_plan))
 
 
-def test_substitutes_know_all_their_targets_and_forward_plans_in_one_turn() -> None:
+def test_substitutes_know_all_their_targets_and_forward_plans_in_one_phase() -> None:
     fleet_plan = holed([100], {9, 18, 27, 36, 45})
     stripes, present = stripes_of(100, FANOUT), present_except(())
     substitutes = 0
     for routes in (routes_of(fleet_plan, name) for name in all_members(fleet_plan)):
         branches = [
-            {peer for peer, _ in routes.newest.receivers(turn * stripes, present)}
-            for turn in range(TURNS)
+            {peer for peer, _ in routes.newest.receivers(phase * stripes, present)}
+            for phase in range(PHASES)
         ]
         substitutes += branches[0] != branches[1]
         assert set().union(*branches) == {m.id for m in routes.newest.targets}

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from strew.api.client.connection import FeedEvent
-from strew.api.server import turns
+from strew.api.server import loop_turns
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.content.reference import parse_name
@@ -373,7 +373,7 @@ async def test_a_transfer_that_begins_again_meanwhile_is_reported_whole(
     on: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Long work lets others have the event loop: also those that give the artifact another name."""
-    monkeypatch.setattr(turns, "TURN_S", 0.0)
+    monkeypatch.setattr(loop_turns, "TURN_S", 0.0)
     monkeypatch.setattr(new_boards, "ROWS", 1)
     made = await published(on, 2, 3, 4)
     observer = on.tracker.observer
@@ -451,7 +451,7 @@ async def test_each_of_many_transfers_at_once_counts_all_who_follow(
 ) -> None:
     """More than there are boards for: each request may replace the board of another one."""
     monkeypatch.setattr(observers, "BOARDS_MAX", 3)
-    monkeypatch.setattr(turns, "TURN_S", 0.0)
+    monkeypatch.setattr(loop_turns, "TURN_S", 0.0)
     for number in range(2, 7):
         await on.client.announce(announce(number, follows=("app:*",)))
     made = [manifest(f"{number}.bin", b"%d" % number) for number in range(12)]

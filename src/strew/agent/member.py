@@ -28,12 +28,12 @@ from strew.agent.trust.enrolment import Enrolled
 from strew.agent.trust.eviction import CertificateEviction, FleetKeyReplacement
 from strew.agent.trust.issuers import issuers_in
 from strew.agent.trust.keeper import Source
+from strew.agent.trust.key_rotation import KeyRotation
 from strew.agent.trust.locking import Locking
 from strew.agent.trust.profile import hand_made_for
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.token_keeping import TokenKeeper
 from strew.agent.trust.trusting import Trusting
-from strew.agent.trust.turning import Turning
 from strew.api.client.client import NodeClient
 from strew.api.handlers.joining import JoinHandlers
 from strew.api.handlers.state import StateHandlers
@@ -122,7 +122,7 @@ class MemberProcess(OriginProcess, ABC):
         self.lifetimes, self.custody = lifetimes, custody
         super().__init__(core, storage, network, guard, on_transfer)
         driver, protection, names = self.driver, self.protection, self.names
-        self._turning = Turning(
+        self._key_rotation = KeyRotation(
             driver,
             protection,
             names,
@@ -154,12 +154,12 @@ class MemberProcess(OriginProcess, ABC):
             self.saved_names,
         )
         self.metrics.watch(lifetimes, lifetimes.refresh)
-        protection.on_change.append(self._turning.review)
+        protection.on_change.append(self._key_rotation.review)
         protection.on_evicted = self._on_evicted
         self.trackers.on_stream = self._on_tracker_stream
         self.port.on_failed_handshake = self._on_failed_handshake
         if tokens is not None:
-            tokens.on_shared = self._turning.take
+            tokens.on_shared = self._key_rotation.take
 
     @property
     def issuer(self) -> Issuer | None:
@@ -228,7 +228,7 @@ class MemberProcess(OriginProcess, ABC):
         """Drop a machine that a locked fleet has shut out, and replace the key that it knows."""
         self.tell(Evicted(peer, int(until_s * 1000)))
         self._drop(peer)
-        self._turning.review()
+        self._key_rotation.review()
 
     def _drop(self, peer: PeerId) -> None:
         """Take an evicted machine out of the view of the fleet."""
@@ -240,7 +240,7 @@ class MemberProcess(OriginProcess, ABC):
             self.fleet.followers.forget(machine)
 
     def _on_tracker_stream(self, tracker: Address) -> None:
-        if self._turning.shared is not None and self.gossiping is not None:
+        if self._key_rotation.shared is not None and self.gossiping is not None:
             self.gossiping.seed_returned(tracker)
 
     def _on_failed_handshake(self, host: str, error: StrewError) -> None:
@@ -258,7 +258,7 @@ class MemberProcess(OriginProcess, ABC):
         if self._tokens is not None:
             await self._tokens.load(self.trackers.names)
             if self._tokens.shared is not None:
-                self._turning.take(self._tokens.shared, at_once=True)
+                self._key_rotation.take(self._tokens.shared, at_once=True)
 
     async def _save(self) -> None:
         await in_thread(self.saved_names.save)
@@ -288,9 +288,9 @@ class MemberProcess(OriginProcess, ABC):
             return list(map(client_at, self._trackers_to_ask(others)))
 
         if self.issuer is not None:
-            self._turning.make_with(self.issuer)
+            self._key_rotation.make_with(self.issuer)
         elif self._tokens is not None:
-            self.driver.keep("shared key", partial(self._turning.ask, self._tokens, trackers))
+            self.driver.keep("shared key", partial(self._key_rotation.ask, self._tokens, trackers))
 
     def apply(self, new: Settings) -> None:
         """Take over those of the `new` settings that can be reloaded, while transfers go on. Raises

@@ -29,8 +29,8 @@ from strew.api.handlers.files import FileHandlers
 from strew.api.handlers.manifests import ManifestHandlers
 from strew.api.handlers.peers import PeerHandlers
 from strew.api.server.gate import Gate, Guard, Handler, NamesView, RequestMetrics
+from strew.api.server.loop_turns import LoopTurns
 from strew.api.server.server import HealthHandlers, application, serving
-from strew.api.server.turns import LoopTurns
 from strew.discovery.announce.announcer import SendAnnounce
 from strew.errors import UnavailableError
 from strew.net.accepting import raise_descriptor_limit

@@ -53,11 +53,11 @@ class Reloader:
         self._read = read
         self._apply = apply
         self._overridden = overridden
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def reload(self) -> Changes:
         """Read and apply the settings, and log the result. Raises StrewError if they are wrong."""
-        async with self._turn:
+        async with self._lock:
             try:
                 settings = await in_thread(self._read)
                 self._apply(settings)

@@ -67,7 +67,7 @@ class Driver:
         self._data_folder = Path(os.path.realpath(data_folder))
         self._pods = kubelet / "pods"
         self._allowed = allowed
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._since_s: BoundedMap[str, float] = BoundedMap(WAITING_MAX)
         self._starting: dict[str, float] = {}
         """The pods whose volumes were mounted within STARTING_S, each with the time."""
@@ -84,12 +84,12 @@ class Driver:
             raise UsageError("the volume is not read-only", hint="write 'readOnly: true' in 'csi'")
         path = await self._own_path(volume, target)
         take = structs.replace(take, target=_below_pod(path, self._pods / take.pod))
-        async with self._turn(volume):
+        async with self._lock_for(volume):
             if await in_thread(mounts.is_mounted, str(path)):
                 return
             artifact = await self._taken(take)
             files = files_of(self._data_folder, artifact)
-            async with self._turn(str(files)):  # so that its pods share one overlay
+            async with self._lock_for(str(files)):  # so that its pods share one overlay
                 with as_disk_errors("mount", files):
                     reason = await in_thread(mounts.mount_readable, str(files), str(path))
         _log.info("mounted", reference=take.reference, artifact=artifact, pod=take.pod)
@@ -101,7 +101,7 @@ class Driver:
     async def unpublish(self, volume: str, target: str) -> None:
         """Unmount a volume. Raises UsageError or DiskError."""
         path = await self._own_path(volume, target)
-        async with self._turn(volume), self._turn(str(path)):
+        async with self._lock_for(volume), self._lock_for(str(path)):
             with as_disk_errors("unmount", target):
                 await in_thread(mounts.unmount, str(path))
             try:
@@ -133,9 +133,9 @@ class Driver:
         for volume, pod in (listed.waiting | listed.pods).items():
             if pod not in present:
                 await self._release(volume)
-            elif volume in listed.targets and not self._turn(volume).locked():
+            elif volume in listed.targets and not self._lock_for(volume).locked():
                 # A pod that has ended keeps its folder. A reboot keeps the target too.
-                async with self._turn(volume):
+                async with self._lock_for(volume):
                     if await in_thread(_is_gone, self._pods / pod / listed.targets[volume]):
                         await self._release(volume)
 
@@ -175,7 +175,7 @@ class Driver:
         unusable = await in_thread(self._unusable_overlays)
         self._refused &= unusable.keys()
         for target in sorted(unusable.keys() - self._refused):
-            async with self._turn(target):
+            async with self._lock_for(target):
                 if not await in_thread(mounts.is_mounted, target):
                     continue
                 try:
@@ -228,9 +228,9 @@ class Driver:
             hint="set volumes.kubeletDir in the values of strew's chart",
         )
 
-    def _turn(self, key: str) -> asyncio.Lock:
+    def _lock_for(self, key: str) -> asyncio.Lock:
         """The lock for the calls about a volume, or for the mounts of or at a path."""
-        return self._turns.setdefault(key, asyncio.Lock())
+        return self._locks.setdefault(key, asyncio.Lock())
 
     async def _taken(self, take: Take) -> ArtifactId:
         """Ask the node until it has the version, or it is time to tell the kubelet why not."""

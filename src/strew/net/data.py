@@ -22,10 +22,10 @@ from strew.net.payload_loops import DataLoop, PayloadLoops, ThreadLoop
 from strew.net.receiving import ChunkReceiver, SliceBuffer
 from strew.net.secured import BUFFERED_BYTES_MAX, SecuredTransport
 from strew.net.secured_sending import SecuredChunkSender
+from strew.net.send_queue import Outgoing
 from strew.net.sending import ChunkSender, RateLimits
 from strew.net.slice_cipher import SliceDecryptor, SliceEncryptor
 from strew.net.subflows import Subflows
-from strew.net.turns import Outgoing
 from strew.net.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, Window
 from strew.protocol.codec import PAYLOAD_ENCRYPTED, PAYLOAD_PLAIN, ChunkHeader
 from strew.protocol.messages import PeerFault

@@ -9,8 +9,8 @@ the same key from the fleet key and the sender id in the datagram. Two processes
 id with a probability of 2^-32 after 2^48 starts, which is the limit for repeated nonces in SP
 800-38D, section 8.3.
 
-In a locked fleet another key takes the place of the fleet key, and turns at each eviction
-(strew.agent.trust.turning). For some seconds, datagrams are then tried with several keys.
+In a locked fleet another key takes the place of the fleet key, and rotates at each eviction
+(strew.agent.trust.key_rotation). For some seconds, datagrams are then tried with several keys.
 
 The header is authenticated as associated data, so a gossip message cannot be replayed as one of the
 distributed hash table.

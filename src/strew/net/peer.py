@@ -34,8 +34,8 @@ from strew.net.paths import (
 )
 from strew.net.payload_loops import DataLoop, PayloadLoops
 from strew.net.receiving import SliceBuffer
+from strew.net.send_queue import Outgoing, Piece, ReadableChunk
 from strew.net.sending import RateLimits
-from strew.net.turns import Outgoing, Piece, ReadableChunk
 from strew.protocol.codec import (
     CONTROL_FRAME_BYTES_MAX,
     ChunkHeader,

@@ -1,4 +1,4 @@
-"""Sends chunks on a data connection with sendfile(2), in the order of strew.net.turns.
+"""Sends chunks on a data connection with sendfile(2), in the order of strew.net.send_queue.
 
 The socket is used directly, while the connection's transport goes on reading from it. asyncio's own
 sendfile pauses reading: two peers that send to each other would then wait forever.
@@ -19,8 +19,8 @@ from strew.errors import NotFoundError
 from strew.logs import Logger
 from strew.net.limits import PACED_QUANTUM_BYTES_MIN, Buckets, ByteRate
 from strew.net.linux import TCP_NOTSENT_LOWAT
+from strew.net.send_queue import Outgoing, SendQueue, Slicing
 from strew.net.subflows import Subflows
-from strew.net.turns import Outgoing, SendQueue, Slicing
 from strew.protocol.codec import (
     INTERLEAVED_MAX,
     SLICE_BYTES_MAX,

@@ -56,9 +56,9 @@ class _Records:
     """The key and the nonces of one direction."""
 
     def __init__(self, secret: bytes) -> None:
-        self._turn_key(secret)
+        self._rotate_key(secret)
 
-    def _turn_key(self, secret: bytes) -> None:
+    def _rotate_key(self, secret: bytes) -> None:
         derived = HKDF(hashes.SHA256(), 32 + KEY_BYTES, None, b"strew slices").derive(secret)
         self._next_secret, key = derived[:32], derived[32:]
         self._whole, self._algorithm = AESGCM(key), algorithms.AES(key)
@@ -71,7 +71,7 @@ class _Records:
 
     def _header_nonce(self) -> bytes:
         if self._bytes >= BYTES_PER_KEY:
-            self._turn_key(self._next_secret)
+            self._rotate_key(self._next_secret)
         return self._nonce(CHUNK_HEADER_BYTES)
 
 
@@ -112,7 +112,7 @@ class SliceEncryptor(_Records):
             return self.encrypt(frame, out)
         head, payload = frame[:CHUNK_HEADER_BYTES], frame[CHUNK_HEADER_BYTES:]
         start, end = CHUNK_HEADER_BYTES + TAG_BYTES, len(frame) + 2 * TAG_BYTES
-        nonce = self._header_nonce()  # first, as it may turn the key
+        nonce = self._header_nonce()  # first, as it may rotate the key
         self._whole.encrypt_into(nonce, head, None, out[:start])
         self._whole.encrypt_into(self._nonce(len(payload)), payload, None, out[start:end])
         return end

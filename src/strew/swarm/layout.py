@@ -45,9 +45,9 @@ ENTRIES_MAX = FANOUT + FANOUT_SPREAD
 FANOUTS = range(STRIPES_MIN, STAR_MAX - FANOUT_SPREAD + 1)
 """Fan-outs that a plan may name. With more than `STAR_MAX` stripes some would have no machine."""
 
-TURNS = 8
+PHASES = 8
 """A target that no branch covers is served by this many senders in turn, chunk by chunk. The
-busiest sender then sends an eighth of a copy too much instead of a whole one. More turns need more
+busiest sender then sends an eighth of a copy too much instead of a whole one. More phases need more
 links."""
 
 DEALS_MAX = 64
@@ -67,8 +67,8 @@ def stripes_of(size: int, fanout: int, extra: int = 0) -> int:
     near = range(max(STRIPES_MIN, fanout - FANOUT_SPREAD), fanout + FANOUT_SPREAD + 1)
 
     def cost(stripes: int) -> tuple[float, int]:
-        busiest = -(-TURNS * (size - 1 + extra) // (size // stripes))
-        return max(TURNS * stripes, busiest) / stripes, abs(stripes - fanout)
+        busiest = -(-PHASES * (size - 1 + extra) // (size // stripes))
+        return max(PHASES * stripes, busiest) / stripes, abs(stripes - fanout)
 
     return min(near, key=cost)
 
@@ -198,18 +198,19 @@ class Layout(NamedTuple):
     weights: tuple[float, ...]
     """The stripes' shares of the file, in proportion."""
     substituted: Mapping[int, Sequence[Sequence[int]]] = MappingProxyType({})
-    """By place and turn: the places sent to instead of an empty place, or because no branch covers
+    """By place and phase: the places sent to instead of an empty place, or because no branch covers
     them."""
 
-    def turns(self, place: int) -> int:
-        """The number of turns after which the machine at this place sends as in the first again."""
-        return TURNS if place in self.substituted else 1
+    def phases(self, place: int) -> int:
+        """The number of phases after which the machine at this place sends as in the first
+        again."""
+        return PHASES if place in self.substituted else 1
 
-    def sent_to(self, place: int, turn: int) -> Sequence[int]:
-        """The places that the machine at this one sends to in this turn."""
+    def sent_to(self, place: int, phase: int) -> Sequence[int]:
+        """The places that the machine at this one sends to in this phase."""
         substituted = self.substituted.get(place)
         branch = self.branches[place]
-        return [*branch, *substituted[turn % TURNS]] if substituted else branch
+        return [*branch, *substituted[phase % PHASES]] if substituted else branch
 
 
 @lru_cache(maxsize=DEALS_MAX)
@@ -239,24 +240,24 @@ def layout(present: bytes, stripes: int, extra: int) -> Layout:
                 branches[place] = kept
             else:
                 detached += kept
-        # copies of the stripe that each of its senders sends, in all turns together
-        loads = {place: TURNS * len(branches[place]) for place in nodes if present[place]}
-        loads[stripe] += TURNS * extra
+        # copies of the stripe that each of its senders sends, in all phases together
+        loads = {place: PHASES * len(branches[place]) for place in nodes if present[place]}
+        loads[stripe] += PHASES * extra
         by_load = [(load, place) for place, load in loads.items()]
         heapify(by_load)
-        unassigned: list[tuple[int, int, Sequence[int]]] = []  # target, turn, possible senders
+        unassigned: list[tuple[int, int, Sequence[int]]] = []  # target, phase, possible senders
         for number, target in enumerate(remainder(stripe, size, stripes, extra)):
-            for turn in range(TURNS if present[target] else 0):
-                last = nodes[-1 - (number * TURNS + turn) % inner]
-                unassigned.append((target, turn, (last,) if present[last] else ()))
+            for phase in range(PHASES if present[target] else 0):
+                last = nodes[-1 - (number * PHASES + phase) % inner]
+                unassigned.append((target, phase, (last,) if present[last] else ()))
         for target in detached:
             before = [place for place in loads if place < target] if target in nodes else ()
-            unassigned += [(target, turn, before) for turn in range(TURNS)]
-        for target, turn, senders in unassigned:
+            unassigned += [(target, phase, before) for phase in range(PHASES)]
+        for target, phase, senders in unassigned:
             sender = min(senders, key=loads.__getitem__) if senders else _idlest(by_load, loads)
             loads[sender] += 1
-            substituted.setdefault(sender, [[] for _ in range(TURNS)])[turn].append(target)
-        weights.append(TURNS / max(TURNS, *loads.values()))
+            substituted.setdefault(sender, [[] for _ in range(PHASES)])[phase].append(target)
+        weights.append(PHASES / max(PHASES, *loads.values()))
     return Layout(stripes, branches, tuple(weights), substituted)
 
 

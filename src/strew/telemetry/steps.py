@@ -1,5 +1,5 @@
 """Calculations over all machines of a large fleet, in steps: between two of them a process can
-answer others (strew.api.server.turns)."""
+answer others (strew.api.server.loop_turns)."""
 
 from collections.abc import Generator
 from typing import Final, TypeVar

@@ -30,7 +30,7 @@ from strew.api.handlers.names import NameHandlers, OnChange, require_final
 from strew.api.handlers.progress import ProgressHandlers
 from strew.api.server.events import READERS, EventFeed, ReadersChanged
 from strew.api.server.gate import Gate, Guard, Handler, RequestMetrics
-from strew.api.server.turns import LoopTurns, Turns, rare_full_collections
+from strew.api.server.loop_turns import LongWorkQueue, LoopTurns, rare_full_collections
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
@@ -204,7 +204,7 @@ class Tracker:
         self._naming = asyncio.Lock()
         self._notifying = asyncio.Lock()
         self._cut_off: CutOff | None = None
-        self._turns = Turns()
+        self._long_work = LongWorkQueue()
         self.clock = clock
         self._keys = keys or NoKeys()
         self._registry = Registry(rng, self._keys.signatory)
@@ -832,7 +832,7 @@ class Tracker:
             self._changed[artifact] = None
             if not is_withdrawn(publication):
                 self.observer.on_publication(artifact)
-                own, others = await self._turns.take(self._followers(publication.reference))
+                own, others = await self._long_work.take(self._followers(publication.reference))
                 await self._enrol(artifact, own)
             self.feed.publish("publication", data, self.clock())
             await self._enrol(artifact, others)
@@ -851,7 +851,7 @@ class Tracker:
     async def followers_of(self, reference: str) -> tuple[Peer, ...]:
         """The nodes that follow a name, as many as an origin is told of; those of this tracker
         first."""
-        own, others = await self._turns.take(self._followers(reference))
+        own, others = await self._long_work.take(self._followers(reference))
         records = map(self.state.node, [*own, *others][:PEERS_MAX])
         return tuple(record.peer for record in records if record is not None)
 

@@ -45,7 +45,7 @@ from strew.agent.artifacts.versions import Versions
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.agent.install.places import RELEASES
-from strew.api.server.turns import LoopTurns
+from strew.api.server.loop_turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError, StrewError
 from strew.lifecycle.holds import HoldKind

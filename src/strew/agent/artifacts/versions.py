@@ -32,7 +32,7 @@ import msgspec
 
 from strew.agent.artifacts.safe_clock import SavedClock
 from strew.agent.install.followed_names import all_tags
-from strew.api.server.turns import LoopTurns
+from strew.api.server.loop_turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follows, name_of
 from strew.protocol.history import history_of

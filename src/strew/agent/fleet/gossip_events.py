@@ -15,7 +15,7 @@ import msgspec
 
 from strew.api.formats.values import PublicationEvent, SwarmSummary
 from strew.api.server.events import EventFeed
-from strew.api.server.turns import rare_full_collections
+from strew.api.server.loop_turns import rare_full_collections
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.logs import Logger

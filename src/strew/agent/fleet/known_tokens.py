@@ -2,7 +2,7 @@
 
 A tracker names the version of its list in its event stream and in each response to an announce.
 The node asks for the list only if it has another version, and saves it for its next start. In a
-locked fleet the list also brings the shared key (strew.agent.trust.turning).
+locked fleet the list also brings the shared key (strew.agent.trust.key_rotation).
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ from strew.discovery.announce.naming import (
     misfit,
     newest_version,
     next_version,
-    out_of_turn,
+    out_of_order,
     withdrawal_of,
 )
 from strew.discovery.announce.records import ArtifactFacts
@@ -151,7 +151,7 @@ class GossipPublisher:
             if manifest is not None
             else None
         )
-        refused = refused or out_of_turn(record, newest_version(names), clocks.unix_s())
+        refused = refused or out_of_order(record, newest_version(names), clocks.unix_s())
         if refused is not None:
             raise refusal_of_decision(refused)
         self._driver.tell(PublishedHere(record))

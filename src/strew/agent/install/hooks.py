@@ -183,7 +183,7 @@ class Hooks:
         self._withdrawn: set[str] = set()
         """Places that were forgotten while their hook ran. Its end must not count for a file
         that comes back."""
-        self._turns: dict[str, asyncio.Lock] = {}
+        self._locks: dict[str, asyncio.Lock] = {}
         """The lock of each NAME, because a NAME may have several places."""
         self._reports_soon = False
         self._ended: dict[str, Ended] = self._file.load() or {}
@@ -313,7 +313,7 @@ class Hooks:
         after a failure, meanwhile."""
         try:
             while (waiting := self._due.get(place)) is not None:
-                async with self._turns.setdefault(waiting.name.name, asyncio.Lock()):
+                async with self._locks.setdefault(waiting.name.name, asyncio.Lock()):
                     due = self._due.get(place)
                     if due is None:
                         break  # its name was withdrawn meanwhile

@@ -145,7 +145,7 @@ class Prefetches:
         self._names = names
         self._trusting = trusting
         self._due = asyncio.Event()
-        self._turns = asyncio.Semaphore(AT_ONCE)
+        self._semaphore = asyncio.Semaphore(AT_ONCE)
         self._revision: int | None = None
         self._records: dict[str, Publication] = {}
         """The names of images, whichever machines they are meant for."""
@@ -304,7 +304,7 @@ class Prefetches:
 
     async def _attempt(self, job: _Job, fetch: FetchImage) -> list[ArtifactId]:
         prefetch = await self._prefetch_in(job.record)
-        async with self._turns:
+        async with self._semaphore:
             job.attempt = ImageAttempt(job.record.reference, prefetch)
             try:
                 return await fetch(job.attempt)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.places import Places
-from strew.api.server.turns import LoopTurns
+from strew.api.server.loop_turns import LoopTurns
 from strew.logs import Logger
 from strew.protocol.publication import Publication, is_withdrawn
 

@@ -20,7 +20,7 @@ from strew.agent.observe.own_certificate import OwnCertificate
 from strew.agent.observe.release_metrics import NAMES_MAX
 from strew.api.formats.lifetimes import SHORT_S, Expiry, LifetimesReport, Quota
 from strew.api.server.gate import limit_of_caller, shown_by
-from strew.api.server.turns import Turns
+from strew.api.server.loop_turns import LongWorkQueue
 from strew.discovery.announce.naming import REFERENCES_MAX
 from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.registry import NODES_MAX
@@ -143,7 +143,7 @@ class Lifetimes(Collector):
             if self._has_tracker():
                 self._signatures = []
             elif began_s >= self._search_due_s:
-                self._signatures = await Turns().take(self._search())
+                self._signatures = await LongWorkQueue().take(self._search())
                 self._search_due_s = began_s + (clocks.monotonic_s() - began_s) / SEARCH_SHARE
 
     async def fresh_report(self) -> LifetimesReport:

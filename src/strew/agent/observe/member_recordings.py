@@ -54,13 +54,13 @@ async def recording_of(
 ) -> Recording:
     """Collect the timelines of the last transfer of an artifact with these names: this node's
     `own`, and those that members have. Raises NotFoundError if there are none."""
-    turns = asyncio.Semaphore(REQUESTS_AT_ONCE)
+    semaphore = asyncio.Semaphore(REQUESTS_AT_ONCE)
     reports: list[_MemberReport] = []
 
     async def ask(member: Member) -> None:
         client = clients.at(Address(member.host, member.port))
         try:
-            async with turns:
+            async with semaphore:
                 swarm = (await client.transfer(names[0].artifact)).telemetry
             if swarm is not None and swarm.timeline is not None:
                 reports.append(_MemberReport(member, swarm, clocks.unix_s()))

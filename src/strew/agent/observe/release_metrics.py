@@ -19,7 +19,7 @@ from strew.api.formats.values import NodeReport
 from strew.api.formats.volumes import pods_of
 from strew.api.handlers.fleet import may_read_all_tags
 from strew.api.server.gate import limit_of_caller
-from strew.api.server.turns import Turns
+from strew.api.server.loop_turns import LongWorkQueue
 from strew.content.digest import ArtifactId
 from strew.protocol.publication import Publication
 from strew.protocol.releases import VOLUMES_MAX, Pods, Release, is_pointer, version_in
@@ -163,7 +163,7 @@ class FleetReleases(Collector):
     async def _count(self) -> None:
         machines = await self._machines()
         began_s = clocks.monotonic_s()
-        self._counts = await Turns().take(counts_of(self._names(), machines))
+        self._counts = await LongWorkQueue().take(counts_of(self._names(), machines))
         self._pods = [version.total for version in pods_of(machines)]
         spent_s = clocks.monotonic_s() - began_s
         self._due_s = began_s + spent_s / COUNTING_SHARE if spent_s > CHEAP_S else 0.0

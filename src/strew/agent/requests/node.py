@@ -18,7 +18,7 @@ from strew.api.formats.values import (
     RenewedCertificate,
 )
 from strew.api.handlers.members import members_report
-from strew.api.server.turns import LoopTurns
+from strew.api.server.loop_turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.content.manifest import NEWEST_FORMAT
 from strew.discovery.announce.patterns import follower_of, name_of

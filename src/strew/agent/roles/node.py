@@ -125,7 +125,7 @@ class NodeProcess(MemberProcess):
             core, storage, network, guard, on_transfer, lifetimes=lifetimes, tokens=tokens
         )
         self.follower, self._pods = storage.follower, storage.pods
-        self._turning.on_key.append(lambda shared: self.gate.use_salt(shared.salt))
+        self._key_rotation.on_key.append(lambda shared: self.gate.use_salt(shared.salt))
 
     def _fleet_service(self, guard: Guard) -> FleetService:
         folder = self.settings.data_folder

@@ -142,7 +142,7 @@ class TrackerProcess(MemberProcess):
         self.metrics.watch_tracker(tracker)
         for empty in ActiveVersions(tuple, lambda _: ()), MountedVersions(tuple):
             self.metrics.watch(empty)  # a tracker has every metric of a node
-        self._turning.on_key.append(tracker.share)
+        self._key_rotation.on_key.append(tracker.share)
         custody.on_authority.append(self._on_authority)
 
     def _fleet_service(self, guard: Guard) -> FleetService:
@@ -215,7 +215,7 @@ class TrackerProcess(MemberProcess):
         """Begin to use the authority that this tracker has got, or a new one."""
         issuer.evictions, self.keeper.source = self.protection.evictions, self.custody
         self._vault.pin = issuer.pin
-        self._turning.make_with(issuer)
+        self._key_rotation.make_with(issuer)
         self.spawn(self._show_authority())
 
     async def _show_authority(self) -> None:

@@ -12,7 +12,7 @@ from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
 from strew.api.formats.values import AccessReport, EnrolledMachine, NodeReport, TrustedKey
 from strew.api.handlers.tokens import token_reports
-from strew.api.server.turns import LoopTurns
+from strew.api.server.loop_turns import LoopTurns
 from strew.security.certificates.holders import Holder
 from strew.security.vault import Vault
 from strew.tasks import in_thread

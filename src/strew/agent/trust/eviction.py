@@ -3,8 +3,8 @@
 In profile strict a signed record revokes the certificate of the machine on all members
 (strew.security.certificates.eviction), and an issuer in this process no longer renews it. The
 token that the machine joined with is revoked, and so is that of a user, with which it could come
-back. The shared key turns (strew.agent.trust.turning). Evicting a join token evicts the machines
-that came with it.
+back. The shared key rotates (strew.agent.trust.key_rotation). Evicting a join token evicts the
+machines that came with it.
 
 In profile lab every machine with the fleet key is a member, under any id and address, so that a
 single one cannot be excluded. This process restarts with a new key and authority instead, and each
@@ -33,7 +33,7 @@ from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
 from strew.api.formats.values import EvictionReport, EvictionRequest
 from strew.api.handlers.tokens import token_report
-from strew.api.server.turns import LoopTurns
+from strew.api.server.loop_turns import LoopTurns
 from strew.discovery.announce.naming import next_version
 from strew.errors import ConfigurationError, DeniedError, DiskError, UsageError, see_manual
 from strew.fleet_key import SECRET_BYTES, FleetKey
@@ -59,8 +59,8 @@ ANSWER_WITHIN_S = 0.5
 """Delay of the restart, to send the answer first."""
 
 EVICTED_AT_ONCE = 500
-"""Machines that one request evicts. Lower: the shared key turns more often; higher: the answer may
-come after the 10 s for which a command waits."""
+"""Machines that one request evicts. Lower: the shared key rotates more often; higher: the answer
+may come after the 10 s for which a command waits."""
 
 _log = Logger(__name__)
 
@@ -172,7 +172,7 @@ class CertificateEviction:
 
     async def _evict(self, names: Mapping[str, str], *, for_good: bool) -> None:
         """Publish and save the evictions of some peers, which are given with their names."""
-        newest_s = (self._protection.evictions.newest_ms + 2) / 1000  # each turns the key
+        newest_s = (self._protection.evictions.newest_ms + 2) / 1000  # each rotates the key
         now_s = max(clocks.unix_s() - EVICTED_BACK_S, newest_s)
         if (issuer := self._issuer()) is not None:
             evicted_at = datetime.datetime.fromtimestamp(now_s, datetime.UTC)

@@ -261,7 +261,7 @@ class FileHandlers:
     ) -> None:
         """Send a hole of a sparse file."""
         while length > 0:
-            await _turn(self._uplink)
+            await _wait_for_rate_limit(self._uplink)
             part = min(length, PIECE_BYTES)
             async with _unless_stalled(request):
                 await response.write(bytes(part))
@@ -297,7 +297,7 @@ class FileHandlers:
         for fd, offset, count in spans:
             done = 0
             while done < count:
-                await _turn(bucket)
+                await _wait_for_rate_limit(bucket)
                 part = min(count - done, bucket.quantum_bytes if bucket.limited else SEND_BYTES_MAX)
                 async with _unless_stalled(request):
                     sent = await _send_part(transport, response, fd, offset + done, part)
@@ -364,7 +364,7 @@ async def _send_part(
         return await asyncio.get_running_loop().sendfile(transport, file, offset, count)
 
 
-async def _turn(bucket: ByteRate) -> None:
+async def _wait_for_rate_limit(bucket: ByteRate) -> None:
     """Wait until the rate limit allows another piece."""
     while True:
         wait_s = bucket.wait_s()

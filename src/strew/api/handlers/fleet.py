@@ -39,8 +39,8 @@ from strew.api.formats.values import (
 from strew.api.handlers.manifests import ManifestHandlers, ManifestSource
 from strew.api.handlers.targets import Caller, caller_of
 from strew.api.server.gate import Handler, limit_of_caller, reference_of
+from strew.api.server.loop_turns import LongWorkQueue, encoding, encoding_with, send_json
 from strew.api.server.responses import json_response
-from strew.api.server.turns import Turns, encoding, encoding_with, send_json
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.errors import NotFoundError
 from strew.protocol.name_index import NameIndex
@@ -122,7 +122,7 @@ class FleetHandlers:
         self._swarm_report = swarm
         self._store = store
         self._clients = clients
-        self._turns = Turns()
+        self._long_work = LongWorkQueue()
 
     def handlers(self) -> dict[str, Handler]:
         """The handlers, by their `op` in strew.security.access.routes."""
@@ -194,7 +194,7 @@ class FleetHandlers:
             nodes = await self._with_deployments()
         else:
             nodes = self._fleet.nodes()
-        return await send_json(request, await self._turns.take(encoding(nodes)))
+        return await send_json(request, await self._long_work.take(encoding(nodes)))
 
     async def _with_deployments(self) -> Iterable[NodeReport]:
         if self._clients is None:
@@ -206,23 +206,25 @@ class FleetHandlers:
             return await self._rows(request)
         nodes = await self._fleet.followers_of_names(self._clients)
         names, with_pushed = self._fleet.index.records(), ALL_NAMES in request.query
-        reports = await self._turns.take(releases_of(names, nodes, with_pushed=with_pushed))
-        return await send_json(request, await self._turns.take(encoding(map(_readable, reports))))
+        reports = await self._long_work.take(releases_of(names, nodes, with_pushed=with_pushed))
+        return await send_json(
+            request, await self._long_work.take(encoding(map(_readable, reports)))
+        )
 
     async def _rows(self, request: web.Request) -> web.StreamResponse:
         name, peer = request.query.get(OF_NAME), request.query.get(OF_MACHINE)
         nodes = await self._fleet.followers_of_names(self._clients)
         index = self._fleet.index
         if name is None:
-            names = [*(await self._turns.take(records_by_name(index.present()))).values()]
+            names = [*(await self._long_work.take(records_by_name(index.present()))).values()]
         else:
             names = [NameRecords(name, index.of_name(name), index.of_file)]
         asked = (node for node in nodes if peer in (None, node.id))
-        rows = await self._turns.take(_readable_rows(names, asked))
-        return await send_json(request, await self._turns.take(encoding_with(rows, "rows")))
+        rows = await self._long_work.take(_readable_rows(names, asked))
+        return await send_json(request, await self._long_work.take(encoding_with(rows, "rows")))
 
     async def _targets(self, request: web.Request) -> web.Response:
-        return json_response(await self._turns.take(self._fleet.targets(caller_of(request))))
+        return json_response(await self._long_work.take(self._fleet.targets(caller_of(request))))
 
     async def _swarm(self, request: web.Request) -> web.StreamResponse:
         artifact = parse_artifact_id(request.match_info["id"])
@@ -231,7 +233,7 @@ class FleetHandlers:
             if self._clients is None or not await self._fleet.ask_reasons(artifact, self._clients):
                 break
             report = await self._swarm_report(artifact)
-        return await send_json(request, await self._turns.take(encoding_with(report, "nodes")))
+        return await send_json(request, await self._long_work.take(encoding_with(report, "nodes")))
 
     async def _report(self, request: web.Request) -> web.Response:
         """Where the time of a transfer went, or the recording that says so."""

@@ -75,7 +75,7 @@ class NameHandlers:
         self._publisher = publisher
         self._gate = gate
         self._history = history
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         """A lock for each NAME, while one of its tags is being published."""
 
     def handlers(self) -> dict[str, Handler]:
@@ -124,7 +124,7 @@ class NameHandlers:
         request names a `state` that it replaces, and that is not the present one."""
         if state is not None and not (state.isascii() and state.isdecimal() and len(state) < 20):
             raise UsageError(f"{REPLACES} must be the field 'state' of the history of {name}")
-        async with self._turns.setdefault(name, asyncio.Lock()):
+        async with self._locks.setdefault(name, asyncio.Lock()):
             if state is not None:
                 self._history.require_state(name, int(state))
             yield

@@ -9,8 +9,8 @@ from aiohttp import web
 from strew.api.formats.values import MachineView
 from strew.api.server.events import EventFeed, kinds_of, stream
 from strew.api.server.gate import Handler, limit_of_caller
+from strew.api.server.loop_turns import LongWorkQueue, encoding_with, send_json
 from strew.api.server.responses import json_response
-from strew.api.server.turns import Turns, encoding_with, send_json
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.errors import NotFoundError
 from strew.protocol.messages import PeerId
@@ -41,7 +41,7 @@ class ProgressHandlers:
     ) -> None:
         self._progress = progress
         self._feed = feed
-        self._turns = Turns()
+        self._long_work = LongWorkQueue()
         self._has_publications = has_publications
 
     def handlers(self) -> dict[str, Handler]:
@@ -55,7 +55,9 @@ class ProgressHandlers:
 
     async def _board(self, request: web.Request) -> web.StreamResponse:
         board = await self._progress.board_view(parse_artifact_id(request.match_info["id"]))
-        return await send_json(request, await self._turns.take(encoding_with(board, "machines")))
+        return await send_json(
+            request, await self._long_work.take(encoding_with(board, "machines"))
+        )
 
     async def _transfers(self, _request: web.Request) -> web.Response:
         return json_response(await self._progress.listed())

@@ -17,8 +17,8 @@ from strew.api.formats.values import (
 )
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Gate, Handler, encrypted_for_caller, shown_by
+from strew.api.server.loop_turns import LongWorkQueue, encoding_with, send_json
 from strew.api.server.responses import json_response
-from strew.api.server.turns import Turns, encoding_with, send_json
 from strew.discovery.announce.protocol import decoded
 from strew.protocol.envelope import reference_for
 from strew.protocol.records import Eviction, Revocation
@@ -49,7 +49,7 @@ class TokenHandlers:
     ) -> None:
         self._prepare = prepare
         self._access = access
-        self._turns = Turns()
+        self._long_work = LongWorkQueue()
         self._evict = evict
         self._gate = gate
         self._vault = vault
@@ -68,7 +68,7 @@ class TokenHandlers:
 
     async def _list_access(self, request: web.Request) -> web.StreamResponse:
         assert self._access is not None
-        parts = await self._turns.take(encoding_with(await self._access(), "machines"))
+        parts = await self._long_work.take(encoding_with(await self._access(), "machines"))
         return await send_json(request, parts)
 
     # --- tokens ----------------------------------------------------------------------------------

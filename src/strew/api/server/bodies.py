@@ -40,15 +40,15 @@ class Room:
         if not self._waiting and size_bytes <= self._free_bytes:
             self._free_bytes -= size_bytes
             return
-        turn = asyncio.get_running_loop().create_future()
-        self._waiting.append((size_bytes, turn))
+        waiter = asyncio.get_running_loop().create_future()
+        self._waiting.append((size_bytes, waiter))
         try:
-            await turn
+            await waiter
         except asyncio.CancelledError:
-            if turn.done() and not turn.cancelled():
+            if waiter.done() and not waiter.cancelled():
                 self.give_back(size_bytes)
             else:
-                self._waiting.remove((size_bytes, turn))
+                self._waiting.remove((size_bytes, waiter))
                 self._let_in()
             raise
 
@@ -59,9 +59,9 @@ class Room:
 
     def _let_in(self) -> None:
         while self._waiting and self._waiting[0][0] <= self._free_bytes:
-            size_bytes, turn = self._waiting.popleft()
+            size_bytes, waiter = self._waiting.popleft()
             self._free_bytes -= size_bytes
-            turn.set_result(None)
+            waiter.set_result(None)
 
 
 class _Taken:

@@ -157,7 +157,7 @@ def record(event: RecordGiven, view: RegistryView, now: float) -> Decision:
         refused = _refusal(given.artifact, view) or misfit(given, facts)
         if refused is not None:
             return Decision(refused)
-    refused = out_of_turn(given, max(view.last_version(), event.above), now)
+    refused = out_of_order(given, max(view.last_version(), event.above), now)
     return Decision(refused) if refused is not None else _stored(given, view)
 
 
@@ -198,7 +198,7 @@ def misfit(record: Publication, facts: ArtifactFacts) -> Refused | None:
     return Refused("invalid", f"{record.reference}: sizes in record and manifest differ")
 
 
-def out_of_turn(record: Publication, last: int, now: float) -> Refused | None:
+def out_of_order(record: Publication, last: int, now: float) -> Refused | None:
     """The error if a record that was signed elsewhere cannot follow version `last`."""
     if record.version <= last:
         return Refused(

@@ -94,7 +94,7 @@ TRIALS_MAX = 3
 
 
 @dataclass(slots=True)
-class _Turn:
+class _Tenure:
     """What one reader has read since it got the lease, and the nodes that may try to beat it, by
     their zones. None stands for the tracker's site."""
 
@@ -116,7 +116,7 @@ class _Entry:
     """When the source last said that this is its content."""
     fresh_s: float = FRESH_S
     reader: Peer | None = None
-    turn: _Turn = field(default_factory=_Turn)
+    tenure: _Tenure = field(default_factory=_Tenure)
     reported_s: float = -math.inf
     refusal: SourceRecord | None = None
     refused_s: float = -math.inf
@@ -278,7 +278,7 @@ class Leases:
         state = entry.state if is_trusted else None
         is_own = entry.reader is not None and entry.reader.id == node.id
         is_being_read = state is not None and not state.is_read and not is_own
-        if is_being_read and request.is_faster and node.id in entry.turn.trials.values():
+        if is_being_read and request.is_faster and node.id in entry.tenure.trials.values():
             return self._lease(entry, request, state, now)
         if (
             state is not None
@@ -307,21 +307,21 @@ class Leases:
     ) -> ReadingReport:
         """Make the asker the reader."""
         peers = self._peers(entry, request.lost) if state is not None else []
-        entry.reader, entry.reported_s, entry.turn = request.node, now, _Turn(now)
+        entry.reader, entry.reported_s, entry.tenure = request.node, now, _Tenure(now)
         entry.unplanned = dict.fromkeys(entry.participants)
         return ReadingReport(reads=True, state=state, peers=tuple(peers))
 
     def _allow_trial(self, entry: _Entry, node: Peer) -> float:
         """The rate at which this node would get the lease; 0 if it is not to try the source."""
-        turn = entry.turn
-        read_s = entry.reported_s - turn.began_s
+        tenure = entry.tenure
+        read_s = entry.reported_s - tenure.began_s
         if entry.reader is None or self._is_with_tracker(entry.reader) or read_s <= 0.0:
             return 0.0
         zone = None if self._is_with_tracker(node) else node.zone
-        if zone in turn.trials or (zone is not None and len(turn.trials) >= TRIALS_MAX):
+        if zone in tenure.trials or (zone is not None and len(tenure.trials) >= TRIALS_MAX):
             return 0.0
-        turn.trials[zone] = node.id
-        return FASTER * turn.read_bytes / read_s
+        tenure.trials[zone] = node.id
+        return FASTER * tenure.read_bytes / read_s
 
     def _is_with_tracker(self, node: Peer) -> bool:
         return self._is_tracker and self._is_near(PeerId(node.id))
@@ -380,7 +380,7 @@ class Leases:
         if entry.reader is None or entry.reader.id != node.id:
             return ReadingReport()
         entry.reported_s = now
-        entry.turn.read_bytes += request.read_bytes
+        entry.tenure.read_bytes += request.read_bytes
         if state is not None:
             if state.record.complete and (state != entry.state or state.is_read):
                 entry.checked_s, entry.fresh_s = now, request.fresh_s

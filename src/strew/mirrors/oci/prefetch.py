@@ -158,7 +158,7 @@ class Prefetcher:
 
     async def _store(self, parts: Sequence[ImagePart], fetching: ImageAttempt) -> list[ArtifactId]:
         """Bring all parts into the cache, which deletes none of them to make room for the next."""
-        turns = asyncio.Semaphore(PARTS_AT_ONCE)
+        semaphore = asyncio.Semaphore(PARTS_AT_ONCE)
         contents: dict[str, Content] = {}
         total_bytes = max(1, _size_bytes(parts))
         fetching.ratio = lambda: sum(map(_have_bytes, contents.values())) / total_bytes
@@ -171,7 +171,7 @@ class Prefetcher:
                 return artifact
 
         async def store(part: ImagePart) -> ArtifactId:
-            async with turns:
+            async with semaphore:
                 try:
                     return await bring(part)
                 except (IntegrityError, InputChangedError):

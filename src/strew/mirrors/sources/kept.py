@@ -13,7 +13,7 @@ from functools import partial
 from typing import NamedTuple
 
 from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.turns import SHORT_BYTES
+from strew.mirrors.sources.request_scheduler import SHORT_BYTES
 
 SAMPLES_MAX, SAMPLE_BYTES_MAX = 8, 4 << 10
 """The most samples of one file, and the size limit of each. Lower: more changes are missed; higher:
@@ -52,7 +52,7 @@ Compare = Callable[[int, Peek], Awaitable[Doubt | None]]
 """Compares a kept beginning of this length with the source; see `Source.compare`."""
 
 
-def sample_places(size_bytes: int) -> list[tuple[int, int]]:
+def sample_ranges(size_bytes: int) -> list[tuple[int, int]]:
     """The first and end offsets of the samples of this many bytes, from their end to their
     beginning. A short file has one sample, as its requests cost more than its bytes."""
     count = min(SAMPLES_MAX, 1 + size_bytes // SHORT_BYTES)

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterable
 from typing import NamedTuple
 
-from strew.mirrors.sources.turns import Turns
+from strew.mirrors.sources.request_scheduler import RequestScheduler
 from strew.tasks import ReadAhead, Tasks
 
 Pieces = AsyncGenerator[bytes, None]
@@ -19,15 +19,17 @@ class Segment(NamedTuple):
     read: Callable[[], Pieces]
 
 
-async def in_order(parts: Iterable[Segment], turns: Turns, range_bytes: int) -> Pieces:
-    """The bytes of all parts. Those within the window of `turns` are begun, and of each at most
+async def in_order(
+    parts: Iterable[Segment], scheduler: RequestScheduler, range_bytes: int
+) -> Pieces:
+    """The bytes of all parts. Those within the window of `scheduler` are begun, and of each at most
     about `range_bytes` wait. A longer part is a file that has ranges of its own. An error comes at
-    the place of its part."""
+    the position of its part."""
     window: deque[tuple[int, ReadAhead]] = deque()
     remaining, begun_bytes = iter(parts), 0
     async with Tasks() as tasks:
         while True:
-            while len(window) < turns.window and begun_bytes < turns.window * range_bytes:
+            while len(window) < scheduler.window and begun_bytes < scheduler.window * range_bytes:
                 if (part := next(remaining, None)) is None:
                     break
                 window.append((part.size_bytes, ReadAhead(tasks, part.read(), range_bytes)))
@@ -42,4 +44,4 @@ async def in_order(parts: Iterable[Segment], turns: Turns, range_bytes: int) -> 
                 window.popleft()
                 begun_bytes -= size_bytes - first.taken_bytes
                 if size_bytes <= range_bytes:
-                    turns.on_used(size_bytes)
+                    scheduler.on_used(size_bytes)

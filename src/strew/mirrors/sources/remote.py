@@ -16,9 +16,9 @@ from strew.errors import UsageError
 from strew.mirrors.sources.description import Expected
 from strew.mirrors.sources.kept import Doubt, Kept, Peek, resumed
 from strew.mirrors.sources.prefetch import Pieces, Segment, in_order
+from strew.mirrors.sources.request_scheduler import RequestScheduler
 from strew.mirrors.sources.retries import LONG, Patience
 from strew.mirrors.sources.source import OneRequest, range_bytes_for
-from strew.mirrors.sources.turns import Turns
 from strew.mirrors.sources.verifier import Verifier
 
 FILES_MAX = 500_000
@@ -35,7 +35,7 @@ class Readable(Protocol):
         offset: int = 0,
         *,
         range_bytes: int = 0,
-        turns: Turns | None = None,
+        scheduler: RequestScheduler | None = None,
         before: Callable[[], Pieces] | None = None,
         patience: Patience = LONG,
         rank: int = 0,
@@ -46,7 +46,7 @@ class Readable(Protocol):
         kept_bytes: int,
         peek: Peek,
         *,
-        turns: Turns | None = None,
+        scheduler: RequestScheduler | None = None,
         patience: Patience = LONG,
         rank: int = 0,
     ) -> Doubt | None: ...
@@ -76,7 +76,7 @@ class Inline(NamedTuple):
         offset: int = 0,
         *,
         range_bytes: int = 0,
-        turns: Turns | None = None,
+        scheduler: RequestScheduler | None = None,
         before: Callable[[], Pieces] | None = None,
         patience: Patience = LONG,
         rank: int = 0,
@@ -88,7 +88,7 @@ class Inline(NamedTuple):
         kept_bytes: int,
         peek: Peek,
         *,
-        turns: Turns | None = None,
+        scheduler: RequestScheduler | None = None,
         patience: Patience = LONG,
         rank: int = 0,
     ) -> Doubt | None:
@@ -219,7 +219,7 @@ class Remote:
         """The bytes of all files from this offset of the content on; of what is `kept`, the source
         is asked only for samples. Large files are read in several ranges at once, and small ones
         ahead. They must go through `verifier`."""
-        range_bytes, turns = range_bytes_for(self.size_bytes or 0), Turns()
+        range_bytes, scheduler = range_bytes_for(self.size_bytes or 0), RequestScheduler()
 
         def rest(
             file: RemoteFile, rank: int, first: int, before: Callable[[], Pieces] | None
@@ -227,7 +227,7 @@ class Remote:
             return file.source.read(
                 first,
                 range_bytes=range_bytes,
-                turns=turns,
+                scheduler=scheduler,
                 before=before,
                 patience=patience,
                 rank=rank,
@@ -243,7 +243,7 @@ class Remote:
                     continue
                 if kept is not None and size_bytes and not first:
                     compare = partial(
-                        file.source.compare, turns=turns, patience=patience, rank=rank
+                        file.source.compare, scheduler=scheduler, patience=patience, rank=rank
                     )
                     check = None if file.expected.digest else compare
                     read = partial(
@@ -253,7 +253,7 @@ class Remote:
                     read = partial(rest, file, rank, first, None)
                 yield Segment((size_bytes or 0) - first, read)
 
-        return in_order(parts(), turns, range_bytes)
+        return in_order(parts(), scheduler, range_bytes)
 
     def verifier(self) -> Verifier:
         """A verifier for all bytes, from the first on."""

@@ -30,8 +30,9 @@ from strew import clocks
 from strew.errors import InputChangedError, ProtocolError, UnavailableError
 from strew.logs import Logger
 from strew.mirrors.sources.description import NOTHING_KNOWN, VERSION_CHARS, Description, Expected
-from strew.mirrors.sources.kept import Doubt, Peek, sample_places
+from strew.mirrors.sources.kept import Doubt, Peek, sample_ranges
 from strew.mirrors.sources.prefetch import Pieces, Segment, in_order
+from strew.mirrors.sources.request_scheduler import SHORT_BYTES, RequestScheduler
 from strew.mirrors.sources.retries import (
     BACKOFF,
     LONG,
@@ -43,7 +44,6 @@ from strew.mirrors.sources.retries import (
     is_outage,
     retried,
 )
-from strew.mirrors.sources.turns import SHORT_BYTES, Turns
 
 FIRST_RANGE_BYTES = 64 << 10
 """The range that shows whether a source has ranges. Smaller files need no second request."""
@@ -252,27 +252,27 @@ class Source:
         offset: int = 0,
         *,
         range_bytes: int = 0,
-        turns: Turns | None = None,
+        scheduler: RequestScheduler | None = None,
         before: Callable[[], Pieces] | None = None,
         patience: Patience = LONG,
         rank: int = 0,
     ) -> Pieces:
         """All bytes from `offset` on: with one request, or in ranges of `range_bytes`, several at
-        once in `turns`, where it has this `rank`. `before` gives the bytes up to `offset`, for a
-        source without a validator. If the reading has waited for an outage, the last bytes come
+        once in `scheduler`, where it has this `rank`. `before` gives the bytes up to `offset`, for
+        a source without a validator. If the reading has waited for an outage, the last bytes come
         only after samples of the others were found unchanged."""
-        turns, self._rank = turns or Turns(), rank
+        scheduler, self._rank = scheduler or RequestScheduler(), rank
         outages, size_bytes = patience.outages, self.size_bytes
-        async with aclosing(self._read(offset, range_bytes, turns, before, patience)) as pieces:
+        async with aclosing(self._read(offset, range_bytes, scheduler, before, patience)) as pieces:
             if outages is None or not size_bytes or self._expected.digest:
                 async for piece in pieces:
                     yield piece
                 return
-            ended, places, last = outages.ended, sample_places(size_bytes), b""
+            ended, positions, last = outages.ended, sample_ranges(size_bytes), b""
             async for piece in pieces:
                 first, offset = offset, offset + len(piece)
-                while places and places[-1][0] < offset:
-                    one, two = places.pop()
+                while positions and positions[-1][0] < offset:
+                    one, two = positions.pop()
                     if one >= first and outages.ended == ended:
                         self._samples.append((one, piece[one - first : two - first]))
                 if offset < size_bytes:
@@ -281,7 +281,7 @@ class Source:
                     last += piece
         samples, self._samples = self._samples, []
         if outages.ended > ended and not self._must_compare:  # else all bytes were compared
-            if (doubt := await self._doubt(samples, turns, patience)) is Doubt.BYTES:
+            if (doubt := await self._doubt(samples, scheduler, patience)) is Doubt.BYTES:
                 raise self._changed()
             if doubt is not None:
                 name = self._endpoint.name
@@ -294,20 +294,20 @@ class Source:
         kept_bytes: int,
         peek: Peek,
         *,
-        turns: Turns | None = None,
+        scheduler: RequestScheduler | None = None,
         patience: Patience = LONG,
         rank: int = 0,
     ) -> Doubt | None:
         """Compare samples of the first `kept_bytes`, which an earlier reading has left, with the
         source. Returns why they cannot be used, and logs that; None if they can."""
-        places, unread, self._rank = sample_places(kept_bytes), self._unread, rank
+        positions, unread, self._rank = sample_ranges(kept_bytes), self._unread, rank
         if unread is not None and unread.span is None:
             doubt: Doubt | None = Doubt.NO_RANGES
         else:
             if unread is not None and unread.span is not None:  # these bytes come anyway
-                places.insert(0, (0, min(kept_bytes, unread.span[1], FIRST_RANGE_BYTES)))
-            samples = [(first, await peek(first, end)) for first, end in places]
-            doubt = await self._doubt(samples, turns or Turns(), patience)
+                positions.insert(0, (0, min(kept_bytes, unread.span[1], FIRST_RANGE_BYTES)))
+            samples = [(first, await peek(first, end)) for first, end in positions]
+            doubt = await self._doubt(samples, scheduler or RequestScheduler(), patience)
             doubt = doubt or (Doubt.VERSION if self._has_other_time else None)
             if doubt is None and kept_bytes != self.size_bytes:
                 self._samples = samples
@@ -319,12 +319,12 @@ class Source:
         return doubt
 
     async def _doubt(
-        self, samples: list[tuple[int, bytes]], turns: Turns, patience: Patience
+        self, samples: list[tuple[int, bytes]], scheduler: RequestScheduler, patience: Patience
     ) -> Doubt | None:
         """Request the bytes of these samples. Returns None if the source has the same."""
         try:
             for first, sample in samples:
-                span = self._span(first, first + len(sample), None, patience, turns)
+                span = self._span(first, first + len(sample), None, patience, scheduler)
                 async with aclosing(span) as pieces:
                     if b"".join([piece async for piece in pieces]) != sample:
                         return Doubt.BYTES
@@ -342,7 +342,7 @@ class Source:
         self,
         offset: int,
         range_bytes: int,
-        turns: Turns,
+        scheduler: RequestScheduler,
         before: Callable[[], Pieces] | None,
         patience: Patience,
     ) -> Pieces:
@@ -351,7 +351,7 @@ class Source:
         try:
             if range_bytes and (is_long or self._one_request):
                 try:
-                    ranges = self._in_ranges(offset, range_bytes, turns, patience)
+                    ranges = self._in_ranges(offset, range_bytes, scheduler, patience)
                     async with aclosing(ranges) as pieces:
                         async for piece in pieces:
                             offset += len(piece)
@@ -363,9 +363,10 @@ class Source:
                         raise
                 if given is not None and not self._one_request and offset > given.start:
                     given = _Given(offset, None)  # hashing the ranges would only have cost time
-            if is_long:  # it waits for the files before it, so it must not have one of their turns
-                turns = Turns()
-            async with aclosing(self._span(offset, None, given, patience, turns)) as pieces:
+            # it waits for the files before it, so it must not have one of their permits
+            if is_long:
+                scheduler = RequestScheduler()
+            async with aclosing(self._span(offset, None, given, patience, scheduler)) as pieces:
                 async for piece in pieces:
                     yield piece
         finally:
@@ -374,17 +375,17 @@ class Source:
     def read_range(self, first: int, end: int, patience: Patience = LONG) -> Pieces:
         """The bytes from `first` to `end`, or to the end of the content. They are not compared with
         any digest. Raises NoRanges if the source does not send parts."""
-        return self._span(first, end, None, patience, Turns())
+        return self._span(first, end, None, patience, RequestScheduler())
 
     # --- several ranges at once ------------------------------------------------------------------
 
     async def _in_ranges(
-        self, offset: int, range_bytes: int, turns: Turns, patience: Patience
+        self, offset: int, range_bytes: int, scheduler: RequestScheduler, patience: Patience
     ) -> Pieces:
         """The bytes from `offset` on, as far as they are to be read in ranges."""
-        if await self._has_ranges(offset, turns, patience):
-            ranges = self._ranges(offset, range_bytes, turns, patience)
-            async with aclosing(in_order(ranges, turns, range_bytes)) as pieces:
+        if await self._has_ranges(offset, scheduler, patience):
+            ranges = self._ranges(offset, range_bytes, scheduler, patience)
+            async with aclosing(in_order(ranges, scheduler, range_bytes)) as pieces:
                 async for piece in pieces:
                     yield piece
 
@@ -411,23 +412,25 @@ class Source:
         self._one_request.reason = f"{reason}, so it was read with one request"
         _log.warning("a file is read with one request", reason=reason)
 
-    async def _has_ranges(self, offset: int, turns: Turns, patience: Patience) -> bool:
+    async def _has_ranges(
+        self, offset: int, scheduler: RequestScheduler, patience: Patience
+    ) -> bool:
         """Whether the source sends parts, and these can be joined."""
         if self._unread is None:
             request = partial(self._endpoint.get, offset, offset + FIRST_RANGE_BYTES)
-            async with turns.turn(turns.next_place(self._rank)):
+            async with scheduler.permit(scheduler.next_position(self._rank)):
                 self._unread = await retried(request, patience)
         is_same = self._check(self._unread.description)
         return is_same and self._unread.span is not None and self.size_bytes is not None
 
     def _ranges(
-        self, offset: int, range_bytes: int, turns: Turns, patience: Patience
+        self, offset: int, range_bytes: int, scheduler: RequestScheduler, patience: Patience
     ) -> Iterator[Segment]:
         assert self._unread is not None and self._unread.span and self.size_bytes is not None
         end = max(offset, min(self._unread.span[1], offset + range_bytes))
         while offset < self.size_bytes:
-            yield Segment(end - offset, partial(self._span, offset, end, None, patience, turns))
-            length_bytes = min(range_bytes, SHORT_BYTES) if turns.is_starting else range_bytes
+            yield Segment(end - offset, partial(self._span, offset, end, None, patience, scheduler))
+            length_bytes = min(range_bytes, SHORT_BYTES) if scheduler.is_starting else range_bytes
             offset, end = end, min(end + length_bytes, self.size_bytes)
             is_late = self._one_request and clocks.monotonic_s() >= self._one_request.from_s
             if is_late and end < self.size_bytes:
@@ -437,21 +440,26 @@ class Source:
     # --- one request after the other -------------------------------------------------------------
 
     async def _span(
-        self, offset: int, end: int | None, given: _Given | None, patience: Patience, turns: Turns
+        self,
+        offset: int,
+        end: int | None,
+        given: _Given | None,
+        patience: Patience,
+        scheduler: RequestScheduler,
     ) -> Pieces:
-        """These bytes, with as many requests as it takes. A turn includes the pause after a failed
-        request, so that no other request goes to a busy source in its place."""
-        retries, place = Retries(patience), turns.next_place(self._rank)
+        """These bytes, with as many requests as it takes. A permit includes the pause after a
+        failed request, so that no other request goes to a busy source in its place."""
+        retries, position = Retries(patience), scheduler.next_position(self._rank)
         while not self._has_ended(offset, end):
             before, is_whole = offset, self._needs_all
-            async with turns.turn(place) as on_objection:
+            async with scheduler.permit(position) as on_objection:
                 try:
                     async with aclosing(await self._answer(offset, end, given)) as answer:
                         async with aclosing(self._body(answer, offset, end, given)) as pieces:
                             async for piece in pieces:
                                 offset += len(piece)
                                 retries.reset()
-                                turns.on_arrived(len(piece))
+                                scheduler.on_arrived(len(piece))
                                 yield piece
                         if self.size_bytes is None and not self._has_ended(offset, end):
                             await self._learn_size(answer, offset)

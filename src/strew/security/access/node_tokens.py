@@ -3,7 +3,7 @@
 A tracker gives its nodes the records of these tokens, with a *derived* verifier in place of the
 real one. Trackers do not accept it, so a member cannot use a token there. It depends on the *salt*,
 a public value of the fleet key, so it is useless once that key is replaced. In a locked fleet it
-follows the shared key instead, which turns at each eviction, and comes with the records. A node
+follows the shared key instead, which rotates at each eviction, and comes with the records. A node
 names the salt in its responses, and the holder of a token signs with the same derived verifier.
 """
 
@@ -35,9 +35,9 @@ REASONS_MAX = 8
 
 
 class SharedKey(msgspec.Struct, frozen=True):
-    """The key of a locked fleet that turns (strew.agent.trust.turning). `authority` is the pin of
-    its maker, and `number` the unix time of the newest eviction in milliseconds. `reasons` are the
-    newest records of evictions and of the lock."""
+    """The key of a locked fleet that rotates (strew.agent.trust.key_rotation). `authority` is the
+    pin of its maker, and `number` the unix time of the newest eviction in milliseconds. `reasons`
+    are the newest records of evictions and of the lock."""
 
     authority: Annotated[bytes, msgspec.Meta(max_length=PIN_BYTES)]
     number: int

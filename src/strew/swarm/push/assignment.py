@@ -131,8 +131,8 @@ class Assignment:
         self._shares: list[float] = [1.0]
         self._holds: dict[PeerId, int] = {}
         """Unfinished chunks by owner."""
-        self._last_turn: dict[PeerId, int] = {}
-        self._turns = 0  # chunks assigned in all
+        self._last_assigned: dict[PeerId, int] = {}
+        self._assigned_count = 0  # chunks assigned in all
         self._none_free = False
         """No machine could take a chunk at the last look."""
         self._assigned_s = 0.0
@@ -240,7 +240,7 @@ class Assignment:
         """Send one chunk to an owner; False if none can take one."""
         if self._none_free or now < self._begins_s:
             return False
-        first_round = self._turns < self._routes.current.stripes
+        first_round = self._assigned_count < self._routes.current.stripes
         if first_round and self._state.push_count >= self._first_owners:
             return False
         # while chunks come one by one most queues are empty: each goes to its own stripe if it can
@@ -275,7 +275,7 @@ class Assignment:
             for neighbour in neighbours.values()
             if len(neighbour.sending) == depth and self._may_own(neighbour, now)
         ]
-        others.sort(key=lambda neighbour: self._last_turn.get(neighbour.id, 0))
+        others.sort(key=lambda neighbour: self._last_assigned.get(neighbour.id, 0))
         return [(self._farthest_behind(), neighbour) for neighbour in others]
 
     def _stripes_in_turn(self) -> list[int]:
@@ -373,8 +373,8 @@ class Assignment:
         if self._timing_since_s is None:
             self._timing_since_s = now
         self._holds[owner.id] = self._holds.get(owner.id, 0) + 1
-        self._turns += 1
-        self._last_turn[owner.id] = self._turns
+        self._assigned_count += 1
+        self._last_assigned[owner.id] = self._assigned_count
         self._carried[stripe] += self._state.bytes_of(run) / self._shares[stripe]
         least = max(self._carried) - BEHIND_MAX * len(run) * self._state.average_bytes
         self._carried = [max(least, so_far) for so_far in self._carried]

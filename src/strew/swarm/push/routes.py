@@ -43,7 +43,7 @@ WAIT_RATIO = 2
 the chunk waits for the longest of those before it."""
 
 PLAN_STRIPES = 2
-"""A plan is forwarded along this many stripes, in their first turn. With one, a machine that dies
+"""A plan is forwarded along this many stripes, in their first phase. With one, a machine that dies
 would hide it from those behind it."""
 
 Present = Callable[[PeerId], bool]
@@ -95,24 +95,24 @@ class Route:
         self.is_origin = plan.place < 0
         self.is_star = len(plan.groups) == 1 and len(plan.groups[0]) <= STAR_MAX
         """The whole fleet is one star. Machines that joined after the plan are sent to as well."""
-        self._branch: list[Hop] = []  # of all turns
-        self._turns: list[list[Hop]] = [[]]
+        self._branch: list[Hop] = []  # of all phases
+        self._phases: list[list[Hop]] = [[]]
         self._below: dict[int, GroupBelow] = {}  # by group
         self._below_in: list[list[int]] = [[] for _ in range(trees)]  # groups, by tree
         if not self.is_origin:
-            turns = range(self._layout.turns(plan.place))
-            self._turns = [self._sent_to(plan.place, turn) for turn in turns]
-            self._branch = list(dict.fromkeys(chain.from_iterable(self._turns)))
+            phases = range(self._layout.phases(plan.place))
+            self._phases = [self._sent_to(plan.place, phase) for phase in phases]
+            self._branch = list(dict.fromkeys(chain.from_iterable(self._phases)))
             for tree, below in enumerate(self._below_in):
                 below += self._order.below(plan.group, tree)
                 for group in below:
                     self._below[group] = self._group_below(group, lengths)
         self.branch = {PeerId(self._members[place].id) for place, _ in self._branch}
         """The machines of its group that this node sends chunks to."""
-        self.served_in_turns = {
+        self.served_in_phases = {
             PeerId(self._members[hop[0]].id)
             for hop in self._branch
-            if not all(hop in turn for turn in self._turns)
+            if not all(hop in phase for phase in self._phases)
         }
         """The machines of `branch` that get only some of the chunks from this node."""
         self.targets: tuple[PlanMember, ...] = self._all_targets()
@@ -160,16 +160,16 @@ class Route:
         stripe_of = deal(lengths, found.weights, self._order.trees)
         return GroupBelow(stripe_of, members[: found.stripes], found.stripes == len(members))
 
-    def _sent_to(self, place: int, turn: int) -> list[Hop]:
-        """Where the machine at a place of this node's group sends a chunk in a turn."""
+    def _sent_to(self, place: int, phase: int) -> list[Hop]:
+        """Where the machine at a place of this node's group sends a chunk in a phase."""
         stripe, size = place % self.stripes, len(self._members)
         return [
             (target, is_inner(target, size, self.stripes, stripe))
-            for target in self._layout.sent_to(place, turn)
+            for target in self._layout.sent_to(place, phase)
         ]
 
-    def _branch_in(self, turn: int) -> list[Hop]:
-        return self._turns[turn % len(self._turns)]
+    def _branch_in(self, phase: int) -> list[Hop]:
+        return self._phases[phase % len(self._phases)]
 
     # --- chunks ----------------------------------------------------------------------------------
 
@@ -193,7 +193,7 @@ class Route:
                 receivers.append((self._below[group].entry(index, present), True))
         reached = [
             (peer, passes_on)
-            for place, passes_on in self._branch_in(turn=index // self.stripes)
+            for place, passes_on in self._branch_in(phase=index // self.stripes)
             if present(peer := PeerId(self._members[place].id))
         ][:TARGETS_MAX]
         return receivers + sorted(reached, key=lambda hop: not hop[1])
@@ -228,7 +228,7 @@ class Route:
             return copies
         if plan.place % self.stripes >= PLAN_STRIPES:
             return copies
-        copies += [_copy_for(plan, plan.group, place) for place, _ in self._branch_in(turn=0)]
+        copies += [_copy_for(plan, plan.group, place) for place, _ in self._branch_in(phase=0)]
         if plan.place < self.stripes:
             for group, below in self._below.items():
                 few = range(min(PLAN_STRIPES, len(below.entries)))
@@ -241,7 +241,7 @@ class Route:
             return {PeerId(member.id) for member in self.targets}
         if self.plan.place % self.stripes >= PLAN_STRIPES:
             return ()
-        return {PeerId(self._members[place].id) for place, _ in self._branch_in(turn=0)}
+        return {PeerId(self._members[place].id) for place, _ in self._branch_in(phase=0)}
 
     def copies_for(self, peers: Collection[PeerId]) -> dict[PeerId, Plan]:
         """The plan for each of these machines: with its place, or without groups if it has none."""

@@ -73,7 +73,7 @@ def split_for(state: SwarmState, route: Route, run: range) -> set[PeerId]:
     return {
         each.id
         for each in _receivers(state, route)
-        if not each.run_rate or each.have.bits & bits or each.id in route.served_in_turns
+        if not each.run_rate or each.have.bits & bits or each.id in route.served_in_phases
     }
 
 

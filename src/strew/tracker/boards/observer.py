@@ -21,7 +21,7 @@ import msgspec
 
 from strew.api.formats.values import MachineView, SwarmReport, SwarmSummary
 from strew.api.server.events import BOARD, EventFeed
-from strew.api.server.turns import Turns
+from strew.api.server.loop_turns import LongWorkQueue
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follower_of
 from strew.discovery.announce.records import NodeRecord
@@ -143,7 +143,7 @@ class Observer:
         self._probing = Tasks()
         self._probes = asyncio.Semaphore(PROBES_AT_ONCE)
         self._interval = TelemetryInterval()
-        self._turns = Turns()
+        self._long_work = LongWorkQueue()
 
     @property
     def wait_s(self) -> float:
@@ -348,7 +348,7 @@ class Observer:
 
     async def _diagnose(self, board: Board) -> None:
         now = self._clock()
-        await self._turns.take(board.diagnose(now, self.wait_s, self._reporting.bans(now)))
+        await self._long_work.take(board.diagnose(now, self.wait_s, self._reporting.bans(now)))
 
     # --- time passes -----------------------------------------------------------------------------
 
@@ -361,7 +361,7 @@ class Observer:
         telemetry. Called every TICK_S; `late_s` is by how much the event loop delayed that."""
         now = self._clock()
         if self._fleet.sites.is_due(now):
-            await self._turns.take(self._fleet.sites.update(now))
+            await self._long_work.take(self._fleet.sites.update(now))
         self._reporting.drop_old(now)
         bans = self._reporting.bans(now)
         waiting = 0
@@ -372,7 +372,7 @@ class Observer:
             has_all, is_due = self._new.has_all(board), now >= kept.diagnose_due_s
             needs_members = is_due and (kept.needs_members or board.waiting_rows())
             if has_all and (is_watched or needs_members):
-                await self._turns.take(self._completing(kept))
+                await self._long_work.take(self._completing(kept))
                 self._add_local_telemetry(board)
             under_way = board.waiting_rows() + self._new.waiting(board)
             if not under_way and now - board.reported_s > LINGER_S:
@@ -380,12 +380,12 @@ class Observer:
             waiting = max(waiting, under_way)
             if not has_all:
                 continue
-            await self._turns.take(board.sample(now, self.wait_s))
+            await self._long_work.take(board.sample(now, self.wait_s))
             if not is_due:
                 continue
             kept.diagnose_due_s = now + DIAGNOSE_S_PER_ROW * len(board.rows)
             board.announce_s = self.announce_s
-            await self._turns.take(board.diagnose(now, self.wait_s, bans))
+            await self._long_work.take(board.diagnose(now, self.wait_s, bans))
             for row in board.silent_rows(now, self.wait_s):
                 if len(self._probing) >= PROBES_WAITING_MAX:
                     break
@@ -434,7 +434,7 @@ class Observer:
                 continue
             kept.frame_due_s = now + FRAME_S_PER_ROW * len(board.rows)
             board.away = self._followers.away_count(board.facts.references)
-            progress = await self._turns.take(board.progress(now))
+            progress = await self._long_work.take(board.progress(now))
             if self._kept.get(artifact) is not kept:
                 continue  # it was renewed meanwhile
             flows = None
@@ -458,7 +458,7 @@ class Observer:
         known = self._open(artifact)
         kept = known or self._new_board(self._fleet.facts_by_holders(artifact))
         board = kept.board
-        await self._turns.take(self._completing(kept))
+        await self._long_work.take(self._completing(kept))
         if known is None and not board.rows:
             raise unknown_artifact(artifact)
         if lists:
@@ -468,7 +468,7 @@ class Observer:
         references = tuple(name.reference for name in self._fleet.index.of_artifact(artifact))
         is_replaced = self._fleet.replaced(board.facts.reported_as, references)
         has_deleted = partial(self._fleet.has_deleted, board.facts)
-        report = await self._turns.take(
+        report = await self._long_work.take(
             report_of_board(
                 board,
                 self._clock(),
@@ -500,7 +500,7 @@ class Observer:
         if kept is None:
             raise unknown_artifact(artifact)
         board = kept.board
-        await self._turns.take(self._completing(kept))
+        await self._long_work.take(self._completing(kept))
         if self._mark_viewed(kept):
             await self._diagnose(board)
         previous = await self._history.previous(board, self._boards())
@@ -508,7 +508,7 @@ class Observer:
             row.cells()  # kept for the view: 0.1 ms each, and others must be answered meanwhile
             if number % CELLS_AT_ONCE == 0:
                 await asyncio.sleep(0)
-        return await self._turns.take(self._viewing(kept, previous, self._clock()))
+        return await self._long_work.take(self._viewing(kept, previous, self._clock()))
 
     def _viewing(self, kept: _Kept, previous: Previous | None, now: float) -> Steps[BoardView]:
         """A view, and the event after which it continues. No others are sent until it is done: for
@@ -524,7 +524,7 @@ class Observer:
         return (yield from board.view(now, event_id, self._reporting.links(now), previous))
 
     async def listed(self) -> list[TransferSummary]:
-        return await self._turns.take(self._listing())
+        return await self._long_work.take(self._listing())
 
     def _listing(self) -> Steps[list[TransferSummary]]:
         for artifact in reversed(self._fleet.index.newest(LISTED_MAX)):

@@ -184,11 +184,11 @@ class SilentError(psycopg.OperationalError):
 class _Connection(psycopg.Connection[Any]):
     """A connection that is closed if the server is silent."""
 
-    turns: ConnectionLock
+    connection_lock: ConnectionLock
 
     def wait(self, gen: Work, *args: Any, **named: Any) -> Any:
         try:
-            return super().wait(self.turns.limited(gen), *args, **named)
+            return super().wait(self.connection_lock.limited(gen), *args, **named)
         except SilentError:
             self.close()
             raise
@@ -216,7 +216,7 @@ class Database:
             "prepare_threshold": None,  # PgBouncer gives each transaction another connection
         }
         self._password = str(parameters.get("password") or "")
-        self.turns = ConnectionLock()
+        self.connection_lock = ConnectionLock()
         self.moves = 0
         """How often the server turned out to take no changes any more."""
         self._connection: Any = None
@@ -226,7 +226,7 @@ class Database:
     def transaction(self) -> Iterator[Cursor]:
         """A cursor in a transaction, which is committed unless the block raises. After a
         DatabaseAwayError it is unknown whether it was."""
-        with self.turns:
+        with self.connection_lock:
             try:
                 if not self._prepared:
                     with ExitStack() as stack:
@@ -242,12 +242,12 @@ class Database:
                     self.moves += 1
                 failure = self.failure(error)
                 if isinstance(error, SilentError):
-                    self.turns.failed = (clocks.monotonic_s(), failure)
+                    self.connection_lock.failed = (clocks.monotonic_s(), failure)
                 raise failure from None
 
     def close(self) -> None:
         """Close the connection; the next transaction opens another."""
-        with self.turns.last():
+        with self.connection_lock.last():
             if self._connection is not None:
                 self._connection.close()
                 self._connection = None
@@ -271,20 +271,20 @@ class Database:
             return stack.enter_context(_transaction(self._connected()))
 
     def _connected(self) -> Any:
-        failed = self.turns.failed
+        failed = self.connection_lock.failed
         if failed is not None and clocks.monotonic_s() - failed[0] < AWAY_S:
             raise failed[1].with_traceback(None)
         if self._connection is None or self._connection.closed:
-            self.turns.silent_since_s = clocks.monotonic_s()
+            self.connection_lock.silent_since_s = clocks.monotonic_s()
             try:
                 self._connection = _Connection.connect(**self.arguments, autocommit=True)
             except psycopg.Error as error:
-                self.turns.failed = (clocks.monotonic_s(), self.failure(error))
+                self.connection_lock.failed = (clocks.monotonic_s(), self.failure(error))
                 raise
             finally:
-                self.turns.silent_since_s = None
-            self._connection.turns = self.turns
-        self.turns.failed = None
+                self.connection_lock.silent_since_s = None
+            self._connection.connection_lock = self.connection_lock
+        self.connection_lock.failed = None
         return self._connection
 
 

@@ -47,7 +47,7 @@ class PostgresState(SqliteState):
     def __init__(self, database: Database, path: Path) -> None:
         super().__init__(path)
         self._shared = database
-        self._catalogue_lock = database.turns
+        self._catalogue_lock = database.connection_lock
         self._news: list[Publication] = []
         self._news_lock = threading.Lock()
         try:
@@ -62,7 +62,7 @@ class PostgresState(SqliteState):
             raise
 
     def close(self) -> None:
-        with self._shared.turns.last():
+        with self._shared.connection_lock.last():
             super().close()
 
     def apply(self, writes: Sequence[Write], after: int | None = None) -> None:

@@ -20,7 +20,7 @@ from strew.api.client.snapshots import AT_ONCE, snapshot_of, with_snapshots
 from strew.api.formats.values import ArtifactReport, NodeReport, TargetGroup
 from strew.api.handlers.members import without_forgotten
 from strew.api.handlers.targets import Caller, targeting
-from strew.api.server.turns import LoopTurns
+from strew.api.server.loop_turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.content.manifest import CHUNKS_MAX, Manifest
 from strew.content.reference import Address

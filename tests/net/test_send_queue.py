@@ -7,8 +7,7 @@ from collections import Counter
 
 import pytest
 
-from strew.net.sending import RateLimits
-from strew.net.turns import (
+from strew.net.send_queue import (
     BACKGROUND_WEIGHT,
     HEAD_START_BYTES,
     SLICE_BYTES_MIN,
@@ -18,6 +17,7 @@ from strew.net.turns import (
     SendQueue,
     Slicing,
 )
+from strew.net.sending import RateLimits
 from strew.protocol.codec import INTERLEAVED_MAX, ChunkHeader
 from tests.net.ends import StoredChunk, header, two_linked, until
 

@@ -1,4 +1,4 @@
-"""Turns the *shared key* of a locked fleet, from which the key of datagrams and the salt of read
+"""Rotates the *shared key* of a locked fleet, from which the key of datagrams and the salt of read
 tokens follow. Until the lock, and with hand-made certificates, the fleet key is in its place.
 
 A tracker with the authority derives it from the time of the newest eviction. So trackers agree
@@ -48,7 +48,7 @@ ASK_EVERY_S = 2.0
 """How often a process without the authority looks whether it needs a new key."""
 
 
-class Turning:
+class KeyRotation:
     """Keeps the shared key of a long-running process up to date. `on_key` are called with each new
     key."""
 

@@ -63,7 +63,7 @@ class LoopTurns:
             self._until_s = clocks.monotonic_s() + TURN_S
 
 
-class Turns:
+class LongWorkQueue:
     """Does one piece of work after the other, each in turns with everything else on the loop."""
 
     def __init__(self) -> None:

@@ -40,7 +40,7 @@ SHORT_BYTES = 256 << 10
 """A shorter part counts as this long, because its request costs more time than its bytes."""
 
 
-_PLACE_BITS = 40
+_POSITION_BITS = 40
 
 
 class _Rates(NamedTuple):
@@ -54,14 +54,14 @@ class _Rates(NamedTuple):
 Search = Generator[None, _Rates, None]
 
 
-class Turns:
-    """Gives turns at the source to the parts of one reading, to the earliest part first."""
+class RequestScheduler:
+    """Gives permits at the source to the parts of one reading, to the earliest part first."""
 
     def __init__(self) -> None:
         self.at_once = FEW
         self.is_starting = True
         """While this is true, ranges are short, so that rounds end soon."""
-        self._places = itertools.count()
+        self._positions = itertools.count()
         self._running = self._falls = 0
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
         self._rest_rounds = REST_ROUNDS_MIN
@@ -72,18 +72,18 @@ class Turns:
         """How many parts may be begun and not yet used."""
         return self.at_once + SPARE_PARTS
 
-    def next_place(self, rank: int = 0) -> int:
-        """The place in the queue for one more part, which keeps it for all its requests. Parts of a
-        file with a lower `rank` go first, or a later file that keeps failing could take all
-        turns."""
-        return (rank << _PLACE_BITS) + next(self._places)
+    def next_position(self, rank: int = 0) -> int:
+        """The position in the queue for one more part, which keeps it for all its requests. Parts
+        of a file with a lower `rank` go first, or a later file that keeps failing could take all
+        permits."""
+        return (rank << _POSITION_BITS) + next(self._positions)
 
     @asynccontextmanager
-    async def turn(self, place: int) -> AsyncIterator[Callable[[], bool]]:
-        """Wait for a turn. The caller gets a function to call if the source objects, which says
+    async def permit(self, position: int) -> AsyncIterator[Callable[[], bool]]:
+        """Wait for a permit. The caller gets a function to call if the source objects, which says
         whether fewer requests follow."""
         given = asyncio.get_running_loop().create_future()
-        heapq.heappush(self._waiting, (place, given))
+        heapq.heappush(self._waiting, (position, given))
         self._give()
         try:
             await given

@@ -9,9 +9,9 @@ from aiohttp import web
 from aiohttp.test_utils import make_mocked_request
 
 from strew.api.server import events as streaming
-from strew.api.server import turns as turning
+from strew.api.server import loop_turns as turning
 from strew.api.server.events import EventFeed, Subscriber
-from strew.api.server.turns import Turns, encoding, send_json
+from strew.api.server.loop_turns import LongWorkQueue, encoding, send_json
 from strew.telemetry.steps import ROWS, Steps, at_once
 from tests.discovery.announce.makers import peer_id
 from tests.tracker.served import KEY, served
@@ -33,7 +33,7 @@ async def test_others_have_the_loop_between_two_steps(monkeypatch: pytest.Monkey
             course.append("other")
             await asyncio.sleep(0)
 
-    turns = Turns()
+    turns = LongWorkQueue()
     assert await asyncio.gather(turns.take(work("a")), turns.take(work("b")), other()) == [
         "a",
         "b",
