@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.agent.test_ways import rot
+from tests.agent.test_install_paths import rot
 from tests.cli.processes import call, until
 from tests.machines import Fleet
 from tests.members import Members

@@ -18,7 +18,7 @@ from strew.errors import NotFoundError
 from tests.agent.gossiping_fleet import content, member, publish, serving, until, write
 from tests.agent.test_fetches import KEY, settings_in
 from tests.agent.test_holds import Stalling
-from tests.agent.test_ways import rot
+from tests.agent.test_install_paths import rot
 
 DATA = b"!" + random.Random(1).randbytes(300_000)
 

@@ -8,11 +8,11 @@ import sys
 
 import pytest
 
+from tests.fleets.download_methods import RULES
 from tests.fleets.forks import ROOT, check_module, environment
 from tests.fleets.found import FOUND
 from tests.fleets.lasting.found import FOUND as FOUND_IN_YEARS
 from tests.fleets.releasing.found import FOUND as FOUND_IN_RELEASES
-from tests.fleets.ways import RULES
 
 PLANTED = """
 import runpy
@@ -67,4 +67,4 @@ def test_what_seeds_have_found_stays_mended(name: str) -> None:
 
 @pytest.mark.parametrize("rule", RULES)
 def test_a_rule_holds_for_every_way_to_download(rule: str) -> None:
-    check_module("tests.fleets.ways", rule)
+    check_module("tests.fleets.download_methods", rule)

@@ -67,7 +67,7 @@ def numbers(history: History) -> list[int]:
 
 
 def way_of(history: History) -> int | None:
-    way = history.way_back()
+    way = history.rollback_target()
     return number_in(way.artifact) if way is not None else None
 
 

@@ -134,7 +134,7 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
             if not entry.rolled_back or (entry is self.left and not further)
         ]
 
-    def way_back(self, *, further: bool = False) -> Activation | None:
+    def rollback_target(self, *, further: bool = False) -> Activation | None:
         """Where a rollback leads. After a partial rollout, that is what the other machines have."""
         if self.activations and self.activations[-1].partial:
             return self.active
@@ -142,14 +142,14 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
 
     def next_rollback(self, *, further: bool = False) -> Activation | None:
         """Where `strew rollback NAME` leads: it continues a rollback that has not succeeded."""
-        return self.last if self.is_rolling_back else self.way_back(further=further)
+        return self.last if self.is_rolling_back else self.rollback_target(further=further)
 
     def before_rollout(self) -> Activation | None:
         """Where the undoing of a failed rollout leads: to what was active before it, whatever its
         result. If that is gone, or was rolled back, to the version before it."""
         before = next(iter(self._replaced()), None)
         if before is None or before.removed or before.rolled_back or self.activations[-1].partial:
-            return self.way_back(further=True)
+            return self.rollback_target(further=True)
         return before
 
     def last_good(self) -> Activation | None:
@@ -174,7 +174,7 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
             entries[-1] = replace(entries[-1], partial=partial and entries[-1].partial)
         else:
             entries = [replace(entry, leaving=False) for entry in entries]
-            if not partial and (way := self._way_of_rollback(artifact)) is not None:
+            if not partial and (way := self._target_of_begun_rollback(artifact)) is not None:
                 # one that undoes another rollback goes forward
                 entries[-1] = replace(entries[-1], leaving=True, rolled_back=not way.rolled_back)
             entries.append(Activation(artifact=artifact, activated_s=int(at_s), partial=partial))
@@ -182,18 +182,18 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         if len(entries) <= ACTIVATIONS_MAX:
             return longer
         # a row of failures must not push out the versions that a rollback needs
-        ways = (longer.way_back(further=True), longer.last_good())
+        ways = (longer.rollback_target(further=True), longer.last_good())
         needed = [entry for entry in (longer.active, *longer.earlier()[:2], *ways) if entry]
         needed += filter(None, [longer.success_of(entry) for entry in needed])
         spare = (n for n, old in enumerate(entries[:-2]) if all(old is not e for e in needed))
         del entries[next(spare, 0)]
         return replace(self, activations=tuple(entries))
 
-    def _way_of_rollback(self, artifact: str) -> Activation | None:
+    def _target_of_begun_rollback(self, artifact: str) -> Activation | None:
         """The earlier activation of an artifact, if a rollback has begun that may lead there."""
         if self.last is None or not self.last.leaving:
             return None
-        ways = self.way_back(), self.way_back(further=True), self.before_rollout()
+        ways = self.rollback_target(), self.rollback_target(further=True), self.before_rollout()
         return next((way for way in ways if way is not None and way.is_of(artifact)), None)
 
     def leaving(self, artifact: str, *, failed: bool = False) -> History:
@@ -306,7 +306,7 @@ def _with_previous(history: History, previous: Publication, current: Publication
     """Add what was active before `current`, if the record does not know it: a released command has
     activated it, or one that could not save the history."""
     known = [entry for entry in history.activations if entry.is_of(previous.artifact)]
-    way = history.activating(current.artifact, 0).way_back()
+    way = history.activating(current.artifact, 0).rollback_target()
     if previous.artifact == current.artifact or (way is not None and way.is_of(previous.artifact)):
         return history
     if known and (known[-1].removed or known[-1].rolled_back or history.has_failed(known[-1])):

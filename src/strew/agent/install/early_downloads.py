@@ -114,7 +114,7 @@ class EarlyDownloads:
             only_sources=bool(sources),
             holder=invited.address if invited.address[1] else None,
             notice=passed_on,
-            converts=self.make_way(place),
+            converts=self.end_others_at(place),
         )
         self._begun[notice.artifact] = _Early(wish, place)
         with contextlib.suppress(StrewError):  # its end is logged
@@ -158,7 +158,7 @@ class EarlyDownloads:
         early = self._begun.pop(artifact, None)
         return early.wish if early is not None else None
 
-    def make_way(self, place: Followed) -> Wish | None:
+    def end_others_at(self, place: Followed) -> Wish | None:
         """End the early downloads of other artifacts to a place where a download begins. A running
         provisional download of the same name is returned instead, to be converted."""
         record, provisional = place.publication, None

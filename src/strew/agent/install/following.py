@@ -529,7 +529,7 @@ class Follower:
             manifest=hint.manifest if hint is not None else b"",
             sources=early.hold.sources if early is not None else (),
             holder=hint.holder if hint is not None else None,
-            converts=self.early.make_way(place),
+            converts=self.early.end_others_at(place),
         )
         if early is not None:
             early.release()

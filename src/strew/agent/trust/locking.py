@@ -22,7 +22,7 @@ from strew.node import PublishedHere
 from strew.protocol.envelope import reference_for
 from strew.protocol.messages import PeerId
 from strew.protocol.records import Encryption, Issuing, Lock
-from strew.security.access.callers import Callers, Way
+from strew.security.access.callers import AccessMethod, Callers
 from strew.security.access.tokens import Record
 from strew.security.trust.keys import PublicKey
 from strew.security.vault import Vault
@@ -38,7 +38,7 @@ ENROL_WITHIN_S, ENROL_LOOK_S = 7.0, 1.0
 """A lock that has made the authority waits this long for the machines to enrol. A command waits
 10 s for its answer."""
 
-_CLIENTS: dict[Way, str] = {
+_CLIENTS: dict[AccessMethod, str] = {
     "plain": "sends requests without TLS: upgrade it, or have it use https and a token",
     "key": "has only the fleet key: give it a token",
     "publishes": "publishes with the fleet key: give it a token with role publish",

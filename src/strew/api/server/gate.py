@@ -48,7 +48,7 @@ from strew.protocol.history_changes import Author
 from strew.protocol.name_index import NameIndex
 from strew.protocol.records import Forgetting
 from strew.security.access.budgets import Budgets
-from strew.security.access.callers import Callers, Way
+from strew.security.access.callers import AccessMethod, Callers
 from strew.security.access.confinement import OPERATIONS, Confinement
 from strew.security.access.node_tokens import DOWNLOADING, TOKEN_SALT
 from strew.security.access.reading import Limit
@@ -469,7 +469,9 @@ class Gate:
         """Refuse what the fleet key no longer allows in a locked fleet. Until then, note it."""
         is_key, publishes = grant.by == BY_FLEET_KEY, grant.role is Role.PUBLISH
         if not self._is_locked:
-            way: Way = "publishes" if is_key and publishes else "key" if is_key else "token"
+            way: AccessMethod = (
+                "publishes" if is_key and publishes else "key" if is_key else "token"
+            )
             if request.transport is not None:  # else nothing tells whether it had TLS
                 self._note_caller(request, way if _is_secured(request) else "plain")
         elif is_key:
@@ -480,7 +482,7 @@ class Gate:
                 status, detail, hint = _FAULTS[Fault.MEMBER]
                 raise HttpRefusal(status, DeniedError.code, detail, hint)
 
-    def _note_caller(self, request: web.Request, way: Way) -> None:
+    def _note_caller(self, request: web.Request, way: AccessMethod) -> None:
         """Remember a client that a lock would shut out. Commands of this machine do not count,
         because they will show its certificate."""
         source, reached = source_of(request), request.get_extra_info("sockname")

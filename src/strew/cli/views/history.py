@@ -31,7 +31,7 @@ def history_lines(name: str, history: History, now_s: float) -> list[str]:
 
 
 def _remarks(entry: Activation, history: History) -> list[str]:
-    way, further = history.way_back(), history.way_back(further=True)
+    way, further = history.rollback_target(), history.rollback_target(further=True)
     if history.is_rolling_back:
         way = further = None
     remarks = {

@@ -22,6 +22,7 @@ from strew.client.release.history import CHANGED_PAUSE_S, version_text
 from strew.client.release.pointers import in_force
 from strew.client.release.readiness import Readiness, Wave
 from strew.client.release.rollback import roll_back
+from strew.client.release.rollback_choice import Rollback
 from strew.client.release.rollout import Rollout, require_staging
 from strew.client.release.wave_progress import (
     WaveProgress,
@@ -30,7 +31,6 @@ from strew.client.release.wave_progress import (
     releases_of,
 )
 from strew.client.release.waves import Share, WaveRule, is_in_wave, keeps_versions
-from strew.client.release.way_back import Rollback
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.discovery.announce.rate_limit import ANNOUNCE_EVERY_S

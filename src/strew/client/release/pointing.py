@@ -165,7 +165,7 @@ class Pointing:
         if state is None:
             read = await waiting.retrying(lambda: read_history(self.client, self._name))
             state = read._replace(number=None)
-        way = state.history.activating(self._artifact, 0).way_back()
+        way = state.history.activating(self._artifact, 0).rollback_target()
         # first: machines with one version of each file install what is published last
         await self._point_back(known, way, state.number, out)
         named = await self.publish(CURRENT, replaces=state.number)

@@ -16,10 +16,10 @@ from strew.client.output.listener import Listener
 from strew.client.release.history import CHANGED_PAUSE_S, NameState, read_history, version_text
 from strew.client.release.pointers import pointers_in
 from strew.client.release.pointing import Pointing
+from strew.client.release.rollback_choice import Rollback, RollbackChoice, choose_rollback
 from strew.client.release.rollout import Rollout
 from strew.client.release.wave_progress import WaveProgress, hook_results, overtaken_error
 from strew.client.release.waves import keeps_versions
-from strew.client.release.way_back import Rollback, WayBack, way_back
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.discovery.announce.patterns import follower_of, follows, name_of
@@ -143,35 +143,35 @@ async def roll_back(
     """Go back, and wait until each machine has done so or has failed. The machines that a failed
     activation gave up are not waited for again. Returns None if there is nothing left to do.
 
-    Raises NotFoundError as `way_back` and if the files of the earlier version are gone, and
+    Raises NotFoundError as `choose_rollback` and if the files of the earlier version are gone, and
     ConfigurationError if no machine would follow. Nothing was changed then."""
-    name, way = request.name, None
+    name, choice = request.name, None
     if request.failed is not None:
         limit.hint = f"the failed rollout is not undone yet: strew rollback {request.version}"
     while True:
         state = await _state(process, name, out)
-        if (way := way_back(request, state, way)) is None:
+        if (choice := choose_rollback(request, state, choice)) is None:
             return None
         names = await waiting.retrying(process.names)
-        rollout = Rollout(process, settings, name, ArtifactId(way.target.artifact))
+        rollout = Rollout(process, settings, name, ArtifactId(choice.target.artifact))
         limit.reached = rollout.reached
         nodes = {node.id: node for node in await rollout.machines()}
-        has_failed = hook_results(nodes.values(), name, way.target.artifact)[0] > 0
+        has_failed = hook_results(nodes.values(), name, choice.target.artifact)[0] > 0
         try:
             record = await _point(
-                rollout.pointing, request, state, way, names, out, again=has_failed
+                rollout.pointing, request, state, choice, names, out, again=has_failed
             )
             break
         except InputChangedError:
             await asyncio.sleep(CHANGED_PAUSE_S)
-    left = request.version or version_text(name, way.left)
-    _tell_of_way(name, left, way, out)
+    left = request.version or version_text(name, choice.left)
+    _tell_of_choice(name, left, choice, out)
     again = f"'strew rollback {_repeatable(left, name)}' waits for it"
     limit.hint = (
         f"the rollback goes on{', so do not activate again' * bool(request.failed)}; {again}"
     )
-    if not way.has_begun:
-        before = state.history.leaving(way.left.artifact, failed=request.failed is not None)
+    if not choice.has_begun:
+        before = state.history.leaving(choice.left.artifact, failed=request.failed is not None)
         await rollout.pointing.save_activation(replace(before, trial=False), out)
     nodes |= {node.id: node for node in await rollout.machines()}
     last = max((pointer.version for pointer in pointers_in(names, name).values()), default=0)
@@ -186,18 +186,18 @@ async def roll_back(
     return RolledBack(reference, record.artifact, progress, set(nodes), left, rollout.pointing)
 
 
-def _tell_of_way(name: str, left: str, way: WayBack, out: Listener) -> None:
+def _tell_of_choice(name: str, left: str, choice: RollbackChoice, out: Listener) -> None:
     """Say so if the command does something else than to go one step back."""
-    target = version_text(name, way.target)
-    if way.returns:
+    target = version_text(name, choice.target)
+    if choice.returns:
         undo = _repeatable(target, name)
         out.warn(
             f"returning to {target}, which was rolled back: a second 'strew rollback {name}' "
             f"undoes the first ('strew rollback {undo}' leaves it again)"
         )
-    elif way.has_begun and way.left.leaving:
+    elif choice.has_begun and choice.left.leaving:
         out.note(f"continuing the rollback from {left} to {target}")
-    elif way.has_begun:
+    elif choice.has_begun:
         out.note(f"{left} was rolled back already, to {target}")
 
 
@@ -205,7 +205,7 @@ async def _point(
     pointing: Pointing,
     request: Rollback,
     state: NameState,
-    way: WayBack,
+    choice: RollbackChoice,
     names: list[Publication],
     out: Listener,
     *,
@@ -215,11 +215,11 @@ async def _point(
     activates it. Raises InputChangedError if the `state` was replaced meanwhile."""
     process, name, history = pointing.client, request.name, state.history
     known, has_failed = pointers_in(names, name), request.failed is not None
-    if way.has_begun:
+    if choice.has_begun:
         return await pointing.activate(CURRENT, state, known, out, again=again)
-    current = known.get(CURRENT) if way.left.partial else None
+    current = known.get(CURRENT) if choice.left.partial else None
     try:
-        await _require_files(process, name, way.target)
+        await _require_files(process, name, choice.target)
     except NotFoundError as lack:
         if current is None:
             raise
@@ -227,17 +227,19 @@ async def _point(
         await pointing.withdraw_waves(known)
         return current
     if current is None:
-        await _check_followers(process, name, history, ArtifactId(way.target.artifact), names, out)
+        await _check_followers(
+            process, name, history, ArtifactId(choice.target.artifact), names, out
+        )
     if state.number is not None:
-        await pointing.save_leaving(way.left.artifact, out, failed=has_failed)
-    leaving = history.leaving(way.left.artifact, failed=has_failed)
+        await pointing.save_leaving(choice.left.artifact, out, failed=has_failed)
+    leaving = history.leaving(choice.left.artifact, failed=has_failed)
     return await pointing.make_current(known, out, state._replace(history=leaving))
 
 
-async def _require_files(process: NodeClient, name: str, way: Activation) -> None:
+async def _require_files(process: NodeClient, name: str, choice: Activation) -> None:
     """Raises NotFoundError if the process cannot publish a version for lack of its files. Only a
     tracker's `keep` withdraws the names of what it deletes, so a published version may be gone."""
-    artifact = ArtifactId(way.artifact)
+    artifact = ArtifactId(choice.artifact)
     try:
         await until_accepted(lambda: process.draft(Name(name, CURRENT), artifact), None)
     except NoAnswerError:
@@ -245,7 +247,7 @@ async def _require_files(process: NodeClient, name: str, way: Activation) -> Non
     except (NotFoundError, UnavailableError):
         await process.names()  # raises if the process itself is unavailable
         raise NotFoundError(
-            f"{process.address} no longer has the files of {version_text(name, way)}",
+            f"{process.address} no longer has the files of {version_text(name, choice)}",
             hint="push it again, name a machine that has it with --at, or choose another version: "
             "strew activate NAME:TAG",
         ) from None

@@ -14,34 +14,36 @@ higher: one that is gone is listed for longer."""
 
 CALLERS_MAX: Final = 8192
 
-Way = Literal["plain", "key", "publishes", "token"]
+AccessMethod = Literal["plain", "key", "publishes", "token"]
 """How a client has come: without TLS; over TLS with the fleet key; the same, to publish; over TLS
 with a token."""
 
 
 class Callers:
-    """When each client last came in each way."""
+    """When each client last used each access method."""
 
     def __init__(self) -> None:
-        self._last_s: BoundedMap[tuple[str, str, Way], float] = BoundedMap(CALLERS_MAX)
+        self._last_s: BoundedMap[tuple[str, str, AccessMethod], float] = BoundedMap(CALLERS_MAX)
 
-    def note(self, host: str, program: str, way: Way, now: float) -> None:
+    def note(self, host: str, program: str, method: AccessMethod, now: float) -> None:
         """Note a request that was admitted."""
-        self._last_s.pop((host, program, way), None)
-        self._last_s[host, program, way] = now
+        self._last_s.pop((host, program, method), None)
+        self._last_s[host, program, method] = now
 
-    def shut_out(self, now: float, nodes_up_s: Mapping[str, float]) -> list[tuple[str, str, Way]]:
-        """The address, program and way of each client that a lock would shut out. `nodes_up_s` says
-        by address for how long a node has run: what came from there before was its predecessor, and
-        commands there can use its certificate."""
+    def shut_out(
+        self, now: float, nodes_up_s: Mapping[str, float]
+    ) -> list[tuple[str, str, AccessMethod]]:
+        """The address, program and method of each client that a lock would shut out. `nodes_up_s`
+        says by address for how long a node has run: what came from there before was its
+        predecessor, and commands there can use its certificate."""
         found = []
-        for (host, program, way), at_s in self._last_s.items():
+        for (host, program, method), at_s in self._last_s.items():
             token_s = self._last_s.get((host, program, "token"), -RECENT_S)
-            if way == "key":  # a command that has a token reads with the fleet key
+            if method == "key":  # a command that has a token reads with the fleet key
                 is_mended = host in nodes_up_s or now - token_s < RECENT_S
             else:
-                was_node = way == "plain" and now - at_s > nodes_up_s.get(host, RECENT_S)
+                was_node = method == "plain" and now - at_s > nodes_up_s.get(host, RECENT_S)
                 is_mended = was_node or token_s >= at_s
             if not is_mended and now - at_s < RECENT_S:
-                found.append((host, program, way))
+                found.append((host, program, method))
         return found

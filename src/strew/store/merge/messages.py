@@ -96,7 +96,7 @@ def of_lost_mark(error: OSError, place: Place) -> str:
     )
 
 
-def with_way_on(error: NoRoomError, plan: Plan) -> NoRoomError:
+def with_remedies(error: NoRoomError, plan: Plan) -> NoRoomError:
     """The error for a download that does not fit, with the remedies that its target has."""
     hint = error.hint
     if plan.leaving or not set(plan.actions.values()) <= {"add", "adjust"}:

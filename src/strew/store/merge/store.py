@@ -140,7 +140,7 @@ class MergingStore(DiskStore):
         except NoRoomError as error:
             if self._remove_other_parts(manifest.id):
                 return self._begin_at(manifest, root, kind, None)
-            raise messages.with_way_on(error, plan) from None
+            raise messages.with_remedies(error, plan) from None
 
     def _plan(self, survey: Survey) -> Plan:
         """Plan the merge. Raises InputChangedError if a repair finds something else at its

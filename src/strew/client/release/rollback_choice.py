@@ -25,7 +25,7 @@ class Rollback:
     failed: WaveProgress | None = None
 
 
-class WayBack(NamedTuple):
+class RollbackChoice(NamedTuple):
     """A rollback from `left` to `target`. If it `has_begun`, the target is the active version."""
 
     left: Activation
@@ -38,7 +38,9 @@ class WayBack(NamedTuple):
         return self.target.rolled_back and not self.has_begun
 
 
-def way_back(request: Rollback, state: NameState, chosen: WayBack | None = None) -> WayBack | None:
+def choose_rollback(
+    request: Rollback, state: NameState, chosen: RollbackChoice | None = None
+) -> RollbackChoice | None:
     """What a request means in this state. None if its version was rolled back, and other changes
     have followed. A command that has `chosen` a way before, and was refused, never takes another.
 
@@ -47,25 +49,25 @@ def way_back(request: Rollback, state: NameState, chosen: WayBack | None = None)
     last, left = history.last, history.left
     if last is None or (request.further and state.problem):
         # the pointers do not say which version a rollback has left
-        raise _no_way_back(name, history, state.problem)
+        raise _no_target_error(name, history, state.problem)
     if chosen is not None and last.is_of(chosen.target.artifact) and not last.partial:
-        return WayBack(chosen.left, last, has_begun=True)
+        return RollbackChoice(chosen.left, last, has_begun=True)
     if request.artifact and not last.is_of(request.artifact):
         own = next((e for e in reversed(history.activations) if e.is_of(request.artifact)), None)
         if own is None or not (own.rolled_back or (own is left and own.leaving)):
             raise _not_active(name, request.version, last)
-        return WayBack(own, last, has_begun=True) if own is left else None
+        return RollbackChoice(own, last, has_begun=True) if own is left else None
     if chosen is not None and not last.is_of(chosen.left.artifact):
         raise _not_active(name, version_text(name, chosen.left), last)
     if not request.artifact and left is not None and history.is_rolling_back:
-        return WayBack(left, last, has_begun=True)
+        return RollbackChoice(left, last, has_begun=True)
     if request.failed is not None:
         target = history.before_rollout()
     else:
-        target = history.way_back(further=request.further or bool(request.artifact))
+        target = history.rollback_target(further=request.further or bool(request.artifact))
     if target is None:
-        raise _no_way_back(name, history, state.problem)
-    return WayBack(last, target)
+        raise _no_target_error(name, history, state.problem)
+    return RollbackChoice(last, target)
 
 
 def _not_active(name: str, version: str, last: Activation) -> NotFoundError:
@@ -78,7 +80,7 @@ def _not_active(name: str, version: str, last: Activation) -> NotFoundError:
     )
 
 
-def _no_way_back(name: str, history: History, problem: str) -> NotFoundError:
+def _no_target_error(name: str, history: History, problem: str) -> NotFoundError:
     message, hint = f"no earlier version of {name} is known", "choose one: strew activate NAME:TAG"
     if problem:
         message += f": {problem}"

@@ -1,5 +1,5 @@
-"""Every way to download, crossed with every rule of a download. Each cell runs in a fleet of its
-own: `python -m tests.fleets.ways RULE [WAY ...]`."""
+"""Every method of downloading, crossed with every rule of a download. Each cell runs in a fleet of
+its own: `python -m tests.fleets.download_methods RULE [METHOD ...]`."""
 
 import itertools
 import json
@@ -28,7 +28,7 @@ and one that has."""
 ROUND_TRIP_S, LINK_RATE, LIMIT = 0.15, 12.5e6, 200_000
 SIZE = 3_000_000
 
-WAYS = [
+METHODS = [
     f"{tool} {access}"
     for tool in ("get", "get --include", "strew.get", "strew.open")
     for access in ("key", "token", "ticket")
@@ -46,14 +46,14 @@ class Download:
 
 
 class Cell:
-    """A fleet in which somebody downloads a large file of a folder by one way.
+    """A fleet in which somebody downloads a large file of a folder by one method.
 
-    All `ways` publish alike. They share what happens until `tool` or `access` is first read.
+    All `methods` publish alike. They share what happens until `tool` or `access` is first read.
     """
 
-    def __init__(self, run: Branching, ways: Sequence[str]) -> None:
+    def __init__(self, run: Branching, methods: Sequence[str]) -> None:
         self.run, self.fleet, self._numbers = run, run.fleet, itertools.count(1)
-        self._ways = ways
+        self._methods = methods
         self._reference, self._data = "", b""
         far = Site("eu/ams", ROUND_TRIP_S / 2, "", Link(LINK_RATE), Link(LINK_RATE))
         self.fleet.add(OFFICE, "10.2.1.1", far, "")
@@ -61,22 +61,22 @@ class Cell:
         self.fleet.add(NEIGHBOUR, "10.1.1.99", self.fleet.first_site, "")
 
     @cached_property
-    def _way(self) -> str:
-        return self.run.branch(self._ways)
+    def _method(self) -> str:
+        return self.run.branch(self._methods)
 
     @property
     def tool(self) -> str:
-        return self._way.rpartition(" ")[0]
+        return self._method.rpartition(" ")[0]
 
     @property
     def access(self) -> str:
-        return self._way.rpartition(" ")[2]
+        return self._method.rpartition(" ")[2]
 
     def publish(self, data: bytes, name: str = "app") -> str:
         fleet, number = self.fleet, next(self._numbers)
         self._data, content = data, Content("folder", {"a.bin": data, "b.txt": b"%d" % number})
         self._reference = f"{name}:{number}"
-        if not _has_ticket(self._ways[0]):
+        if not _has_ticket(self._methods[0]):
             pushed = self.run.operations.push(version=self._reference, content=content, waits=True)
             assert pushed.code == 0, pushed
             return self._reference
@@ -167,8 +167,8 @@ class Cell:
         timer.join()
 
 
-def _has_ticket(way: str) -> bool:
-    return way.endswith("ticket")
+def _has_ticket(method: str) -> bool:
+    return method.endswith("ticket")
 
 
 def _random(size_bytes: int, seed: int = 1) -> bytes:
@@ -345,23 +345,23 @@ RULES = {
 }
 
 
-def _story(rule: Callable[[Cell], None], ways: Sequence[str], run: Branching) -> None:
+def _story(rule: Callable[[Cell], None], methods: Sequence[str], run: Branching) -> None:
     try:
-        rule(Cell(run, ways))
+        rule(Cell(run, methods))
     except AssertionError as error:
         run.fleet.violated("rule", str(error))
 
 
 if __name__ == "__main__":
-    name, *ways = sys.argv[1:]
+    name, *methods = sys.argv[1:]
     keep = 2 if RULES[name] in (patches, edited_base, lost_base, other_selection) else 1
     settings = {machine: {"keep": keep} for machine in ("tracker1", NODE)}
     shape = Shape(nodes=1, has_zones=True, settings=settings)
     plan = Plan(10**6 + list(RULES).index(name), shape, {0: Step("get", {"way": "token"})})
     _table(ROWS.get(RULES[name], 0))
     lines = []
-    for _, alike in itertools.groupby(sorted(ways or WAYS, key=_has_ticket), _has_ticket):
-        for way, outcome in failures(plan, partial(_story, RULES[name]), list(alike)):
+    for _, alike in itertools.groupby(sorted(methods or METHODS, key=_has_ticket), _has_ticket):
+        for method, outcome in failures(plan, partial(_story, RULES[name]), list(alike)):
             violation = outcome.violation or "it fails only in a fork"
-            lines += [*(outcome.log if ways else ()), f"{name}, {way}: {violation}"]
+            lines += [*(outcome.log if methods else ()), f"{name}, {method}: {violation}"]
     sys.exit("\n".join(lines) or 0)
