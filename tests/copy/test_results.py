@@ -5,7 +5,7 @@ import pytest
 from strew.client.copy.results import Sent, report, warn_of
 from strew.client.copy.roster import Host, Hosts
 from strew.client.get.download import Downloaded
-from strew.client.output.plans import plan_lines
+from strew.client.output.merge_lines import dry_run_lines
 from strew.errors import PartialError, UnavailableError
 from strew.store.merge.rules import Merged
 from tests.agent.test_holds import manifest_of
@@ -58,7 +58,7 @@ def test_a_dry_run_shows_each_plan_once_and_claims_no_copy(tmp_path):
     merged = Merged(
         added_files=1, replaced_files=2, adjusted_files=3, kept_files=4, in_one_step=True
     )
-    assert plan_lines("/to", merged) == [
+    assert dry_run_lines("/to", merged) == [
         "/to: would add 1 file, replace 2 files, adjust 3 files, keep aside 4 files, in one step"
     ]
 

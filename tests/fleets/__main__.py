@@ -6,8 +6,8 @@ from functools import partial
 
 from tests.fleets.command_line import main
 from tests.fleets.general import General
-from tests.fleets.traits import draw_plan_with_traits
-from tests.fleets.week import live_a_week, week_plan
+from tests.fleets.traits import draw_scenario_with_traits
+from tests.fleets.week import live_a_week, week_scenario
 
 MINIMUMS = {
     "a chunk arrives in a head start": 180,
@@ -66,6 +66,6 @@ if __name__ == "__main__":
     if week := weeks.parse_known_args()[0].week:
         story = partial(live_a_week, is_suspended_at_night=week == "suspended")
         module = f"tests.fleets --week {week}"
-        sys.exit(main(week_plan, module=module, minimums={}, story=story, parents=[weeks]))
-    draw, module = draw_plan_with_traits, "tests.fleets"
+        sys.exit(main(week_scenario, module=module, minimums={}, story=story, parents=[weeks]))
+    draw, module = draw_scenario_with_traits, "tests.fleets"
     sys.exit(main(draw, module=module, minimums=MINIMUMS, run_class=General, parents=[weeks]))

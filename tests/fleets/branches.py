@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from io import FileIO
 
-from tests.fleets.plans import Plan
-from tests.fleets.running import STUCK_S, Outcome, Run, Story, run_plan
+from tests.fleets.running import STUCK_S, Outcome, Run, Story, run_scenario
+from tests.fleets.scenarios import Scenario
 
 _fork = ctypes.PyDLL(None).fork
 """`os.fork` would reseed `random`, and tell `threading` that the other threads are gone."""
@@ -96,15 +96,15 @@ class Branching(Run):
 
 
 def failures(
-    plan: Plan, story: Callable[[Sequence[str], Branching], None], variants: Sequence[str]
+    scenario: Scenario, story: Callable[[Sequence[str], Branching], None], variants: Sequence[str]
 ) -> Iterator[tuple[str, Outcome]]:
     """The variants that break a promise. One that fails in a fork runs again for its outcome."""
     while variants:
-        outcome = run_plan(plan, partial(story, variants), Branching)
+        outcome = run_scenario(scenario, partial(story, variants), Branching)
         forked = outcome.findings or {}
         if outcome.promise:
             yield variants[0], outcome
         for variant, has_passed in forked.items():
             if not has_passed:
-                yield variant, run_plan(plan, partial(story, [variant]), Branching)
+                yield variant, run_scenario(scenario, partial(story, [variant]), Branching)
         variants = variants[len(forked) or 1 :]

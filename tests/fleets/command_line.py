@@ -8,8 +8,8 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
-from tests.fleets.plans import Plan
-from tests.fleets.running import Outcome, Run, Story, describe, run_plan, shortest
+from tests.fleets.running import Outcome, Run, Story, describe, run_scenario, shortest
+from tests.fleets.scenarios import Scenario
 
 _ABOUT = "Runs seeds of whole fleets on a virtual clock. Exit code 1: one breaks a promise."
 
@@ -56,21 +56,21 @@ def _parse(module: str, parents: Sequence[argparse.ArgumentParser]) -> argparse.
 
 def _try_seed(
     given: argparse.Namespace,
-    draw: Callable[[int], Plan],
+    draw: Callable[[int], Scenario],
     story: Story | None,
     run_class: type[Run],
     module: str,
     seed: int,
 ) -> Outcome:
-    plan = draw(seed)
+    scenario = draw(seed)
     if given.steps is not None:
-        plan = plan.only([int(number) for number in given.steps.split(",") if number])
-    whole = outcome = run_plan(plan, story, run_class)
+        scenario = scenario.only([int(number) for number in given.steps.split(",") if number])
+    whole = outcome = run_scenario(scenario, story, run_class)
     lines = outcome.log if given.log else []
     if outcome.promise:
         if given.steps is None and not given.whole:
-            plan, outcome = shortest(plan, outcome, story, run_class)
-        lines.append(describe(plan, outcome, module))
+            scenario, outcome = shortest(scenario, outcome, story, run_class)
+        lines.append(describe(scenario, outcome, module))
     if given.digests:
         lines.append(f"seed {seed}: digest {outcome.digest:08x} after {outcome.virtual_s:.6f} s")
     whole.log = lines
@@ -90,7 +90,7 @@ def _table(judgements: Counter[str], minimums: Mapping[str, int]) -> str:
 
 
 def main(
-    draw: Callable[[int], Plan],
+    draw: Callable[[int], Scenario],
     *,
     module: str,
     minimums: Mapping[str, int],

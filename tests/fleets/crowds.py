@@ -21,8 +21,8 @@ from strew.node import Node
 from strew.protocol.messages import Action, Send
 from tests.fleets.command_line import restart_with_variables
 from tests.fleets.contents import Content
-from tests.fleets.plans import Plan, Shape
-from tests.fleets.running import Run, run_plan
+from tests.fleets.running import Run, run_scenario
+from tests.fleets.scenarios import Scenario, Shape
 
 SETTLES_S = 15.0
 """The time from the start of the last node to the push, in which the nodes link."""
@@ -119,8 +119,10 @@ def measure(crowd: Crowd) -> Figures:
     """Start the fleet, and push a file of random bytes on the tracker's machine."""
     descriptors_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors_max, descriptors_max))
-    plan = Plan(crowd.seed, Shape(nodes=crowd.nodes, link_bytes_per_s=crowd.bytes_per_s), {})
-    outcome = run_plan(plan, partial(_push, crowd), CrowdRun)
+    scenario = Scenario(
+        crowd.seed, Shape(nodes=crowd.nodes, link_bytes_per_s=crowd.bytes_per_s), {}
+    )
+    outcome = run_scenario(scenario, partial(_push, crowd), CrowdRun)
     assert outcome.findings, outcome.violation
     return outcome.findings
 

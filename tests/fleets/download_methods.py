@@ -18,7 +18,7 @@ from typing import Any
 import strew
 from tests.fleets.branches import Branching, failures
 from tests.fleets.contents import Content
-from tests.fleets.plans import LAPTOP, Plan, Shape, Step
+from tests.fleets.scenarios import LAPTOP, Scenario, Shape, Step
 from tests.virtual.machines import Link, Site
 
 OFFICE, HOME, NEIGHBOUR, NODE = "office", "home", "neighbour", "node1"
@@ -357,11 +357,11 @@ if __name__ == "__main__":
     keep = 2 if RULES[name] in (patches, edited_base, lost_base, other_selection) else 1
     settings = {machine: {"keep": keep} for machine in ("tracker1", NODE)}
     shape = Shape(nodes=1, has_zones=True, settings=settings)
-    plan = Plan(10**6 + list(RULES).index(name), shape, {0: Step("get", {"way": "token"})})
+    scenario = Scenario(10**6 + list(RULES).index(name), shape, {0: Step("get", {"way": "token"})})
     _table(ROWS.get(RULES[name], 0))
     lines = []
     for _, alike in itertools.groupby(sorted(methods or METHODS, key=_has_ticket), _has_ticket):
-        for method, outcome in failures(plan, partial(_story, RULES[name]), list(alike)):
+        for method, outcome in failures(scenario, partial(_story, RULES[name]), list(alike)):
             violation = outcome.violation or "it fails only in a fork"
             lines += [*(outcome.log if methods else ()), f"{name}, {method}: {violation}"]
     sys.exit("\n".join(lines) or 0)

@@ -26,8 +26,8 @@ from strew.security.certificates.authority import CERTIFICATE_FILE, Authority
 from strew.security.certificates.files import write_private, write_public
 from strew.security.key_files import new_signing_key
 from tests.fleets.contents import Reader
-from tests.fleets.plans import GUEST, LAPTOP, Shape
 from tests.fleets.records import Command, Records, Violation
+from tests.fleets.scenarios import GUEST, LAPTOP, Shape
 from tests.virtual.machines import Link, Machine, Site
 from tests.virtual.network import Endpoint
 from tests.virtual.processes import Process

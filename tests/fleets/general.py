@@ -12,17 +12,17 @@ from tests.fleets.checkers.usage import Usage
 from tests.fleets.checkers.volumes import Volumes
 from tests.fleets.interruptions import Interruptions
 from tests.fleets.large_files import scale_thresholds
-from tests.fleets.plans import Plan
 from tests.fleets.pods import Pods
 from tests.fleets.running import Run
+from tests.fleets.scenarios import Scenario
 from tests.virtual.world import World
 
 UNMOUNTS_S = 60.0
 
 
 class General(Run):
-    def __init__(self, world: World, plan: Plan, log: Callable[[str], None]) -> None:
-        super().__init__(world, plan, log)
+    def __init__(self, world: World, scenario: Scenario, log: Callable[[str], None]) -> None:
+        super().__init__(world, scenario, log)
         fleet, installed = self.fleet, self.installed
         self._holders = Holders(fleet, self.operations.source)
         self._volumes, self._usage = Volumes(fleet, self._holders), Usage(fleet, self._holders)
@@ -31,7 +31,7 @@ class General(Run):
         self.actors += [self._pods, interruptions]
         self.looks += [self._pods.look, self._volumes.look, Room(fleet, self._holders).look]
         Fetching(fleet, installed)
-        if plan.shape.large_bytes:
+        if scenario.shape.large_bytes:
             scale_thresholds(fleet)
 
     def finish(self) -> None:

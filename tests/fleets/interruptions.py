@@ -9,7 +9,7 @@ from tests.fleets.contents import Content
 from tests.fleets.faults import Faults
 from tests.fleets.fleet import Fleet
 from tests.fleets.operations import Operations
-from tests.fleets.plans import LAPTOP, READ
+from tests.fleets.scenarios import LAPTOP, READ
 from tests.virtual.network import Endpoint
 
 SLOW_BYTES_PER_S = 200_000

@@ -5,8 +5,8 @@ from collections import Counter
 from collections.abc import Sequence
 
 from tests.fleets.fleet import Fleet, Host
-from tests.fleets.plans import Shape
 from tests.fleets.records import Command
+from tests.fleets.scenarios import Shape
 from tests.virtual.machines import Site
 from tests.virtual.network import KEEPALIVE, KEEPALIVE_IDLE, PACKET_BYTES, Endpoint
 from tests.virtual.world import World

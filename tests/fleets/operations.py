@@ -17,8 +17,8 @@ from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.names import existing
 from tests.fleets.contents import OF_USERS, Content, digest_of
 from tests.fleets.fleet import SOURCE_HOST, Fleet
-from tests.fleets.plans import GUEST, LAPTOP
 from tests.fleets.records import Command, Disturbance, HookRun
+from tests.fleets.scenarios import GUEST, LAPTOP
 from tests.fleets.source import Source
 
 SHARES_S = 15.0
@@ -77,8 +77,8 @@ class Operations:
         return "path", str(target)
 
     def _with_existing(self, given: dict[str, Any]) -> dict[str, Any]:
-        """A plan cannot know which pushes will fail, or what `keep` will remove. With `exists`, the
-        latest version that is there takes the place of one that is not."""
+        """A scenario cannot know which pushes will fail, or what `keep` will remove. With `exists`,
+        the latest version that is there takes the place of one that is not."""
         versions = existing(self._fleet) if given.get("exists") else {}
         if given.get("way") == "include":
             folders = {v: c for v, c in versions.items() if any(".bin" in p for p in c.entries)}

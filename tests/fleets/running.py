@@ -1,4 +1,4 @@
-"""Runs a plan in a world of its own, and finds the shortest history of a failure."""
+"""Runs a scenario in a world of its own, and finds the shortest history of a failure."""
 
 import contextlib
 import fcntl
@@ -32,7 +32,7 @@ from tests.fleets.checkers.rollbacks import Rollbacks
 from tests.fleets.faults import Faults
 from tests.fleets.fleet import Fleet
 from tests.fleets.operations import Operations
-from tests.fleets.plans import Plan, Step
+from tests.fleets.scenarios import Scenario, Step
 from tests.forks import FREQUENT, compile_routes, use_libraries
 from tests.virtual.loops import hashed_by_address
 from tests.virtual.world import World, import_strew, virtual_world
@@ -70,15 +70,15 @@ class Run:
     findings: Any = None
     """What a story has measured, for its `Outcome`."""
 
-    def __init__(self, world: World, plan: Plan, log: Callable[[str], None]) -> None:
-        fleet = self.fleet = Fleet(world, plan.shape, log)
+    def __init__(self, world: World, scenario: Scenario, log: Callable[[str], None]) -> None:
+        fleet = self.fleet = Fleet(world, scenario.shape, log)
         installed = self.installed = Installed(fleet)
         self.operations, self.faults = Operations(fleet, installed), Faults(fleet, installed)
         self.ending = Ending(fleet, installed, self.operations)
         self.looks: list[Callable[[], None]] = [Health(fleet).look]
         """These are called every `LOOK_EVERY_S`."""
         self._reports = Reports(fleet, installed, self.operations.source)
-        self._rollbacks, self._plan = Rollbacks(fleet, installed), plan
+        self._rollbacks, self._scenario = Rollbacks(fleet, installed), scenario
         self.actors: list[object] = [self.operations, self.faults]
         """The first that has a function with the name of a step takes it."""
         Limits(fleet)
@@ -87,7 +87,7 @@ class Run:
         """Start the fleet, and have the story happen to it. The first violation ends it."""
 
         def work() -> None:
-            ways = [step.arguments.get("way") for step in self._plan.steps.values()]
+            ways = [step.arguments.get("way") for step in self._scenario.steps.values()]
             self.fleet.boot(with_read_token="token" in ways)
             booted.set()
             story(self)
@@ -103,9 +103,9 @@ class Run:
         actor = next(actor for actor in self.actors if hasattr(actor, step.kind))
         getattr(actor, step.kind)(**step.arguments)
 
-    def follow_plan(self) -> None:
+    def follow_scenario(self) -> None:
         threads = []
-        for number, step in self._plan.steps.items():
+        for number, step in self._scenario.steps.items():
             time.sleep(step.after_s)
             self.fleet.log(f"STEP {number} {step}")
             threads.append(threading.Thread(target=self.take, args=(step,)))
@@ -173,13 +173,15 @@ def _folder_for(name: str, seed: int) -> Iterator[Path]:
         os.close(lock)
 
 
-def _run_here(plan: Plan, story: Story, run_class: type[Run], folder: Path, end: Callable) -> None:
+def _run_here(
+    scenario: Scenario, story: Story, run_class: type[Run], folder: Path, end: Callable
+) -> None:
     outcome, began_s = Outcome(), process_time()
     os.chdir(folder)
-    with virtual_world(plan.seed, folder, EPOCH_S) as world:
+    with virtual_world(scenario.seed, folder, EPOCH_S) as world:
         try:
             _watch_processor(world)
-            run = run_class(world, plan, outcome.log.append)
+            run = run_class(world, scenario, outcome.log.append)
             outcome.judgements = run.fleet.judgements
             logging.getLogger().handlers[:] = [_Standard(run.fleet)]
             run.watch(story)
@@ -204,12 +206,14 @@ def prepare_forks() -> None:
         use_libraries()
 
 
-def run_plan(plan: Plan, story: Story | None = None, run_class: type[Run] = Run) -> Outcome:
+def run_scenario(
+    scenario: Scenario, story: Story | None = None, run_class: type[Run] = Run
+) -> Outcome:
     """Run it in a forked process, so that no run leaves anything to the next. Without a story, the
-    run follows the plan."""
+    run follows the scenario."""
     prepare_forks()
     gc.freeze()
-    with _folder_for(run_class.FOLDER, plan.seed) as folder:
+    with _folder_for(run_class.FOLDER, scenario.seed) as folder:
         reading, writing = os.pipe()
         if (pid := os.fork()) == 0:
             try:
@@ -220,7 +224,7 @@ def run_plan(plan: Plan, story: Story | None = None, run_class: type[Run] = Run)
                         pipe.flush()
                         os._exit(0)
 
-                    _run_here(plan, story or run_class.follow_plan, run_class, folder, end)
+                    _run_here(scenario, story or run_class.follow_scenario, run_class, folder, end)
             finally:
                 traceback.print_exc()
                 os._exit(1)
@@ -248,25 +252,30 @@ def _watch_processor(world: World) -> None:
 
 
 def shortest(
-    plan: Plan, outcome: Outcome, story: Story | None = None, run_class: type[Run] = Run
-) -> tuple[Plan, Outcome]:
+    scenario: Scenario, outcome: Outcome, story: Story | None = None, run_class: type[Run] = Run
+) -> tuple[Scenario, Outcome]:
     """Leave out steps for as long as the same promise is broken, within SHORTEN_S."""
-    numbers, size, spent_s = list(plan.steps), max(1, len(plan.steps) // 3), 0.0
+    numbers, size, spent_s = list(scenario.steps), max(1, len(scenario.steps) // 3), 0.0
     while True:
         before = numbers
         for start in reversed(range(0, len(before), size)):
             fewer = [number for number in numbers if number not in before[start : start + size]]
-            if (tried := run_plan(plan.only(fewer), story, run_class)).promise == outcome.promise:
+            if (
+                tried := run_scenario(scenario.only(fewer), story, run_class)
+            ).promise == outcome.promise:
                 numbers, outcome = fewer, tried
             if (spent_s := spent_s + tried.processor_s) > SHORTEN_S:
-                return plan.only(numbers), outcome
+                return scenario.only(numbers), outcome
         if size == 1 and numbers == before:
-            return plan.only(numbers), outcome
+            return scenario.only(numbers), outcome
         size = 1
 
 
-def describe(plan: Plan, outcome: Outcome, module: str = "tests.fleets") -> str:
+def describe(scenario: Scenario, outcome: Outcome, module: str = "tests.fleets") -> str:
     """The seed, the history, and the command that repeats a failure."""
-    steps = ",".join(map(str, plan.steps))
-    command = f"python -m {module} --seeds {plan.seed} --steps={steps} --log"
-    return f"seed {plan.seed} breaks a promise. {outcome.violation}\n{plan}\nrepeat it: {command}"
+    steps = ",".join(map(str, scenario.steps))
+    command = f"python -m {module} --seeds {scenario.seed} --steps={steps} --log"
+    return (
+        f"seed {scenario.seed} breaks a promise. {outcome.violation}\n"
+        f"{scenario}\nrepeat it: {command}"
+    )

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from tests.fleets.contents import Content, edited
-from tests.fleets.plans import MOUNTED, Plan, Shape, Step, draw_plan
 from tests.fleets.records import RECOVERS_S
+from tests.fleets.scenarios import MOUNTED, Scenario, Shape, Step, draw_scenario
 
 KEEP_FREE_BYTES = 3_000_000
 LARGE_BYTES = 250_000
@@ -16,11 +16,11 @@ FILLS_S = (9, 20)
 CROWD_EVERY = 79
 
 
-def draw_plan_with_traits(seed: int) -> Plan:
+def draw_scenario_with_traits(seed: int) -> Scenario:
     if seed % CROWD_EVERY == 0:
         return _draw_crowd(seed)
-    plan = draw_plan(seed)
-    shape, steps = plan.shape, list(plan.steps.values())
+    scenario = draw_scenario(seed)
+    shape, steps = scenario.shape, list(scenario.steps.values())
 
     def add(share: float, draw: Callable[[random.Random, Shape, list[Step]], list[Step]]) -> None:
         if (rng := random.Random(f"{seed} {draw.__name__}")).random() < share:
@@ -29,14 +29,15 @@ def draw_plan_with_traits(seed: int) -> Plan:
     add(0.125, _with_pods)
     add(0.035, _with_fixes)
     add(0.2 * shape.has_mirrors, _with_cut_source)
-    if len(steps) > len(plan.steps) and steps[-1].kind == "restore":  # only calm fleets judge it
+    # only calm fleets judge it
+    if len(steps) > len(scenario.steps) and steps[-1].kind == "restore":
         steps[-1] = replace(steps[-1], after_s=RECOVERS_S + max(FILLS_S) + 1.0)
     if random.Random(f"{seed} large").random() < 0.3:
         shape = replace(shape, large_bytes=LARGE_BYTES)
-    return Plan(seed, shape, dict(enumerate(steps)))
+    return Scenario(seed, shape, dict(enumerate(steps)))
 
 
-def _draw_crowd(seed: int) -> Plan:
+def _draw_crowd(seed: int) -> Scenario:
     """More machines than a star has, on slow links, and many of them busy. One fails during the
     push. Such a fleet costs as much as several others, so its history is short."""
     rng = random.Random(f"{seed} crowd")
@@ -52,7 +53,7 @@ def _draw_crowd(seed: int) -> Plan:
         Step("push", {"version": "app:1", "content": content, "waits": True}, overlaps=True),
         Step(fault, {"machine": failing, "for_s": rng.choice((2, 8))}, rng.uniform(1, 6)),
     ]
-    return Plan(seed, shape, dict(enumerate(steps)))
+    return Scenario(seed, shape, dict(enumerate(steps)))
 
 
 def _mix(rng: random.Random, steps: list[Step], further: list[Step]) -> None:

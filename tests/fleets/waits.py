@@ -12,9 +12,9 @@ from typing import Any
 
 from strew.client.fleet.waiting import RESTART_S, STALLED_S
 from tests.fleets.contents import Content
-from tests.fleets.plans import LAPTOP, Plan, Shape
 from tests.fleets.records import Command
-from tests.fleets.running import Run, run_plan
+from tests.fleets.running import Run, run_scenario
+from tests.fleets.scenarios import LAPTOP, Scenario, Shape
 
 FLAT, RELEASES = {"layout": "flat"}, {"layout": "releases"}
 ONLY_CURRENT = {"follow": ["app:current"]}
@@ -239,6 +239,6 @@ def _tell(tell: Story, run: Run) -> None:
 
 if __name__ == "__main__":
     tell, shape = STORIES[sys.argv[1]]
-    plan = Plan(2 * 10**6 + list(STORIES).index(sys.argv[1]), shape, {})
-    outcome = run_plan(plan, partial(_tell, tell))
+    scenario = Scenario(2 * 10**6 + list(STORIES).index(sys.argv[1]), shape, {})
+    outcome = run_scenario(scenario, partial(_tell, tell))
     sys.exit("\n".join([*outcome.log, outcome.violation]) if outcome.promise else 0)

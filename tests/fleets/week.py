@@ -5,8 +5,8 @@ import time
 
 from tests.fleets.checkers.level import Level
 from tests.fleets.contents import Content
-from tests.fleets.plans import LAPTOP, Plan, Shape
 from tests.fleets.running import Run
+from tests.fleets.scenarios import LAPTOP, Scenario, Shape
 
 DAY_S = 24 * 3600.0
 PUSHES = 24
@@ -16,9 +16,9 @@ SETTLES_S = 700.0
 """The records of transfers, and packed chunks, stay for ten minutes."""
 
 
-def week_plan(seed: int) -> Plan:
+def week_scenario(seed: int) -> Scenario:
     settings = {"tracker1": {"keep": 2}, "node1": {"pack": "always"}}
-    return Plan(seed, Shape(layout="releases", has_hooks=True, settings=settings), {})
+    return Scenario(seed, Shape(layout="releases", has_hooks=True, settings=settings), {})
 
 
 def live_a_week(run: Run, *, is_suspended_at_night: bool) -> None:

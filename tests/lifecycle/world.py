@@ -22,7 +22,7 @@ class World:
         self.work, self.is_cancelled = None, False
         self.swarm, self.openings, self.was_void = None, 0, False
         self.is_transfer_running = False
-        self.plan = None
+        self.demand = None
         # the store
         self.partial, self.is_partial_whole = None, False
         self.complete, self.changed_s = None, 0.0
@@ -49,12 +49,12 @@ class World:
             case m.CloseSwarm(is_void):
                 assert self.swarm is not None
                 self.swarm, self.was_void = None, is_void
-            case m.TransferBegan(plan):
+            case m.TransferBegan(demand):
                 assert not self.is_transfer_running
-                self.is_transfer_running, self.plan = True, plan
-            case m.PlanChanged(plan):
-                assert self.is_transfer_running and plan.lead in self.wishes
-                self.plan = plan
+                self.is_transfer_running, self.demand = True, demand
+            case m.DemandChanged(demand):
+                assert self.is_transfer_running and demand.lead in self.wishes
+                self.demand = demand
             case m.StateEntered():
                 assert self.is_transfer_running
             case m.TransferEnded():

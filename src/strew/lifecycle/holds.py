@@ -102,7 +102,7 @@ class Hold(Struct, frozen=True, eq=False):
         return place is not Inside.CACHE if self.place is Inside.STORE else place == self.place
 
 
-class Plan(NamedTuple):
+class Demand(NamedTuple):
     """What the wishes for an artifact ask of its download, taken together."""
 
     lead: Hold

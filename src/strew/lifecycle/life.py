@@ -15,7 +15,7 @@ from collections.abc import Hashable, Iterable
 from msgspec import Struct, field
 
 from strew.errors import NoRoomError, StrewError, UnavailableError
-from strew.lifecycle.holds import FILLING_KINDS, WISHES, Hold, HoldKind, HostPort, Inside, Plan
+from strew.lifecycle.holds import FILLING_KINDS, WISHES, Demand, Hold, HoldKind, HostPort, Inside
 from strew.lifecycle.messages import (
     Abandoned,
     Begin,
@@ -28,6 +28,7 @@ from strew.lifecycle.messages import (
     Deadline,
     Delete,
     DeletionWanted,
+    DemandChanged,
     Filled,
     Finish,
     Flush,
@@ -43,7 +44,6 @@ from strew.lifecycle.messages import (
     OpenSwarm,
     Outcome,
     Pinned,
-    PlanChanged,
     Prepared,
     Reuse,
     RoomMade,
@@ -84,7 +84,7 @@ CHECK_EVERY_S = 2.0
 class _Download(Struct):
     """What is known about the running transfer."""
 
-    plan: Plan
+    demand: Demand
     located: Located | None = None
     place: Hashable | None = None
     """Where the store has opened the copy."""
@@ -250,7 +250,7 @@ class Life:
         """Whether a wish ends when no chunk comes. A command and a reader decide that for
         themselves, and a name waits for its peers for ever."""
         assert self._download is not None
-        if wish.kind is HoldKind.PATH or HoldKind.READING in self._download.plan.kinds:
+        if wish.kind is HoldKind.PATH or HoldKind.READING in self._download.demand.kinds:
             return False
         return wish.kind in (HoldKind.NOTICE, HoldKind.CACHE) or self._download.is_provisional
 
@@ -315,7 +315,7 @@ class Life:
             and (not wish.converts or wish in download.converted)
         )
         kinds = frozenset(wish.kind for wish in fulfilled)
-        self._work(LifeState.SETTLING, Settle(download.plan.lead, kinds), fulfilled)
+        self._work(LifeState.SETTLING, Settle(download.demand.lead, kinds), fulfilled)
 
     def _on_failure(self, failure: WorkFailed) -> None:
         """Handle work that has failed. An error that a retry may overcome concerns all wishes. Any
@@ -335,7 +335,7 @@ class Life:
             self._end_holds([wish for wish in download.working_for if wish.place == place], error)
         elif isinstance(error, NoRoomError) and state is not LifeState.CLEARING:
             download.error = error
-            action = MakeRoom(download.plan.lead, error)
+            action = MakeRoom(download.demand.lead, error)
             self._work(LifeState.CLEARING, action, download.working_for)
         else:
             self._pause(error)
@@ -344,7 +344,7 @@ class Life:
         """Pause a download that the disk does not take now. Wishes that cannot wait for the disk
         fail."""
         assert self._download is not None
-        concerned, place = self._download.working_for, self._download.plan.lead.place
+        concerned, place = self._download.working_for, self._download.demand.lead.place
         self._end_holds([wish for wish in concerned if not WISHES[wish.kind].pauses], error)
         if any(wish in self.wishes and wish.place == place for wish in concerned):
             self._due_s = self._now + DISK_RETRY_S
@@ -400,23 +400,26 @@ class Life:
         download, state = self._download, self.state
         if download is None:
             if self.wishes:
-                self._download = _Download(self._plan(None))
-                self._out.append(TransferBegan(self._download.plan))
+                self._download = _Download(self._demand(None))
+                self._out.append(TransferBegan(self._download.demand))
                 return True
             if state is LifeState.IDLE and self._is_abandoned and not self.holds:
                 self._work(LifeState.DELETING, Delete(only_incomplete=True))
             elif state is LifeState.IDLE and self._is_stopped and not self.holds:
                 self._work(LifeState.DELETING, SetAside())
             return False
-        if state is not LifeState.SETTLING and (plan := self._plan(download)) != download.plan:
-            download.plan = plan
-            self._out.append(PlanChanged(plan))
+        if (
+            state is not LifeState.SETTLING
+            and (demand := self._demand(download)) != download.demand
+        ):
+            download.demand = demand
+            self._out.append(DemandChanged(demand))
         if state is LifeState.IDLE:
             self._attempt(download)
         elif state not in WORKING and self._is_outdated(download):
             self._enter(LifeState.IDLE)
         elif state is LifeState.FINISHING:
-            if download.plan.is_early or download.plan.lead.place != download.place:
+            if download.demand.is_early or download.demand.lead.place != download.place:
                 self._interrupt()  # the wish that allowed writing to this place has gone
         elif state in (LifeState.FILLING, LifeState.WAITING) and download.is_whole:
             self._complete(download)
@@ -427,14 +430,14 @@ class Life:
             self._work(LifeState.LOCATING, Locate())
             return
         download.is_whole = False
-        download.begin = Begin(download.plan.lead, self._unconverted(download))
+        download.begin = Begin(download.demand.lead, self._unconverted(download))
         self._work(LifeState.BEGINNING, download.begin)
 
     def _is_outdated(self, download: _Download) -> bool:
         """Whether the copy must be opened again: for another place, or for chunks that came to this
         machine in another way."""
         begin = download.begin
-        if begin is None or begin.lead.place != download.plan.lead.place:
+        if begin is None or begin.lead.place != download.demand.lead.place:
             return True
         return self._unconverted(download) not in (None, begin.converting)
 
@@ -443,14 +446,14 @@ class Life:
 
     def _complete(self, download: _Download) -> None:
         """Finish a download that has all chunks, or wait for its name or its final artifact."""
-        if not (download.plan.is_early or download.is_provisional):
+        if not (download.demand.is_early or download.is_provisional):
             self._work(LifeState.FINISHING, Finish())
         elif self.state is LifeState.FILLING and download.is_provisional:
             self._wait_in(LifeState.WAITING)
         elif self.state is LifeState.FILLING:
             self._work(LifeState.FLUSHING, Flush())
 
-    def _plan(self, download: _Download | None) -> Plan:
+    def _demand(self, download: _Download | None) -> Demand:
         """Combine the wishes. A copy that has been opened stays at its place while any wish there
         can finish, so a later wish never costs an earlier one its chunks."""
         lead = max(self.wishes, key=lambda wish: wish.rank)
@@ -459,7 +462,7 @@ class Life:
         counting = [wish for wish in self.wishes if wish.rank or wish is lead]
         unbound = download.unbound if download is not None else ()
         bound = [wish for wish in counting if wish not in unbound]
-        return Plan(
+        return Demand(
             lead,
             frozenset(wish.kind for wish in counting),
             tuple(dict.fromkeys(source for wish in reversed(bound) for source in wish.sources)),
@@ -499,24 +502,24 @@ class Life:
                 # so that other machines reuse their chunks while this one reuses its own
                 return Terms(Chunks.NONE, listed=True, origin=True, notice=notice)
             return None
-        plan = download.plan
-        if serving is not None and serving.listed > plan.listed:
+        demand = download.demand
+        if serving is not None and serving.listed > demand.listed:
             return self._with_all_chunks(serving, notice)
         origin = notice is not None or any(
-            wish.kind is HoldKind.READING and (wish.place is Inside.STORE or not plan.listed)
+            wish.kind is HoldKind.READING and (wish.place is Inside.STORE or not demand.listed)
             for wish in self.wishes
         )
-        if serving is not None and serving.listed == plan.listed:
+        if serving is not None and serving.listed == demand.listed:
             origin |= serving.origin
         else:
-            notice = plan.lead.notice or notice
+            notice = demand.lead.notice or notice
         if not download.is_whole:
-            only_sources = plan.only_sources and not origin
-            return Terms(Chunks.STORED, plan.listed, origin, notice, plan.sources, only_sources)
-        if plan.is_early and plan.only_sources and serving is None:
+            only_sources = demand.only_sources and not origin
+            return Terms(Chunks.STORED, demand.listed, origin, notice, demand.sources, only_sources)
+        if demand.is_early and demand.only_sources and serving is None:
             return None  # it has all from a publisher on this machine, which needs the uplink
-        terms = self._with_all_chunks(Serving(plan.listed, origin), notice)
-        return terms._replace(only_sources=terms.only_sources and plan.only_sources)
+        terms = self._with_all_chunks(Serving(demand.listed, origin), notice)
+        return terms._replace(only_sources=terms.only_sources and demand.only_sources)
 
     def _with_all_chunks(self, serving: Serving, notice: Notice | None) -> Terms:
         """The terms of a swarm in which this process has all chunks. A download from certain

@@ -8,7 +8,7 @@ from typing import Literal, NamedTuple
 from msgspec import Struct
 
 from strew.errors import NoRoomError, StrewError
-from strew.lifecycle.holds import Hold, HoldKind, HostPort, Plan
+from strew.lifecycle.holds import Demand, Hold, HoldKind, HostPort
 from strew.lifecycle.states import LifeState
 from strew.security.trust.notice import Notice
 
@@ -264,13 +264,13 @@ class CloseSwarm(Struct, frozen=True):
 class TransferBegan(Struct, frozen=True):
     """A transfer begins: one download to one place, with all its attempts."""
 
-    plan: Plan
+    demand: Demand
 
 
-class PlanChanged(Struct, frozen=True):
+class DemandChanged(Struct, frozen=True):
     """The wishes of the running transfer have changed."""
 
-    plan: Plan
+    demand: Demand
 
 
 class StateEntered(Struct, frozen=True):
@@ -302,7 +302,7 @@ LifeAction = (
     | ChangeSwarm
     | CloseSwarm
     | TransferBegan
-    | PlanChanged
+    | DemandChanged
     | StateEntered
     | TransferEnded
     | WishEnded

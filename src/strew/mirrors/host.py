@@ -114,7 +114,7 @@ class Download(Hold):
     @property
     def is_fed(self) -> bool:
         """Whether this node reads the bytes from their source."""
-        return HoldKind.READING in self._wish.transfer.plan.kinds
+        return HoldKind.READING in self._wish.transfer.demand.kinds
 
     # --- peers -----------------------------------------------------------------------------------
 

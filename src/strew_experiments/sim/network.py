@@ -194,8 +194,8 @@ class Network:
         self._advance(flow)
         flow.mark_bytes = min(left_bytes, flow.left_bytes)
         flow.marked = marked
-        self._plan_end(flow)
-        self._plan_wake(flow.source)
+        self._schedule_end(flow)
+        self._schedule_wake(flow.source)
 
     def stop(self, flow: Flow) -> float:
         """Stop a flow; returns the bytes that were not sent. `done` is not called."""
@@ -333,7 +333,7 @@ class Network:
             target = flow.target
             if target.receiving > target.down_bytes_per_s * SLACK:
                 self._divide_down(target)
-        self._plan_wake(sender)
+        self._schedule_wake(sender)
 
     def _divide_down(self, target: Host) -> None:
         """Limit the flows of a full downlink to a fair share."""
@@ -355,9 +355,9 @@ class Network:
             trunk.load += rate - flow.rate
             self._trunk_changed(trunk)
         flow.rate = rate
-        self._plan_end(flow)
+        self._schedule_end(flow)
 
-    def _plan_end(self, flow: Flow) -> None:
+    def _schedule_end(self, flow: Flow) -> None:
         """Set when the flow reaches its mark, if it has one, or its end."""
         if flow.rate <= 0.0:
             flow.end_s = NEVER_S
@@ -369,7 +369,7 @@ class Network:
 
     # --- ends ------------------------------------------------------------------------------------
 
-    def _plan_wake(self, host: Host) -> None:
+    def _schedule_wake(self, host: Host) -> None:
         """Plan a check of the host at the next end of a flow; an early one does nothing."""
         end_s = NEVER_S
         for flow in host.outgoing:
@@ -399,13 +399,13 @@ class Network:
             self._busy = outer
             if not outer:
                 self._settle()
-        self._plan_wake(host)
+        self._schedule_wake(host)
 
     def _reach_mark(self, flow: Flow) -> None:
         self._advance(flow)
         flow.mark_bytes = -1.0
         marked, flow.marked = flow.marked, None
-        self._plan_end(flow)
+        self._schedule_end(flow)
         assert marked is not None
         marked()
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from enum import Enum
 
 from tests.fleets.fleet import RESTART_S, Fleet
-from tests.fleets.plans import LAPTOP
 from tests.fleets.records import Command, Disturbance
+from tests.fleets.scenarios import LAPTOP
 
 ERROR, USAGE, NOT_FOUND, INTEGRITY, UNAVAILABLE, DENIED = 1, 2, 3, 4, 5, 6
 DISK, PARTIAL, CONFIGURATION, DEADLINE, INTERRUPTED = 7, 8, 9, 10, 130

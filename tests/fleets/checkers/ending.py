@@ -10,7 +10,7 @@ from tests.fleets.checkers.names import possible
 from tests.fleets.contents import Content
 from tests.fleets.fleet import Fleet
 from tests.fleets.operations import Operations
-from tests.fleets.plans import GUEST
+from tests.fleets.scenarios import GUEST
 from tests.virtual.processes import Process
 
 CONVERGES_S = 400.0

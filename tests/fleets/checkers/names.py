@@ -5,8 +5,8 @@ import math
 
 from tests.fleets.contents import Content
 from tests.fleets.fleet import Fleet
-from tests.fleets.plans import MOUNTED, READ, ROLLED_BACK
 from tests.fleets.records import Command
+from tests.fleets.scenarios import MOUNTED, READ, ROLLED_BACK
 
 CHANGING = ("push", "remove", "activate", "rollback")
 

@@ -12,7 +12,7 @@ from typing import Any
 import yaml
 
 from tests.fleets.fleet import Fleet, Host
-from tests.fleets.plans import LAPTOP
+from tests.fleets.scenarios import LAPTOP
 
 ANSWERS_S = 60.0
 

@@ -9,8 +9,8 @@ from tests.fleets.checkers.holders import COUNTED_BYTES, HINDERING, Holders, siz
 from tests.fleets.checkers.names import possible
 from tests.fleets.contents import Content
 from tests.fleets.fleet import Fleet
-from tests.fleets.plans import MOUNTED
 from tests.fleets.records import Pod
+from tests.fleets.scenarios import MOUNTED
 from tests.virtual.disks import free_bytes
 
 MOUNTS_S = 45.0

@@ -6,8 +6,8 @@ from functools import partial
 
 from tests.arguments import derive_arguments_once
 from tests.fleets.command_line import main
-from tests.fleets.lasting.plans import draw_plan
 from tests.fleets.lasting.running import Lasting
+from tests.fleets.lasting.scenarios import draw_scenario
 
 MINIMUMS = {
     "a command works on a tracker's machine": 220,
@@ -43,7 +43,7 @@ if __name__ == "__main__":
     is_released = own.parse_known_args()[0].released
     derive_arguments_once("ls", "lock", "evict", "forget")
     code = main(
-        partial(draw_plan, is_released=is_released),
+        partial(draw_scenario, is_released=is_released),
         module="tests.fleets.lasting" + " --released" * is_released,
         minimums=MINIMUMS,
         run_class=Lasting,

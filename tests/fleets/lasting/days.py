@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from tests.fleets.faults import Faults
 from tests.fleets.fleet import Fleet
-from tests.fleets.lasting.plans import DAY_S
+from tests.fleets.lasting.scenarios import DAY_S
 
 HOP_DAYS = 2
 """A certificate is due for renewal in the last 2.3 days of its week, so a hop cannot jump over

@@ -13,7 +13,7 @@ from tests.fleets.fleet import Fleet, Host
 from tests.fleets.lasting.checker import Checker
 from tests.fleets.lasting.days import AWAKE_S, Days
 from tests.fleets.lasting.people import People, Token
-from tests.fleets.lasting.plans import DAY_S, LIFE_DAYS
+from tests.fleets.lasting.scenarios import DAY_S, LIFE_DAYS
 from tests.virtual.disks import used_bytes
 
 TOKENS_MAX = 20

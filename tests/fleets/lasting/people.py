@@ -12,9 +12,9 @@ from tests.fleets.checkers.installed import Installed
 from tests.fleets.contents import Content
 from tests.fleets.faults import Faults
 from tests.fleets.fleet import Fleet, Host
-from tests.fleets.lasting.plans import DAY_S, Founding
-from tests.fleets.plans import LAPTOP
+from tests.fleets.lasting.scenarios import DAY_S, Founding
 from tests.fleets.records import Command
+from tests.fleets.scenarios import LAPTOP
 
 STARTS_S = 2.0
 

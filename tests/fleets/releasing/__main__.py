@@ -6,8 +6,8 @@ from functools import partial
 
 from tests.arguments import derive_arguments_once
 from tests.fleets.command_line import main
-from tests.fleets.releasing.plans import draw_plan
 from tests.fleets.releasing.running import Collecting, Releasing
+from tests.fleets.releasing.scenarios import draw_scenario
 
 MINIMUMS = {
     "target of rollback": 200,
@@ -31,7 +31,7 @@ if __name__ == "__main__":
     flags = [f"--{flag}" for flag, is_given in vars(given).items() if is_given]
     derive_arguments_once("activate", "show", "forget")
     code = main(
-        partial(draw_plan, has_tags=not given.untagged),
+        partial(draw_scenario, has_tags=not given.untagged),
         module=" ".join(["tests.fleets.releasing", *flags]),
         minimums=MINIMUMS,
         run_class=Collecting if given.collect else Releasing,

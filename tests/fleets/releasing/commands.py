@@ -16,12 +16,12 @@ from typing import Any
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.contents import Content
 from tests.fleets.fleet import COMMAND_MAX_S, Fleet
-from tests.fleets.plans import LAPTOP
 from tests.fleets.records import Command
 from tests.fleets.releasing.hooks import Hooks
 from tests.fleets.releasing.judge import SETTLES_S, Judge, was_cut
 from tests.fleets.releasing.machines import NOTICED_S, Machines
 from tests.fleets.releasing.model import NOT_FOUND, Conditions, Course, Result, State, courses
+from tests.fleets.scenarios import LAPTOP
 
 GUIDE = Path(__file__).parents[3] / "docs" / "run.md"
 

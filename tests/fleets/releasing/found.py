@@ -5,9 +5,9 @@ import sys
 from functools import partial
 from typing import Any
 
-from tests.fleets.plans import Plan, Shape, Step
 from tests.fleets.releasing.running import Releasing
-from tests.fleets.running import run_plan
+from tests.fleets.running import run_scenario
+from tests.fleets.scenarios import Scenario, Shape, Step
 
 
 def step(kind: str, **given: Any) -> Step:
@@ -15,12 +15,14 @@ def step(kind: str, **given: Any) -> Step:
     return Step(kind, {"name": "app", "how": {}} | given if is_command else given)
 
 
-def plans(*steps: Step, trackers: int = 1, disk_calls_s=(0.0002,), **own: Any) -> list[Plan]:
+def scenarios(
+    *steps: Step, trackers: int = 1, disk_calls_s=(0.0002,), **own: Any
+) -> list[Scenario]:
     """One for each speed of the disks. `own` are settings of all nodes."""
     settings = {f"node{number}": {"run": ["hook"], **own} for number in (1, 2, 3)}
     shape = partial(Shape, trackers, 3, layout="releases", settings=settings)
     return [
-        Plan(seed, shape(disk_call_s=call_s), dict(enumerate(steps)))
+        Scenario(seed, shape(disk_call_s=call_s), dict(enumerate(steps)))
         for seed, call_s in enumerate(disk_calls_s)
     ]
 
@@ -28,36 +30,36 @@ def plans(*steps: Step, trackers: int = 1, disk_calls_s=(0.0002,), **own: Any) -
 PUSH = step("push")
 SECOND = {"at": "tracker2"}
 
-FOUND: dict[str, list[Plan]] = {
-    "a hook that runs again is told the version before": plans(
+FOUND: dict[str, list[Scenario]] = {
+    "a hook that runs again is told the version before": scenarios(
         PUSH, step("push", how={"fails_once": "node1"}), step("repeat")
     ),
-    "a rollback waits for machines that answer late": plans(
+    "a rollback waits for machines that answer late": scenarios(
         *(PUSH, PUSH, step("back_up"), PUSH, step("restore_backup", nodes_take_s=15)),
         step("rollback", how=SECOND),
         trackers=2,
     ),
-    "a restored tracker learns from nodes that have just started": plans(
+    "a restored tracker learns from nodes that have just started": scenarios(
         *(PUSH, PUSH, step("back_up"), PUSH, PUSH),
         step("restore_backup", nodes_take_s=5, nodes_stop="after"),
         step("rollback", leaves="last"),
         disk_calls_s=(0.0002, 0.02),
     ),
-    "a tracker asks machines that have moved to another": plans(
+    "a tracker asks machines that have moved to another": scenarios(
         *(PUSH, step("restart", machine="tracker1", for_s=6), step("rest", for_s=53)),
         *(step("push", how=SECOND), step("rest", for_s=7), step("rollback", how=SECOND)),
         trackers=2,
     ),
-    "an activation waits for an announce that the rate limit holds back": plans(
+    "an activation waits for an announce that the rate limit holds back": scenarios(
         *(PUSH, step("push", how=SECOND | {"fails_once": "node1"}), step("repeat")),
         step("push", stages=True, how=SECOND),
         step("activate", how={"at": "tracker1"}, pick=0.0),
         trackers=2,
     ),
-    "a fleet without a tracker says why a machine lacks a version": plans(
+    "a fleet without a tracker says why a machine lacks a version": scenarios(
         *(PUSH, step("fill_disk", machine="node3"), step("push", waits=False)), trackers=0
     ),
-    "a version that keep has deleted is not said to be there, and is fetched again": plans(
+    "a version that keep has deleted is not said to be there, and is fetched again": scenarios(
         step("push", how=SECOND | {"fails_once": "node1"}),
         *(PUSH, PUSH, PUSH, step("look", at="tracker2"), step("activate", how=SECOND, pick=0.99)),
         trackers=2,
@@ -67,6 +69,6 @@ FOUND: dict[str, list[Plan]] = {
 
 if __name__ == "__main__":
     for name in sys.argv[1:] or FOUND:
-        for plan in FOUND[name]:
-            if (outcome := run_plan(plan, run_class=Releasing)).promise:
-                sys.exit("\n".join([*outcome.log, str(plan), f"{name}: {outcome.violation}"]))
+        for scenario in FOUND[name]:
+            if (outcome := run_scenario(scenario, run_class=Releasing)).promise:
+                sys.exit("\n".join([*outcome.log, str(scenario), f"{name}: {outcome.violation}"]))

@@ -10,7 +10,7 @@ from tests.fleets.checkers.installed import Installed
 from tests.fleets.fleet import Fleet
 from tests.fleets.records import HookRun
 from tests.fleets.releasing.model import Conditions
-from tests.fleets.releasing.plans import IMPATIENT
+from tests.fleets.releasing.scenarios import IMPATIENT
 from tests.virtual.processes import Process
 
 SLOW_S = 330.0

@@ -5,13 +5,13 @@ from collections.abc import Callable
 from functools import partial
 
 from tests.fleets.checkers.views import Views
-from tests.fleets.plans import Plan, Step
 from tests.fleets.releasing.commands import Commands
 from tests.fleets.releasing.hooks import Hooks
 from tests.fleets.releasing.judge import Judge
 from tests.fleets.releasing.machines import Machines, described
 from tests.fleets.releasing.model import Conditions
 from tests.fleets.running import Run
+from tests.fleets.scenarios import Scenario, Step
 from tests.virtual.world import World
 
 JUDGED_SHARE = 0.9
@@ -22,8 +22,8 @@ CHANGES = ("push", "activate", "rollback", "repeat", "leave", "retire", "crash_i
 
 
 class Releasing(Run):
-    def __init__(self, world: World, plan: Plan, log: Callable[[str], None]) -> None:
-        super().__init__(world, plan, log)
+    def __init__(self, world: World, scenario: Scenario, log: Callable[[str], None]) -> None:
+        super().__init__(world, scenario, log)
         fleet, installed = self.fleet, self.installed
         conditions = Conditions({host.name: described(host) for host in fleet.nodes}, set())
         hooks = Hooks(fleet, installed, conditions)
@@ -69,8 +69,8 @@ class Releasing(Run):
 class Collecting(Releasing):
     """Goes on after a violation, and reports the first of each kind at the end."""
 
-    def __init__(self, world: World, plan: Plan, log: Callable[[str], None]) -> None:
-        super().__init__(world, plan, log)
+    def __init__(self, world: World, scenario: Scenario, log: Callable[[str], None]) -> None:
+        super().__init__(world, scenario, log)
         self._found: dict[str, str] = {}
         self._end, self.fleet.violated = self.fleet.violated, self._collect
 

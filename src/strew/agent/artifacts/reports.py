@@ -67,9 +67,9 @@ class Reports:
     def began(self, transfer: Transfer) -> None:
         """Report that a transfer has begun."""
         self._sampler.on_begin(transfer)
-        self.changed_plan(transfer, was_quiet=True)
+        self.changed_demand(transfer, was_quiet=True)
 
-    def changed_plan(self, transfer: Transfer, *, was_quiet: bool) -> None:
+    def changed_demand(self, transfer: Transfer, *, was_quiet: bool) -> None:
         """Report a transfer that is no longer quiet, such as an early download that has got its
         name."""
         is_news = was_quiet and not transfer.is_quiet and transfer.artifact not in self._internal
@@ -105,7 +105,7 @@ class Reports:
     def has_all_chunks(self, transfer: Transfer) -> None:
         """Keep reporting a transfer with all chunks as fetching. Its swarm would count as seeding,
         which is true only when the files are in place."""
-        if transfer.plan.listed or transfer.artifact in self._swarms.unlisted:
+        if transfer.demand.listed or transfer.artifact in self._swarms.unlisted:
             self._driver.tell(StateChanged(transfer.artifact, "fetching"))
 
     def cached(self, transfer: Transfer) -> None:
@@ -123,7 +123,7 @@ class Reports:
 
     def found(self, transfer: Transfer) -> None:
         """Report a finished transfer that stands for an artifact which was in its place already."""
-        self.changed_plan(transfer, was_quiet=True)
+        self.changed_demand(transfer, was_quiet=True)
         self._metrics.transfer_ended(transfer)
 
     def ended(self, transfer: Transfer) -> None:
@@ -138,15 +138,19 @@ class Reports:
             self._sampler.forget(artifact)
         else:
             self._sampler.on_end(transfer)
-        if not (transfer.plan.is_early or transfer.is_provisional):
+        if not (transfer.demand.is_early or transfer.is_provisional):
             self._metrics.transfer_ended(transfer)
         if self._tracing is not None and not transfer.is_quiet:
             self._tracing.transfer_ended(transfer, self._driver.now())
 
     def _report_end(self, transfer: Transfer) -> None:
         """Report or log a transfer that has ended without its artifact."""
-        artifact, plan, has_failed = transfer.artifact, transfer.plan, transfer.outcome == "failed"
-        if has_failed and not transfer.is_quiet and plan.kinds - FILLING_KINDS:
+        artifact, demand, has_failed = (
+            transfer.artifact,
+            transfer.demand,
+            transfer.outcome == "failed",
+        )
+        if has_failed and not transfer.is_quiet and demand.kinds - FILLING_KINDS:
             self._report_stuck(transfer, "failed")
             return
         if has_failed and transfer.is_upload:  # only the publisher has to know, and it does
@@ -155,7 +159,7 @@ class Reports:
             self._swarms.withdraw_report(artifact)
         elif not transfer.is_quiet and self._swarms.has_all(artifact):
             self._driver.tell(StateChanged(artifact, "seeding"))  # another place has a copy
-        if plan.is_early and transfer.successor is None:
+        if demand.is_early and transfer.successor is None:
             _log.info("early download ended", artifact=artifact, reason=str(transfer.error))
             self._driver.tell(Declined(artifact))
             self._deleter.remove_folders_of(transfer)

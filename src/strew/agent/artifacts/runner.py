@@ -26,7 +26,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import PEERS_MAX, Peer
 from strew.errors import STOPPING, DiskError, NotFoundError, StrewError, UnavailableError
-from strew.lifecycle.holds import Hold, HoldKind, HostPort, Inside, Plan
+from strew.lifecycle.holds import Demand, Hold, HoldKind, HostPort, Inside
 from strew.lifecycle.life import Life
 from strew.lifecycle.messages import (
     Abandoned,
@@ -39,6 +39,7 @@ from strew.lifecycle.messages import (
     CopyLost,
     Deadline,
     DeletionWanted,
+    DemandChanged,
     Filled,
     Finish,
     HoldsRevoked,
@@ -48,7 +49,6 @@ from strew.lifecycle.messages import (
     NoticeGiven,
     OpenSwarm,
     Outcome,
-    PlanChanged,
     Serving,
     StateEntered,
     Terms,
@@ -153,7 +153,7 @@ class Reporter(Protocol):
 
     def began(self, transfer: Transfer) -> None: ...
 
-    def changed_plan(self, transfer: Transfer, *, was_quiet: bool) -> None: ...
+    def changed_demand(self, transfer: Transfer, *, was_quiet: bool) -> None: ...
 
     def changed_stage(self, transfer: Transfer) -> None: ...
 
@@ -404,8 +404,8 @@ class Artifacts:
         """Report a finished transfer for an artifact that is in place, but that no transfer has
         reported."""
         lead, now = Hold(HoldKind.NAME, path), self._driver.now()
-        plan = Plan(lead, frozenset({lead.kind}), (), only_sources=False, listed=True)
-        transfer = Transfer(manifest.id, plan, now, path=path)
+        demand = Demand(lead, frozenset({lead.kind}), (), only_sources=False, listed=True)
+        transfer = Transfer(manifest.id, demand, now, path=path)
         transfer.reference, transfer.version = publication.reference, publication.version
         transfer.locate(manifest)
         transfer.end("done", None, now)
@@ -477,13 +477,13 @@ class Artifacts:
             case CloseSwarm(is_void):
                 self._carry(owned)
                 self._swarms.close(owned.artifact, is_void=is_void)
-            case TransferBegan(plan):
-                self._begin_transfer(owned, plan)
-            case PlanChanged(plan):
+            case TransferBegan(demand):
+                self._begin_transfer(owned, demand)
+            case DemandChanged(demand):
                 transfer = self.running[owned.artifact]
                 was_quiet = transfer.is_quiet
-                self._apply(owned, transfer, plan)
-                self._reporter.changed_plan(transfer, was_quiet=was_quiet)
+                self._apply(owned, transfer, demand)
+                self._reporter.changed_demand(transfer, was_quiet=was_quiet)
             case StateEntered(state, error):
                 self._enter(owned, state, error)
             case TransferEnded(outcome, error):
@@ -572,14 +572,14 @@ class Artifacts:
         """Carry the counters of a provisional artifact's swarm over to its final artifact."""
         final.carried = self._swarms.counters(provisional) or final.carried
 
-    def _begin_transfer(self, owned: Owned, plan: Plan) -> None:
+    def _begin_transfer(self, owned: Owned, demand: Demand) -> None:
         now = self._driver.now()
-        transfer = owned.transfer = Transfer(owned.artifact, plan, now)
+        transfer = owned.transfer = Transfer(owned.artifact, demand, now)
         self.transfers[owned.artifact] = self.running[owned.artifact] = transfer
         owned.carried, owned.counted = {}, self._swarms.counters(owned.artifact)
         for wish in owned.wishes.values():
             self._attach(wish, transfer)
-        self._apply(owned, transfer, plan)
+        self._apply(owned, transfer, demand)
         transfer.enter("locating", transfer.started_s)
         self._reporter.began(transfer)
 
@@ -593,12 +593,12 @@ class Artifacts:
             wish.provisional.successor = transfer
             wish.provisional.wake()
 
-    def _apply(self, owned: Owned, transfer: Transfer, plan: Plan) -> None:
-        place = owned.wishes[plan.lead].place
-        transfer.plan = plan
+    def _apply(self, owned: Owned, transfer: Transfer, demand: Demand) -> None:
+        place = owned.wishes[demand.lead].place
+        transfer.demand = demand
         transfer.followed = place if isinstance(place, Followed) else None
         transfer.reference, transfer.version = "", 0
-        if isinstance(place, Followed) and not plan.is_early:
+        if isinstance(place, Followed) and not demand.is_early:
             transfer.reference = place.publication.reference
             transfer.version = place.publication.version
         transfer.wake()
@@ -620,7 +620,7 @@ class Artifacts:
         if outcome != "done":
             self._count(owned)
         transfer = self.running.pop(owned.artifact)
-        if transfer.plan.is_early and outcome == "failed":
+        if transfer.demand.is_early and outcome == "failed":
             outcome = "stopped"  # the machine waits for the name instead
         transfer.end(outcome, _error_of(owned, outcome, error), self._driver.now())
         if transfer.is_quiet:

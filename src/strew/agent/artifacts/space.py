@@ -292,7 +292,7 @@ class Space:
     async def _unreserved_bytes(self) -> int:
         """What running releases will still take of a store in memory, where they reserve
         nothing."""
-        releases = [key for key, other in self._artifacts.running.items() if other.plan.listed]
+        releases = [key for key, other in self._artifacts.running.items() if other.demand.listed]
 
         def count() -> int:
             with as_disk_errors("use data folder", self._folder):
@@ -364,7 +364,7 @@ class Space:
         running = self._artifacts.running.values()
         spared = self._spared()
         spared = spared._replace(
-            held=spared.held - {t.artifact for t in running if t.plan.is_early}
+            held=spared.held - {t.artifact for t in running if t.demand.is_early}
         )
         need = _Need(_FOR_DOWNLOAD, self._folder, 0, "stored", takes_useful=True)
 
@@ -404,7 +404,7 @@ class Space:
         """End all early downloads, which frees the space of the chunks that they lack. Returns
         whether any download was ending."""
         for transfer in list(self._artifacts.running.values()):
-            if transfer.plan.is_early:
+            if transfer.demand.is_early:
                 self._artifacts.revoke(transfer.artifact, [HoldKind.NOTICE])
         is_leaving = self._artifacts.is_leaving()
         await self._artifacts.until_left()
@@ -492,7 +492,7 @@ class Space:
         names = (
             transfer.manifest.name
             for transfer in self._artifacts.running.values()
-            if transfer.manifest is not None and transfer.path is None and transfer.plan.listed
+            if transfer.manifest is not None and transfer.path is None and transfer.demand.listed
         )
         return _Spared(frozenset(self._artifacts.held), frozenset(names))
 

@@ -199,10 +199,10 @@ class Steps(StoreSteps):
         return provisional.artifact if is_of_use else None
 
     async def _reuse(self, transfer: Transfer) -> Bitfield:
-        artifact, plan = transfer.artifact, transfer.plan
+        artifact, demand = transfer.artifact, transfer.demand
         unknown: dict[Manifest, Path] = {}
         async with Tasks() as tasks:
-            if plan.is_filling:
+            if demand.is_filling:
                 tasks.start(self._offer_reused(artifact))
             await self._copy_known_chunks(transfer, unknown.__setitem__)
         await self._twins.wait(transfer)

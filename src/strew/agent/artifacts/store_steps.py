@@ -121,7 +121,7 @@ class StoreSteps:
 
     async def _copy_known_chunks(self, transfer: Transfer, on_content: OnContent) -> None:
         # only the store reads such a copy
-        borrows = transfer.plan.is_filling and transfer.plan.lead.place is Inside.STORE
+        borrows = transfer.demand.is_filling and transfer.demand.lead.place is Inside.STORE
 
         def reuse(step: Step) -> int:
             return self._store.reuse(
@@ -134,7 +134,7 @@ class StoreSteps:
         def finish() -> None:
             transfer.path = self._store.finish(transfer.artifact, leaves_replaced=True)
 
-        is_cached = transfer.plan.lead.place is Inside.CACHE
+        is_cached = transfer.demand.lead.place is Inside.CACHE
         try:
             await in_thread(finish)
         except asyncio.CancelledError:

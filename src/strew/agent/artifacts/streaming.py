@@ -101,7 +101,7 @@ class Streams:
         latest = transfer.latest if transfer is not None else None
         if latest is None or latest.stage != "fetching" or latest.manifest is None:
             return False
-        if HoldKind.READING in latest.plan.kinds and latest.plan.listed:
+        if HoldKind.READING in latest.demand.kinds and latest.demand.listed:
             return False
         chunks = latest.manifest.chunks_of(offset_bytes, 1)
         return any(self._swarms.lacks(latest.artifact, index) for index in chunks)

@@ -22,7 +22,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import Peer
 from strew.errors import StrewError
-from strew.lifecycle.holds import HoldKind, HostPort, Inside, Plan
+from strew.lifecycle.holds import Demand, HoldKind, HostPort, Inside
 from strew.lifecycle.messages import Outcome
 from strew.lifecycle.states import LifeState
 
@@ -64,7 +64,7 @@ class Transfer(Struct, eq=False):
     """One download of an artifact to one place, for all wishes that it has."""
 
     artifact: ArtifactId
-    plan: Plan
+    demand: Demand
     started_s: float
     state: LifeState = LifeState.IDLE
 
@@ -128,12 +128,12 @@ class Transfer(Struct, eq=False):
     @property
     def is_upload(self) -> bool:
         """Whether a publisher is pushing the artifact to this process."""
-        return HoldKind.UPLOAD in self.plan.kinds
+        return HoldKind.UPLOAD in self.demand.kinds
 
     @property
     def is_filling(self) -> bool:
         """Whether this process is the origin of what it is still receiving."""
-        return self.plan.is_filling and self.is_running
+        return self.demand.is_filling and self.is_running
 
     @property
     def is_provisional(self) -> bool:
@@ -144,7 +144,7 @@ class Transfer(Struct, eq=False):
     def is_quiet(self) -> bool:
         """True for an early, provisional or cached download. Its failure is not reported to the
         fleet, and it is forgotten when it ends."""
-        return self.plan.is_early or self.is_provisional or self.plan.lead.place is Inside.CACHE
+        return self.demand.is_early or self.is_provisional or self.demand.lead.place is Inside.CACHE
 
     @property
     def reason(self) -> str:

@@ -74,13 +74,13 @@ class Twins:
     def _earlier(self, transfer: Transfer) -> list[Transfer]:
         """The downloads that a transfer may wait for, the first one first. No two wait for each
         other: one that may still wait itself must have begun earlier."""
-        if transfer.plan.is_filling or not _is_large_release(transfer):
+        if transfer.demand.is_filling or not _is_large_release(transfer):
             return []
         now = self._driver.now()
         found = (
             other
             for other in self._artifacts.running.values()
-            if other.state in _BRINGING and not other.plan.is_early and _is_large_release(other)
+            if other.state in _BRINGING and not other.demand.is_early and _is_large_release(other)
             if other.state is not LifeState.REUSING or _position(other) < _position(transfer)
             if not self._is_background(other) or self._is_background(transfer)
             if now - max(other.progress_s, other.begun_s or 0.0) < STALLED_S
@@ -109,7 +109,7 @@ class Twins:
 
 def _is_large_release(transfer: Transfer) -> bool:
     manifest = transfer.manifest
-    if manifest is None or transfer.begun_s is None or not transfer.plan.listed:
+    if manifest is None or transfer.begun_s is None or not transfer.demand.listed:
         return False
     return manifest.size_bytes >= SHARED_BYTES_MIN and not manifest.is_provisional
 

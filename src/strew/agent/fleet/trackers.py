@@ -461,7 +461,7 @@ class Trackers:
                     last_error = error  # try the others
             if holders and denials == len(holders):
                 break
-            if attempt and not (self.addresses or transfer.plan.sources or transfer.peers):
+            if attempt and not (self.addresses or transfer.demand.sources or transfer.peers):
                 break
             await asyncio.sleep(MANIFEST_RETRY_S)
         raise last_error
@@ -470,9 +470,9 @@ class Trackers:
         """The manifest from `client`, or from the peer that it redirects to if that one answers."""
         artifact, arriving = transfer.artifact, transfer.arriving
         hidden = is_loopback(self._settings.listen.host) and not is_loopback(client.address.host)
-        if not transfer.plan.listed:
+        if not transfer.demand.listed:
             return await client.held_manifest(artifact, arriving=arriving)
-        if hidden or transfer.plan.only_sources:
+        if hidden or transfer.demand.only_sources:
             return await client.manifest(artifact, arriving)
         response = await client.seek_manifest(artifact, self._port.port, arriving)
         if isinstance(response, bytes):
@@ -494,12 +494,12 @@ class Trackers:
         """The sources of the transfer, the trackers and some peers, in the order to ask them."""
         node = self._driver.node
         assert node is not None
-        if not transfer.plan.listed:
+        if not transfer.demand.listed:
             return self._named_holders(transfer, node.me)
         trackers = [self.client(str(address)) for address in self.addresses]
-        first = (*transfer.plan.sources, *((transfer.holder,) if transfer.holder else ()))
+        first = (*transfer.demand.sources, *((transfer.holder,) if transfer.holder else ()))
         sources: list[NodeClient] = [self._connections.at(self._as_joined(a)) for a in first]
-        if transfer.plan.only_sources:
+        if transfer.demand.only_sources:
             return sources
         known = node.book.known.get(swarm_key_of(transfer.artifact), {})
         peers = [(p.host, p.port) for p in known.values() if not p.failures]

@@ -89,7 +89,7 @@ class EarlyDownloads:
             if not reason:
                 place = await in_thread(self._places.upcoming, notice)
                 known = self._artifacts.running.get(invited.artifact)
-                if known is not None and not (known.plan.is_early and known.plan.only_sources):
+                if known is not None and not (known.demand.is_early and known.demand.only_sources):
                     return  # it joins the swarm soon
                 reason = "it comes from the publisher on this machine" if known is not None else ""
                 reason = self._objection(notice, invited) or reason or self._obstacle(place)
@@ -145,10 +145,10 @@ class EarlyDownloads:
             if _is_same(early.place, place) and early.place.publication.version >= version:
                 return "a download by this notice, or by a later one, has begun before"
         running = self._artifacts.running.values()
-        named = (transfer.followed for transfer in running if not transfer.plan.is_early)
+        named = (transfer.followed for transfer in running if not transfer.demand.is_early)
         if any(other is not None and _is_same(other, place) for other in named):
             return "another version is being downloaded to its place"
-        if sum(transfer.plan.is_early for transfer in running) >= RUNNING_MAX:
+        if sum(transfer.demand.is_early for transfer in running) >= RUNNING_MAX:
             return f"{RUNNING_MAX} downloads wait for their names already"
         return ""
 

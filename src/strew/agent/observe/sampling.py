@@ -294,7 +294,7 @@ class Sampler:
 
     def on_begin(self, transfer: Transfer) -> None:
         """Start new statistics for a transfer that begins."""
-        if not transfer.plan.listed:
+        if not transfer.demand.listed:
             return
         self.forget(transfer.artifact)
         self.stats_of(transfer.artifact)
@@ -309,12 +309,12 @@ class Sampler:
 
     def on_found(self, transfer: Transfer, have: Bitfield, lengths: Sequence[int]) -> None:
         """Record the chunks that a transfer has before it asks peers."""
-        if transfer.plan.listed:
+        if transfer.demand.listed:
             self.stats_of(transfer.artifact).found(have, lengths)
 
     def on_stage(self, transfer: Transfer) -> None:
         """Write the new stage of a transfer to the event log."""
-        if not transfer.plan.listed:
+        if not transfer.demand.listed:
             return
         reason = f": {transfer.reason}" if transfer.stage == "paused" else ""
         self.events.note(f"{_name(transfer)}: {transfer.stage}{reason}")
@@ -322,7 +322,7 @@ class Sampler:
     def on_end(self, transfer: Transfer) -> None:
         """Record that a transfer is done or has failed."""
         stats = self.all_stats.get(transfer.artifact)
-        if stats is None or not transfer.plan.listed:
+        if stats is None or not transfer.demand.listed:
             return
         failed = transfer.stage == "failed"
         self._count_writes(stats)
@@ -450,7 +450,7 @@ def _urgency(stats: TransferStats) -> tuple[bool, bool, float]:
 def _is_sampled(transfer: Transfer) -> bool:
     """Whether an artifact is sampled. Cached artifacts are not, because they are so many that they
     would push out all others."""
-    return transfer.is_running and transfer.plan.listed
+    return transfer.is_running and transfer.demand.listed
 
 
 def _is_lacked(part: Participation) -> bool:

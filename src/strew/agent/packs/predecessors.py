@@ -37,7 +37,7 @@ class Predecessors:
         file name, in that order. A mirror's contents have no versions."""
         bases: list[Base] = []
         is_update = False
-        if transfer.plan.lead.place is not Inside.CACHE and self._packs.mode != "never":
+        if transfer.demand.lead.place is not Inside.CACHE and self._packs.mode != "never":
             followed = transfer.followed
             reference = followed.publication.reference if followed else transfer.uploaded_as
             versions = self._names.index().of_name(reference.partition(":")[0])

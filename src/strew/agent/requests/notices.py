@@ -65,7 +65,7 @@ class Notices:
         refused = misfit(notice, ArtifactFacts.from_manifest(manifest, now_s))
         if refused is not None:
             raise refusal_of_decision(refused)
-        publisher = next(iter(transfer.plan.sources), None)
+        publisher = next(iter(transfer.demand.sources), None)
         if publisher is not None and is_own_address(publisher[0]):
             publisher = None  # the upload uses no link
         passed_on = Notice(notice, publisher)

@@ -121,7 +121,7 @@ class TransferRequests:
         traffic = self._swarms.traffic(transfer.artifact)
         if traffic and transfer.is_upload:  # its publisher asks whether the two are connected
             linked = self._artifacts.linked(transfer.artifact)
-            traffic["neighbours"] = len(linked.intersection(transfer.plan.sources))
+            traffic["neighbours"] = len(linked.intersection(transfer.demand.sources))
         return {
             "artifact": transfer.artifact,
             "stage": transfer.stage,

@@ -297,15 +297,15 @@ async def _evict_peers(
     requests = [
         EvictionRequest(peer=peer, name=shown[:64], alone=choice.alone) for peer in named.peers
     ]
-    plans = await _plans(client, requests, choice)
-    if named.is_bare and not choice.force and any(plan.unknown for plan in plans):
+    previews = await _previews(client, requests, choice)
+    if named.is_bare and not choice.force and any(preview.unknown for preview in previews):
         raise NotFoundError(
             f"no machine has enrolled as {shown}, and no token has that id",
             hint="'strew access' lists them; give --force if the tracker has lost its list, or "
             "for a hand-made certificate",
         )
-    tokens = {token.id: token for plan in plans for token in plan.ending}
-    machines = {machine.id: machine for plan in plans for machine in plan.machines}
+    tokens = {token.id: token for preview in previews for token in preview.ending}
+    machines = {machine.id: machine for preview in previews for machine in preview.machines}
     labels = {peer: machine_label(machine) for peer, machine in machines.items()}
     labels |= {token_id: token_label(token) for token_id, token in tokens.items()}
     also = {peer: label for peer, label in labels.items() if peer not in named.peers}
@@ -325,13 +325,13 @@ async def _evict_peers(
             f"nothing is evicted: {len(also)} more would end with {shown}",
             hint="give --force to end them too, as after a theft, or --alone to keep them",
         )
-    reports = plans if choice.dry_run else await _carry_out(client, shown, requests, out)
+    reports = previews if choice.dry_run else await _carry_out(client, shown, requests, out)
     await _print_what_remains(client, shown, named, reports, out)
     if choice.dry_run:
         out.note("nothing has changed")
 
 
-async def _plans(
+async def _previews(
     client: NodeClient, requests: Sequence[EvictionRequest], choice: _Choice
 ) -> list[EvictionReport]:
     """What each request would do. A released version cannot tell, which gives an empty list.

@@ -33,7 +33,7 @@ from strew.client.get.download import Downloaded
 from strew.client.get.get import Got, getting
 from strew.client.get.procedures import AND_SERVE, DOWNLOAD
 from strew.client.get.request import STANDARD_OUTPUT, Get
-from strew.client.output.plans import deletion_note, plan_lines
+from strew.client.output.merge_lines import deletion_note, dry_run_lines
 from strew.client.output.text import clean, travelled
 from strew.client.tickets.ticket import read_reference
 from strew.content.reference import NODE_PORT, Address, parse_address
@@ -185,7 +185,7 @@ def _report(request: Get, got: Got, out: Output) -> None:
     for note in outcome.notes:
         out.warn(note)
     if request.rules.is_dry_run and outcome.merged is not None:
-        out.lines(plan_lines(outcome.path, outcome.merged))
+        out.lines(dry_run_lines(outcome.path, outcome.merged))
     elif has_target:
         out.line(clean(outcome.path))
 

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from strew.client.copy.roster import HOSTS_NAMED, Host, Hosts
 from strew.client.output.listener import Listener
-from strew.client.output.plans import deletion_note, plan_lines
+from strew.client.output.merge_lines import deletion_note, dry_run_lines
 from strew.client.output.text import counted, first_few, one_line, travelled
 from strew.content.manifest import Manifest
 from strew.errors import PartialError
@@ -122,7 +122,7 @@ def _named(names: Sequence[str]) -> str:
 def _dry_run_on(host: Host) -> list[str]:
     """Describe the changes that a host's dry run has found. A host that is the source has none."""
     assert host.outcome is not None
-    return ["\n".join(plan_lines(host.outcome.path, host.outcome.merged or Merged()))]
+    return ["\n".join(dry_run_lines(host.outcome.path, host.outcome.merged or Merged()))]
 
 
 def _deletion_on(host: Host) -> list[str]:

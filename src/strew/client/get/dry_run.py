@@ -10,7 +10,7 @@ from strew.client.get.download import Downloaded, Job, target_of
 from strew.content.digest import digest_of
 from strew.errors import IntegrityError, StrewError
 from strew.store.merge import messages
-from strew.store.merge.plan import Plan
+from strew.store.merge.change_set import ChangeSet
 from strew.store.merge.survey import Survey
 from strew.store.system.pool import FilePool
 from strew.store.system.posix import as_disk_errors
@@ -18,11 +18,12 @@ from strew.tasks import in_thread, stoppable
 
 FETCHED_BYTES_MAX: Final = 64 << 20
 """A file that shares a chunk with a changed one can only be compared with that chunk. If more than
-this would have to be fetched, the plan calls the remaining files unknown."""
+this would have to be fetched, the change set calls the remaining files unknown."""
 
 
 async def dry_run(job: Job) -> Downloaded:
-    """The result with the plan of a job. Raises what the download would raise for its target."""
+    """The result with the change set of a job. Raises what the download would raise for its
+    target."""
     target, manifest = await in_thread(target_of, job), job.method.manifest
     with closing(FilePool()) as pool, as_disk_errors("read", target.root):
         survey = await in_thread(lambda: Survey(target, manifest, target.read_mark(), pool))
@@ -61,8 +62,10 @@ async def _decide(job: Job, survey: Survey) -> tuple[int, list[str]]:
 
 
 def _result(survey: Survey, job: Job, fetched_bytes: int, notes: list[str]) -> Downloaded:
-    plan, manifest = Plan(survey, job.rules), job.method.manifest
-    in_one_step = bool(plan.has_new_entries or plan.leaving) and plan.is_one_step()
+    change_set, manifest = ChangeSet(survey, job.rules), job.method.manifest
+    in_one_step = (
+        bool(change_set.has_new_entries or change_set.leaving) and change_set.is_one_step()
+    )
     return Downloaded(
         artifact=job.method.published(manifest).id,
         path=survey.place.root,
@@ -71,6 +74,6 @@ def _result(survey: Survey, job: Job, fetched_bytes: int, notes: list[str]) -> D
         reused_bytes=sum(map(manifest.length, survey.chunks)),
         seconds=0.0,
         from_origin_ratio=0.0,
-        notes=(*notes, *messages.of_merge(plan, None, in_one_step=in_one_step)),
-        merged=plan.summary(in_one_step=in_one_step),
+        notes=(*notes, *messages.of_merge(change_set, None, in_one_step=in_one_step)),
+        merged=change_set.summary(in_one_step=in_one_step),
     )

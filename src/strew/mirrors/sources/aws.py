@@ -40,7 +40,7 @@ _FOR_THE_COMMAND = ("mfa_serial", "login_session")
 """Keys of profiles for which a person logs in with the command `aws`, which keeps the result."""
 
 
-class _Planned(Exception):
+class _Intercepted(Exception):
     """Stops a request before it is signed. It has the URL, the region and the kind of signature."""
 
 
@@ -53,7 +53,7 @@ def access_to(bucket: str, region: str = "") -> Access:
         if region := region or os.environ.get("AWS_REGION", ""):
             session.set_config_variable("region", region)
         with closing(_client(session)) as client:
-            url, region, signature = _planned_request(client, bucket)
+            url, region, signature = _intercepted_request(client, bucket)
             endpoint = endpoint_from(client.meta.endpoint_url, "S3")
             of_s3 = client.meta.config.s3 or {}
         if not session.get_config_variable("region"):
@@ -105,18 +105,18 @@ def _client(session: Session, config: Config | None = None) -> Any:
     return client
 
 
-def _planned_request(client: Any, bucket: str) -> tuple[str, str, str]:
+def _intercepted_request(client: Any, bucket: str) -> tuple[str, str, str]:
     """The URL of a bucket, and the region and kind of its signatures. Nothing is sent."""
 
     def stop(request: Any, region_name: str, signature_version: str, **_: Any) -> None:
         region = request.context.get("signing", {}).get("region", region_name)
-        raise _Planned(request.url.removesuffix("/key"), region, signature_version)
+        raise _Intercepted(request.url.removesuffix("/key"), region, signature_version)
 
     client.meta.events.register_first("before-sign.s3", stop)
     try:
         client.head_object(Bucket=bucket, Key="key")
-    except _Planned as planned:
-        return planned.args
+    except _Intercepted as intercepted:
+        return intercepted.args
     raise AssertionError("botocore has sent a request without signing it")
 
 

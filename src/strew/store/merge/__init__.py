@@ -1,11 +1,11 @@
 """How `strew get` and `strew cp` put an artifact at a target that may have other files.
 
-rules     what the user asks for
-place     where the target is, and where strew's hidden files go
-survey    which files of the artifact are at the target already
-plan      what is added, replaced, removed and kept aside
-aside     the folder of files that are kept aside
-merging   carries out a plan
-messages  the warnings of a merge
-store     `MergingStore`, which joins all of these
+rules         what the user asks for
+place         where the target is, and where strew's hidden files go
+survey        which files of the artifact are at the target already
+change_set    what is added, replaced, removed and kept aside
+aside         the folder of files that are kept aside
+merging       carries out a change set
+messages      the warnings of a merge
+store         `MergingStore`, which joins all of these
 """

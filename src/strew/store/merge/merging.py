@@ -1,4 +1,4 @@
-"""Carries out a plan: moves the files of a finished download to the target, and marks them.
+"""Carries out a change set: moves the files of a finished download to the target, and marks them.
 
 Nothing is written into a file at the target. Each gets its name by one rename, so it is the old or
 the new one at any moment. After a kill the next run finds the files that have moved, and the mark
@@ -15,7 +15,7 @@ from strew.content.manifest import MODE_MASK
 from strew.store.chunks.copy import LocalCopy, OldVersion
 from strew.store.chunks.placement import is_signed, sign
 from strew.store.merge.aside import Aside
-from strew.store.merge.plan import Plan
+from strew.store.merge.change_set import ChangeSet
 from strew.store.system.folders import (
     OPEN_SAFELY,
     OWNER_FOLDER,
@@ -49,13 +49,13 @@ class Merging:
 
     `signatures` are those of the files that are known to have the artifact's content."""
 
-    def __init__(self, plan: Plan) -> None:
-        self.plan = plan
-        self.aside = Aside(plan.survey.place)
+    def __init__(self, change_set: ChangeSet) -> None:
+        self.change_set = change_set
+        self.aside = Aside(change_set.survey.place)
         self.is_one_step = False
         self.old: OldVersion | None = None
         """The old version of a folder, if it has a hidden name now."""
-        self._survey = survey = plan.survey
+        self._survey = survey = change_set.survey
         self._manifest, self._place = survey.manifest, survey.place
         self.signatures = survey.signatures[:]
         self._is_own_root = survey.mark.has_root()
@@ -64,7 +64,7 @@ class Merging:
 
     def take_place(self, copy: LocalCopy) -> None:
         """Move the files of a verified download to the target."""
-        self.is_one_step = self.plan.is_one_step()
+        self.is_one_step = self.change_set.is_one_step()
         with contextlib.closing(self.aside):
             if self.is_one_step:
                 self.old = self._in_one_step(copy)
@@ -83,7 +83,7 @@ class Merging:
             folder_of(copy.placement.root) as (part_fd, part),
         ):
             old_inode = os.lstat(root).st_ino if kind_in(folder_fd, name) else 0
-            is_kept_aside = is_tree or self.plan.actions.get(0) == "replace and keep"
+            is_kept_aside = is_tree or self.change_set.actions.get(0) == "replace and keep"
             if old_inode and (is_kept_aside or self._was_edited(folder_fd, name)):
                 self.aside.keep(folder_fd, name, "")
             if is_tree:
@@ -97,7 +97,7 @@ class Merging:
 
     def _keep_before_swap(self) -> None:
         """Give the files that are to be kept a second name, as the old version is deleted whole."""
-        if not (paths := self.plan.kept_paths()):
+        if not (paths := self.change_set.kept_paths()):
             return
         with _Folders.of(self._place.root) as target:
             for path in paths:
@@ -112,9 +112,9 @@ class Merging:
             _Folders.of(self._place.root) as target,
             _Folders.of(copy.placement.root) as part,
         ):
-            for path, is_folder in self.plan.leaving:
+            for path, is_folder in self.change_set.leaving:
                 self._remove(target, path, is_folder=is_folder)
-            for index, action in self.plan.actions.items():
+            for index, action in self.change_set.actions.items():
                 if action != "adjust":
                     self._put(part, target, index)
         shape.flush(self._survey.placement, self._manifest)
@@ -125,18 +125,18 @@ class Merging:
 
     def settle(self) -> Mark:
         """Give the files and folders their permissions and times. Returns the target's new mark."""
-        manifest, survey, plan = self._manifest, self._survey, self.plan
+        manifest, survey, change_set = self._manifest, self._survey, self.change_set
         survey.placement.close_files()
-        mark, has_earlier_files = plan.staying, bool(plan.staying)
+        mark, has_earlier_files = change_set.staying, bool(change_set.staying)
         for index, entry in enumerate(manifest.entries):
             status = survey.status(entry.path) if entry.kind != "dir" else None
             if status is None or not self._is_in_place(index, entry, status):
                 continue
-            if plan.actions.get(index) == "adjust":
+            if change_set.actions.get(index) == "adjust":
                 status = self._adjust(entry, entry.path)
             if entry.kind != "link":
                 sign(self.signatures, index, status)
-            if plan.is_own[index]:
+            if change_set.is_own[index]:
                 mark.add(survey.path_in_mark(entry), status, entry.target)
             elif entry.kind != "link":
                 mark.add_found(survey.path_in_mark(entry), status)
@@ -145,18 +145,18 @@ class Merging:
             index -= 1
             if entry.kind == "dir":
                 self._adjust(entry, entry.path)
-                mark.add_folder(entry.path, is_own=bool(plan.is_own[index]))
+                mark.add_folder(entry.path, is_own=bool(change_set.is_own[index]))
         survey.placement.close_files()
         if self._is_own_root:
             mark.add_root(manifest.name)
-        keeps_manifest = plan.rules.keeps_manifest and manifest.is_tree
+        keeps_manifest = change_set.rules.keeps_manifest and manifest.is_tree
         raw = manifest.raw if keeps_manifest else b""
         mark.record = Record.of(manifest.id, raw, has_earlier_files=has_earlier_files)
         return mark
 
     def settle_root(self) -> None:
         """Give the folder itself its permissions and time, after its mark, which may be in it."""
-        if self._manifest.is_tree and (self.plan.sets_root or self.is_one_step):
+        if self._manifest.is_tree and (self.change_set.sets_root or self.is_one_step):
             self._adjust(self._manifest.root, ".")
             self._survey.placement.close_files()
 
@@ -190,9 +190,9 @@ class Merging:
 
     def _mark_as_unfinished(self, copy: LocalCopy) -> None:
         old = self._survey.mark
-        mark = old.copy() if old else Mark(needs_inodes=self.plan.staying.needs_inodes)
+        mark = old.copy() if old else Mark(needs_inodes=self.change_set.staying.needs_inodes)
         mark.record = Record.of(_UNFINISHED)
-        for index, action in self.plan.actions.items():
+        for index, action in self.change_set.actions.items():
             entry = self._manifest.entries[index]
             if action != "adjust":
                 mark.add(entry.path, copy.placement.stat(entry.path), entry.target)
@@ -206,7 +206,7 @@ class Merging:
         folder_fd, name = target.parent_of(path)
         if not kind_in(folder_fd, name):
             return
-        if not is_folder and (self.plan.keeps_leaving or self._was_edited(folder_fd, name)):
+        if not is_folder and (self.change_set.keeps_leaving or self._was_edited(folder_fd, name)):
             self.aside.keep(folder_fd, name, path)
         with contextlib.suppress(FileNotFoundError):
             if is_folder:
@@ -215,12 +215,12 @@ class Merging:
                 os.unlink(name, dir_fd=folder_fd)
 
     def _was_edited(self, folder_fd: int, name: str) -> bool:
-        """Whether a file that was to be deleted has changed since the plan was made."""
+        """Whether a file that was to be deleted has changed since the change set was made."""
         status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
-        return stat.S_ISREG(status.st_mode) and not self.plan.has_judged(status)
+        return stat.S_ISREG(status.st_mode) and not self.change_set.has_judged(status)
 
     def _put(self, part: "_Folders", target: "_Folders", index: int) -> None:
-        entry, action = self._manifest.entries[index], self.plan.actions[index]
+        entry, action = self._manifest.entries[index], self.change_set.actions[index]
         folder_fd, name = target.parent_of(entry.path)
         kind = kind_in(folder_fd, name)
         if entry.kind == "dir" and kind == "dir":

@@ -9,29 +9,31 @@ from strew.content.sizes import format_size
 from strew.errors import NoRoomError
 from strew.store.chunks.copy import OldVersion
 from strew.store.merge.aside import Aside
+from strew.store.merge.change_set import ChangeSet
 from strew.store.merge.place import Place
-from strew.store.merge.plan import Plan
 from strew.store.system.usage import is_used, is_working_folder
 
 PATHS_NAMED = 3
 
 
-def of_merge(plan: Plan, aside: Aside | None, *, in_one_step: bool) -> list[str]:
-    """What the user must know of a plan that was carried out. Without `aside` it is a dry run."""
-    place, lines = plan.survey.place, _of_kept(plan, aside)
-    if plan.opened and not in_one_step:
+def of_merge(change_set: ChangeSet, aside: Aside | None, *, in_one_step: bool) -> list[str]:
+    """What the user must know of a change set that was carried out. Without `aside` it is a dry
+    run."""
+    place, lines = change_set.survey.place, _of_kept(change_set, aside)
+    if change_set.opened and not in_one_step:
         lines.append(
-            f"{_named(plan.opened)} {_was(plan.opened, aside)} opened to other users, as in the "
-            "source (if that is not meant, change the permissions of the source, and copy again)"
+            f"{_named(change_set.opened)} {_was(change_set.opened, aside)} opened to other "
+            "users, as in the source (if that is not meant, change the permissions of the "
+            "source, and copy again)"
         )
-    if own := sorted(plan.own_folders.found):
+    if own := sorted(change_set.own_folders.found):
         lines.append(f"--delete leaves the data folders of strew: {_named(own)}")
-    if plan.spared_files:
+    if change_set.spared_files:
         lines.append(
             f"the source has no files, so nothing is removed from {place.root!r} (if it is on a "
             "disk, check that this is mounted; --delete empties the folder)"
         )
-    is_changed = plan.has_new_entries or plan.leaving
+    is_changed = change_set.has_new_entries or change_set.leaving
     if is_changed and not in_one_step and is_working_folder(place.root, of_this_process=False):
         lines.append(
             f"a program runs in {place.root!r}, whose files {'were' if aside else 'would be'} "
@@ -40,12 +42,12 @@ def of_merge(plan: Plan, aside: Aside | None, *, in_one_step: bool) -> list[str]
     return lines
 
 
-def _of_kept(plan: Plan, aside: Aside | None) -> list[str]:
+def _of_kept(change_set: ChangeSet, aside: Aside | None) -> list[str]:
     """A line with what is kept aside, its size, and how to free that."""
-    paths = plan.kept_paths() if aside is None else aside.paths
+    paths = change_set.kept_paths() if aside is None else aside.paths
     if not paths:
         return []
-    leaving = {each.path for each in plan.leaving if not each.is_folder}
+    leaving = {each.path for each in change_set.leaving if not each.is_folder}
     kinds = []
     if gone := [path for path in paths if path in leaving]:
         kinds.append(f"{_files(gone)} that the source lacks")
@@ -53,7 +55,10 @@ def _of_kept(plan: Plan, aside: Aside | None) -> list[str]:
         kinds.append(f"{_files(replaced)} that {_was(replaced, aside)} replaced")
     what = " and ".join(kinds)
     if aside is None:
-        folder, size = _as_typed(Aside(plan.survey.place).folder), format_size(plan.kept_bytes())
+        folder, size = (
+            _as_typed(Aside(change_set.survey.place).folder),
+            format_size(change_set.kept_bytes()),
+        )
         return [f"would keep {what} in {folder}: {size} (--delete keeps nothing)"]
     folders, size = list(map(_as_typed, aside.shelves)), format_size(aside.tally.size_bytes)
     sudo = ["sudo"] * ("SUDO_USER" in os.environ and not os.geteuid())
@@ -96,15 +101,15 @@ def of_lost_mark(error: OSError, place: Place) -> str:
     )
 
 
-def with_remedies(error: NoRoomError, plan: Plan) -> NoRoomError:
+def with_remedies(error: NoRoomError, change_set: ChangeSet) -> NoRoomError:
     """The error for a download that does not fit, with the remedies that its target has."""
     hint = error.hint
-    if plan.leaving or not set(plan.actions.values()) <= {"add", "adjust"}:
+    if change_set.leaving or not set(change_set.actions.values()) <= {"add", "adjust"}:
         ways = "delete the old file there first"
-        if plan.survey.manifest.is_tree:
+        if change_set.survey.manifest.is_tree:
             ways = "update a part at a time with --include, or delete the old files there first"
         hint = f"the old files stay until all new ones are verified: free some space, or {ways}"
-    if os.path.isdir(kept := Aside(plan.survey.place).folder):
+    if os.path.isdir(kept := Aside(change_set.survey.place).folder):
         hint += f"; earlier runs have kept files in {_as_typed(kept)}"
     return NoRoomError(error.message, hint=hint, need_bytes=error.need_bytes, folder=error.folder)
 

@@ -19,9 +19,9 @@ from strew.store.chunks.copy import LocalCopy, OldVersion
 from strew.store.chunks.placement import SIGNATURE_WORDS, Placement, sign
 from strew.store.disk import DiskStore
 from strew.store.merge import messages
+from strew.store.merge.change_set import ChangeSet
 from strew.store.merge.merging import Merging
 from strew.store.merge.place import Place
-from strew.store.merge.plan import Plan
 from strew.store.merge.rules import Merged, MergeRules
 from strew.store.merge.survey import Content, Survey
 from strew.store.reuse.conversion import Conversion
@@ -95,13 +95,13 @@ class MergingStore(DiskStore):
     def finish(self, artifact: ArtifactId, *, leaves_replaced: bool = False) -> Path:
         """Merge a complete download into the target. What that replaces is no artifact of this
         store, so nothing is left. Raises as `DiskStore.finish` does."""
-        self.flush(artifact)  # first, so that the plan is fresh when it is carried out
+        self.flush(artifact)  # first, so that the change set is fresh when it is carried out
         with self._changing(artifact, "install"):
             copy, survey = self._catalogue.downloads.get(artifact), self._survey
             if copy is not None and survey is not None and copy.have.complete:
                 _decide(survey, copy)
                 survey.mark = self._place.read_mark()
-                self._merging = Merging(self._plan(survey))
+                self._merging = Merging(self._decide_changes(survey))
         super().finish(artifact)
         merging, self._merging = self._merging, None
         if merging is not None:
@@ -127,9 +127,9 @@ class MergingStore(DiskStore):
         self._catalogue.manifest_files.add(manifest, durable=False)
         if (survey := self._survey) is None or survey.manifest.id != manifest.id:
             survey = self.compare(manifest)
-        plan = self._plan(survey)
-        if not (plan.has_new_entries or plan.leaving):
-            self._adopt_planned(plan)
+        change_set = self._decide_changes(survey)
+        if not (change_set.has_new_entries or change_set.leaving):
+            self._adopt_complete(change_set)
             return None
         if conversion is not None:
             if moved := conversion.move(root, kind, None):
@@ -140,17 +140,21 @@ class MergingStore(DiskStore):
         except NoRoomError as error:
             if self._remove_other_parts(manifest.id):
                 return self._begin_at(manifest, root, kind, None)
-            raise messages.with_remedies(error, plan) from None
+            raise messages.with_remedies(error, change_set) from None
 
-    def _plan(self, survey: Survey) -> Plan:
-        """Plan the merge. Raises InputChangedError if a repair finds something else at its
-        target."""
-        plan, root, checked = Plan(survey, self._rules), self._place.root, self._rules.only_over
-        if checked is not None and plan.has_new_entries and inode_at(root) != checked:
+    def _decide_changes(self, survey: Survey) -> ChangeSet:
+        """Decide what the merge changes. Raises InputChangedError if a repair finds something else
+        at its target."""
+        change_set, root, checked = (
+            ChangeSet(survey, self._rules),
+            self._place.root,
+            self._rules.only_over,
+        )
+        if checked is not None and change_set.has_new_entries and inode_at(root) != checked:
             raise InputChangedError(
                 f"{root!r} was replaced or removed during the repair", hint="verify it again"
             )
-        return plan
+        return change_set
 
     def _open_part(self, survey: Survey) -> LocalCopy:
         manifest, linker = survey.manifest, None
@@ -161,11 +165,15 @@ class MergingStore(DiskStore):
         finally:
             survey.placement.close_files()
 
-    def _adopt_planned(self, plan: Plan) -> None:
+    def _adopt_complete(self, change_set: ChangeSet) -> None:
         """Serve a target that has all files, and needs no `.part`."""
-        manifest, catalogue, anchor = plan.survey.manifest, self._catalogue, self._place.anchor
+        manifest, catalogue, anchor = (
+            change_set.survey.manifest,
+            self._catalogue,
+            self._place.anchor,
+        )
         self._remove_other_parts(None)
-        self._settle(merging := Merging(plan))
+        self._settle(merging := Merging(change_set))
         placement = Placement(catalogue.pool, anchor, manifest.is_tree)
         copy = catalogue.open_complete(manifest, placement, "installed", merging.signatures)
         catalogue.record_complete(copy)
@@ -179,16 +187,20 @@ class MergingStore(DiskStore):
         return self._merging.old
 
     def _settle(self, merging: Merging) -> None:
-        plan, in_one_step = merging.plan, merging.is_one_step
-        self.merged = plan.summary(in_one_step=in_one_step)
-        self._notes += messages.of_merge(plan, merging.aside, in_one_step=in_one_step)
+        change_set, in_one_step = merging.change_set, merging.is_one_step
+        self.merged = change_set.summary(in_one_step=in_one_step)
+        self._notes += messages.of_merge(change_set, merging.aside, in_one_step=in_one_step)
         with repair.excluded(self._place.anchor, repair.WAIT_S):
             mark = merging.settle()
             try:
-                if plan.has_new_entries or plan.leaving or not mark.is_in(plan.survey.mark):
+                if (
+                    change_set.has_new_entries
+                    or change_set.leaving
+                    or not mark.is_in(change_set.survey.mark)
+                ):
                     self._place.write_mark(mark)
             except OSError as error:
-                if plan.has_new_entries:
+                if change_set.has_new_entries:
                     self._notes.append(messages.of_lost_mark(error, self._place))
             merging.settle_root()
         self._notes += messages.of_old_version(merging.old, self._place)

@@ -4,7 +4,7 @@ import random
 from dataclasses import dataclass, replace
 from typing import Any
 
-from tests.fleets.plans import Plan, Shape, Step
+from tests.fleets.scenarios import Scenario, Shape, Step
 
 HOUR_S = 3600
 DAY_S = 24 * HOUR_S
@@ -19,7 +19,7 @@ TRAITS = (
     *("lost file of a node", "dead tracker", "restore", "many tokens", "absence"),
     *("token ends", "signatures end", "restart in a push", "new authority"),
 )
-"""Each plan has only some of these, because each costs about a second of processor time."""
+"""Each scenario has only some of these, because each costs about a second of processor time."""
 
 ROUND = 4
 """So many seeds in a row share all traits among them, so that a short range misses none."""
@@ -137,8 +137,8 @@ class _Author:
                 self.add("replace_authority", at=tracker, off=[node] * self._maybe(0.5))
 
 
-def draw_plan(seed: int, *, is_released: bool = False) -> Plan:
-    """With `is_released`, the plan has only what released versions can do."""
+def draw_scenario(seed: int, *, is_released: bool = False) -> Scenario:
+    """With `is_released`, the scenario has only what released versions can do."""
     rng, traits = random.Random(f"lasting plan {seed}"), draw_traits(seed)
     trackers = 2 if rng.random() < 0.3 or "dead tracker" in traits else 1
     is_founded_wrong = "wrong clock at the founding" in traits
@@ -169,4 +169,4 @@ def draw_plan(seed: int, *, is_released: bool = False) -> Plan:
     if "back_up" in kinds and rng.random() < 0.4:  # an old backup, from before the lock
         author.steps.insert(0, author.steps.pop(kinds.index("back_up")))
     author.add("grow_old", is_off=rng.random() < 0.5)
-    return Plan(seed, shape, dict(enumerate(author.steps)))
+    return Scenario(seed, shape, dict(enumerate(author.steps)))

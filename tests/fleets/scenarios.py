@@ -1,7 +1,7 @@
 """What a seed chooses: a fleet, and a history of operations and faults.
 
-A plan is drawn before anything runs, and no step depends on another. So any steps can be left out,
-which is how the shortest history of a failure is found.
+A scenario is drawn before anything runs, and no step depends on another. So any steps can be left
+out, which is how the shortest history of a failure is found.
 """
 
 import random
@@ -18,8 +18,8 @@ GUEST = "guest"
 """A machine that joins with a token, and is evicted."""
 
 ROLLED_BACK = "job"
-"""The name that plans roll back. No other step changes it, so the target is known whatever happens
-to the fleet. The seeds of tests/fleets/releasing have rollbacks in all other situations."""
+"""The name that scenarios roll back. No other step changes it, so the target is known whatever
+happens to the fleet. The seeds of tests/fleets/releasing have rollbacks in all other situations."""
 
 MOUNTED, READ = "model", "data"
 """The names of what pods mount, and of what is read from a source across an outage. The usual steps
@@ -86,14 +86,14 @@ class Step:
 
 
 @dataclass(frozen=True)
-class Plan:
+class Scenario:
     seed: int
     shape: Shape
     steps: dict[int, Step]
     """By their numbers, which stay when others are left out."""
 
-    def only(self, numbers: list[int]) -> "Plan":
-        return Plan(self.seed, self.shape, {number: self.steps[number] for number in numbers})
+    def only(self, numbers: list[int]) -> "Scenario":
+        return Scenario(self.seed, self.shape, {number: self.steps[number] for number in numbers})
 
     def __str__(self) -> str:
         steps = [f"{number:4} {step}" for number, step in self.steps.items()]
@@ -304,8 +304,8 @@ FAULTS = (
 )
 
 
-def draw_plan(seed: int) -> Plan:
-    """Each plan uses only some kinds of steps, so that these meet often (Groce et al., "Swarm
+def draw_scenario(seed: int) -> Scenario:
+    """Each scenario uses only some kinds of steps, so that these meet often (Groce et al., "Swarm
     Testing", 2012)."""
     rng = random.Random(seed)
     shape = draw_shape(rng)
@@ -347,7 +347,7 @@ def draw_plan(seed: int) -> Plan:
     if shape.trackers and (own := random.Random(f"restore {seed}")).random() < 0.15:
         steps.append(Step("restore", {"for_s": own.choice((8, 40))}))
     return _protected(
-        random.Random(f"{seed} protection"), Plan(seed, shape, dict(enumerate(steps)))
+        random.Random(f"{seed} protection"), Scenario(seed, shape, dict(enumerate(steps)))
     )
 
 
@@ -373,12 +373,12 @@ def _before_rollback(rng: random.Random, shape: Shape) -> list[Step]:
     return steps
 
 
-def _protected(rng: random.Random, plan: Plan) -> Plan:
+def _protected(rng: random.Random, scenario: Scenario) -> Scenario:
     """Some fleets are encrypted or locked on the way, and evict a machine. In a locked one, a
     machine that loses its data needs a person, and monitoring another token."""
-    shape, steps = plan.shape, list(plan.steps.values())
+    shape, steps = scenario.shape, list(scenario.steps.values())
     if shape.is_strict:
-        return plan
+        return scenario
     can_lock = shape.trackers == 1 and not {"lose_data", "monitor"} & {step.kind for step in steps}
     shape = replace(
         shape, is_upgraded=rng.random() < 0.3, will_lock=can_lock and rng.random() < 0.5
@@ -389,4 +389,4 @@ def _protected(rng: random.Random, plan: Plan) -> Plan:
     if shape.will_lock and rng.random() < 0.7:
         after = [step.kind for step in steps].index("lock") + 1
         steps.insert(rng.randint(after, len(steps)), Step("evict", {}, 1.0, overlaps=True))
-    return Plan(plan.seed, shape, dict(enumerate(steps)))
+    return Scenario(scenario.seed, shape, dict(enumerate(steps)))

@@ -12,7 +12,7 @@ def deletion_note(merged: Merged | None) -> str:
     return f"deleted {counted(merged.deleted_files, 'file')} that {has} not in the source"
 
 
-def plan_lines(path: str, merged: Merged) -> list[str]:
+def dry_run_lines(path: str, merged: Merged) -> list[str]:
     """The result of a dry run: a line with the numbers, then one for each path."""
     counts = {
         "add": merged.added_files,

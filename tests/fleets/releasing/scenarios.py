@@ -3,7 +3,7 @@
 import random
 from typing import Any
 
-from tests.fleets.plans import Plan, Shape, Step
+from tests.fleets.scenarios import Scenario, Shape, Step
 
 FLAT = {"layout": "flat", "follow": ["app:*"]}
 FOLLOWS_CURRENT = {"layout": "flat", "follow": ["app:current"]}
@@ -18,7 +18,7 @@ TRAITS = (
     *("turnover", "cuts", "twins", "repeats", "full disk", "restore", "reboots"),
     *("keep", "blackout", "crashes", "bad streak", "haste"),
 )
-"""Each plan has only some of these, so that they meet often."""
+"""Each scenario has only some of these, so that they meet often."""
 
 ROUND = 3
 """So many seeds in a row share all traits among them, so that a short range misses none."""
@@ -388,7 +388,7 @@ class _Author:
             work("app")
 
 
-def draw_plan(seed: int, *, has_tags: bool = True) -> Plan:
+def draw_scenario(seed: int, *, has_tags: bool = True) -> Scenario:
     """Without `has_tags`, no rollback names a version, as with the commands of earlier releases."""
     rng = random.Random(f"releasing {seed}")
     shape = draw_shape(rng, traits := draw_traits(seed, rng))
@@ -398,4 +398,4 @@ def draw_plan(seed: int, *, has_tags: bool = True) -> Plan:
         author.episode(trait)
     while len(author.steps) < length:
         author.episode(rng.choice([*traits, "", "", ""]))
-    return Plan(seed, shape, dict(enumerate(author.steps)))
+    return Scenario(seed, shape, dict(enumerate(author.steps)))

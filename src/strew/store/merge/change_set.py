@@ -50,7 +50,7 @@ class Leaving(NamedTuple):
     is_folder: bool
 
 
-class Plan:
+class ChangeSet:
     """The changes that give a target the files of an artifact. Raises UsageError if a folder is in
     the way, DiskError if one cannot be changed, and OSError if the target cannot be read.
 
@@ -87,7 +87,7 @@ class Plan:
         self._is_missing = manifest.is_tree and self._kind != "dir"
         self._mounts = {mount.point for mount in mounts.mounts()}
         try:
-            self._plan()
+            self._decide_changes()
         finally:
             survey.placement.close_files()
 
@@ -116,7 +116,7 @@ class Plan:
         return signature_of(status) in self._judged
 
     def summary(self, *, in_one_step: bool) -> Merged:
-        """The plan as the user is told of it."""
+        """The change set as the user is told of it."""
         changes = list(self.changes())
         counts = Counter(action for action, _ in changes)
         ordered = sorted(changes, key=lambda change: _ORDER.index(change[0]))
@@ -159,7 +159,7 @@ class Plan:
                 tally.add(folder_fd, name)
         return tally.size_bytes
 
-    def _plan(self) -> None:
+    def _decide_changes(self) -> None:
         if self._manifest.is_tree and not self._is_missing:
             root_fd = self.survey.placement.open_folder("")
             try:
