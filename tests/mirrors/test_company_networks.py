@@ -22,7 +22,7 @@ from strew.mirrors.sources import authorities
 from strew.mirrors.sources.logins import Login
 from strew.mirrors.sources.proxy import proxy_for
 from strew.mirrors.sources.registries import ANY_MANIFEST, Registries, Session
-from strew.mirrors.sources.upstream import Allowed, Place, Upstream
+from strew.mirrors.sources.upstream import AddressScope, Allowed, Upstream
 from strew.mirrors.sources.web import Location
 from strew.settings.setting import parse_upstream
 from tests.security.certificates.issued import company
@@ -227,7 +227,7 @@ async def test_a_connection_to_a_second_host_serves_only_its_registry(network: N
 @pytest.mark.parametrize("address", ["169.254.1.1", "fe80::1", "100.100.100.200", "fd00:ec2::1"])
 def test_no_registry_vouches_for_the_addresses_of_a_clouds_services(address: str) -> None:
     with pytest.raises(DeniedError):
-        Allowed([]).check_address("storage.test", address, Place.MACHINE)
+        Allowed([]).check_address("storage.test", address, AddressScope.MACHINE)
 
 
 async def test_a_registry_behind_a_redirect_gets_a_token_and_no_login(network: Network) -> None:

@@ -121,7 +121,7 @@ def test_files_that_have_changed_names_and_order_are_found(share, effort):
 
 def test_new_content_is_seldom_searched_for(share, monkeypatch):
     searches = []
-    monkeypatch.setattr(Landmarks, "places_of", lambda *_: searches.append(1))
+    monkeypatch.setattr(Landmarks, "positions_of", lambda *_: searches.append(1))
     assert share(random.Random(2).randbytes(7_000_000), NOISE) == 1
     assert 0 < len(searches) < 30
 
@@ -145,12 +145,12 @@ def test_a_search_in_100_gb_reads_and_keeps_little():
     landmarks, place = Landmarks(Base(manifest, read)), 37_123_456_789
     assert not lengths
     tracemalloc.start()
-    landmarks.places_of(b"something else", 0)
+    landmarks.positions_of(b"something else", 0)
     peak_bytes = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert peak_bytes < 5 << 20 and sum(lengths) < 1_200_000
     chunks = range(place, place + 64 * 4_000_000, 4_000_000)
-    assert any(at in landmarks.places_of(read(at, 4_000_000), 0) for at in chunks)
+    assert any(at in landmarks.positions_of(read(at, 4_000_000), 0) for at in chunks)
 
 
 @pytest.mark.parametrize(("changed", "most"), [(0.01, 0.014), (0.1, 0.1), (1.0, 0.15)])

@@ -11,9 +11,9 @@ from strew.content.manifest import Manifest
 from strew.content.paths import is_strews
 from strew.store.disk import DiskStore
 from strew.store.ingest.scanning import KeptAttributes
-from strew.store.merge.place import Place
 from strew.store.merge.rules import Merged, MergeRules
 from strew.store.merge.store import MergingStore
+from strew.store.merge.target_paths import TargetPaths
 
 
 class Outcome(NamedTuple):
@@ -32,7 +32,7 @@ def merge(
     kept, bases = KeptAttributes(times=times, selection=rules.selection), []
     with tempfile.TemporaryDirectory() as folder, closing(DiskStore(Path(folder, "a"))) as origin:
         manifest = origin.ingest(source, kept=kept)
-        place = Place.of(target, is_tree=manifest.is_tree)
+        place = TargetPaths.of(target, is_tree=manifest.is_tree)
         with closing(MergingStore(Path(folder, "b"), place, rules)) as store:
             if not store.begin(manifest, target).complete:
                 store.reuse(

@@ -10,9 +10,9 @@ import pytest
 
 from strew.errors import NoRoomError, NotFoundError
 from strew.store.disk import DiskStore
-from strew.store.merge.place import Place
 from strew.store.merge.rules import MergeRules
 from strew.store.merge.store import MergingStore
+from strew.store.merge.target_paths import TargetPaths
 from strew.store.system.posix import deallocate, is_in_memory
 from strew.store.target import parts
 from tests.store.makers import KIB, copy_chunks, noise, overwrite, portrait, write_bytes
@@ -77,7 +77,10 @@ def test_a_command_takes_the_scattered_chunks_of_an_earlier_command(
     tmp_path, origin, into, is_tree
 ):
     (_, old), (_, new) = (version(tmp_path, origin, e, is_tree=is_tree) for e in ("old", "fixed"))
-    place, scattered = Place.of(into / "model", is_tree=is_tree), range(0, old.chunk_count // 2, 2)
+    place, scattered = (
+        TargetPaths.of(into / "model", is_tree=is_tree),
+        range(0, old.chunk_count // 2, 2),
+    )
     with closing(MergingStore(tmp_path / "first", place, MergeRules())) as store:
         store.begin(old, into / "model")
         for index in scattered:

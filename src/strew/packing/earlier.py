@@ -29,7 +29,7 @@ class Earlier:
         self.alignment = alignment
         self.landmarks = Landmarks(base)
         self._manifest = manifest
-        self._is_placed = bytearray(manifest.chunk_count)
+        self._is_positioned = bytearray(manifest.chunk_count)
         self._has_moved = bytearray(manifest.chunk_count)
         self._shifts = array("q", (0,)) * manifest.chunk_count
         self._failures = Counter[int]()
@@ -42,14 +42,14 @@ class Earlier:
         reads none."""
         return cls(manifest, base, Alignment(manifest, base.manifest))
 
-    def place(self, index: int, offset: int, *, has_moved: bool) -> None:
+    def note_position(self, index: int, offset: int, *, has_moved: bool) -> None:
         """Note where a chunk's predecessor begins. It `has_moved` unless the alignment said so."""
         self._shifts[index] = offset - self._manifest.offset(index)
-        self._has_moved[index], self._is_placed[index] = has_moved, True
+        self._has_moved[index], self._is_positioned[index] = has_moved, True
 
     def by_neighbours(self, index: int) -> list[int]:
-        """Where a chunk's predecessor begins if it has moved with the nearest placed chunks."""
-        nearest = self._is_placed.rfind(1, 0, index), self._is_placed.find(1, index)
+        """Where a chunk's predecessor begins if it has moved with the nearest positioned chunks."""
+        nearest = self._is_positioned.rfind(1, 0, index), self._is_positioned.find(1, index)
         moved = (each for each in nearest if each >= 0 and self._has_moved[each])
         return [self._manifest.offset(index) + self._shifts[each] for each in moved]
 

@@ -29,11 +29,12 @@ SAMPLES_MAX = 1 << 15
 fewer samples than chunks."""
 
 NEAR_SAMPLES, FAR_SAMPLES = 64, 512
-"""The samples that one search may read: around the expected place, and all over the base. Higher: a
-chunk waits longer; lower: more chunks travel without a patch before the whole base is sampled."""
+"""The samples that one search may read: around the expected position, and all over the base.
+Higher: a chunk waits longer; lower: more chunks travel without a patch before the whole base is
+sampled."""
 
-PLACES_MAX = 4
-"""The places that a search returns. The caller reads each of them."""
+POSITIONS_MAX = 4
+"""The positions that a search returns. The caller reads each of them."""
 
 _STRIDE = max(PLANES)
 
@@ -67,7 +68,7 @@ class Landmarks:
         """A hash table. A slot has a landmark's offset plus 1, and then some bits of its hash."""
         self._lock = threading.Lock()
 
-    def places_of(self, data: bytes, expected: int) -> list[int]:
+    def positions_of(self, data: bytes, expected: int) -> list[int]:
         """The offsets at which data would begin in the base, judging by each part of it that was
         found. The likeliest is first. They may lie outside the base."""
         count = len(self._is_read)
@@ -83,7 +84,7 @@ class Landmarks:
                 slot = table[(hashed >> _CHECK_BITS) % len(table)]
                 if slot and not (slot ^ hashed) & _CHECK_MASK:
                     votes[(slot >> _CHECK_BITS) - 1 - offset] += 1
-        return [place for place, _ in votes.most_common(PLACES_MAX)]
+        return [position for position, _ in votes.most_common(POSITIONS_MAX)]
 
     def _read(self, samples: Iterable[int]) -> None:
         base, table = self._base, self._table

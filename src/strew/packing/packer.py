@@ -40,12 +40,12 @@ SAMPLE_PIECES, SAMPLE_PIECE_BYTES = 8, 1024
 costs more time; smaller: Huffman tables distort it."""
 
 SAME_SHARE, SIMILAR_SHARE = 0.95, 0.5
-"""Shares of equal bytes at equal places. Above the first a dictionary gives as short a patch as
+"""Shares of equal bytes at equal positions. Above the first a dictionary gives as short a patch as
 XOR, and is decoded six times as quickly. Numbers are unrelated if they have fewer equal bytes each
 than the second."""
 
 FOUND_SHARE = 0.025
-"""With a patch of at most this share of its chunk, no other place in the base is tried."""
+"""With a patch of at most this share of its chunk, no other position in the base is tried."""
 
 NEAR_BYTES = 32 << 10
 """The margin of a narrow dictionary on each side of the predecessor."""
@@ -81,7 +81,7 @@ def thorough_at(rate: float) -> Effort:
     return Effort(THOROUGH.level, max(WIDE_FROM_SHARE, rate / WIDE_BYTES_PER_S))
 
 
-class _InPlace(NamedTuple):
+class _SimilarRange(NamedTuple):
     """A range of the base with the length of a chunk, and the share of bytes that are equal."""
 
     same_share: float
@@ -94,7 +94,7 @@ class _Patch(NamedTuple):
 
     share: float
     record: bytes
-    place: int
+    position: int
 
 
 class _Chunk(NamedTuple):
@@ -105,9 +105,9 @@ class _Chunk(NamedTuple):
     base: Base
     effort: Effort
 
-    def shorter(self, best: _Patch, record: bytes, place: int) -> _Patch:
+    def shorter(self, best: _Patch, record: bytes, position: int) -> _Patch:
         share = len(record) / len(self.data)
-        return _Patch(share, record, place) if share < best.share else best
+        return _Patch(share, record, position) if share < best.share else best
 
 
 class WideCompressor(NamedTuple):
@@ -156,7 +156,7 @@ class Packer:
         return best
 
     def _patch(self, chunk: _Chunk, earlier: Earlier, index: int) -> bytes:
-        """Try the places that the neighbours and the manifests suggest, and then search."""
+        """Try the positions that the neighbours and the manifests suggest, and then search."""
         if min(chunk.base.manifest.size_bytes, len(chunk.data)) < BASE_BYTES_MIN:
             return b""
         estimate, moved = earlier.alignment.estimate(index), earlier.by_neighbours(index)
@@ -164,40 +164,40 @@ class Packer:
         best = self._widened(chunk, self._at(chunk, exact, rough))
         if best.share > FOUND_SHARE and earlier.takes_search(best.share):
             with contextlib.suppress(StrewError):
-                if places := earlier.landmarks.places_of(chunk.data, best.place):
-                    found = _spanning(chunk, self._at(chunk, places, places[:1]), places)
+                if positions := earlier.landmarks.positions_of(chunk.data, best.position):
+                    found = _spanning(chunk, self._at(chunk, positions, positions[:1]), positions)
                     if found.share < best.share * (chunk.effort.helped_share if best.record else 1):
                         earlier.search_helped(best.share)
                         best = self._widened(chunk, found)
         if best.record:
-            earlier.place(index, best.place, has_moved=best.place not in estimate)
+            earlier.note_position(index, best.position, has_moved=best.position not in estimate)
         return best.record
 
     def _at(self, chunk: _Chunk, exact: Iterable[int], rough: Sequence[int]) -> _Patch:
         """The best patch if the bytes have stayed in place at one of the `exact` offsets, or have
         moved a little around one of the `rough` ones. Its record is empty if there is none."""
         data, base, best = chunk.data, chunk.base, _Patch(WORTH_SHARE, b"", rough[0])
-        if (found := _in_place(data, base, exact)) is not None:
-            place = found.source.offset_bytes
+        if (found := _most_similar(data, base, exact)) is not None:
+            position = found.source.offset_bytes
             if found.same_share >= SAME_SHARE:
-                return chunk.shorter(best, patch_of(data, found.source, found.old), place)
+                return chunk.shorter(best, patch_of(data, found.source, found.old), position)
             if chunk.planes() > 1 and found.same_share * chunk.planes() >= SIMILAR_SHARE:
                 recipe = Recipe(Method.XOR, chunk.planes(), found.source)
                 record = encode(xor(data, found.old), recipe, self._huffman)
-                return chunk.shorter(best, record, place)
+                return chunk.shorter(best, record, position)
         del found  # it is as long as the chunk
-        for count, place in enumerate(rough if chunk.planes() <= 1 else ()):
-            is_new = all(abs(place - tried) > NEAR_BYTES // 2 for tried in rough[:count])
+        for count, position in enumerate(rough if chunk.planes() <= 1 else ()):
+            is_new = all(abs(position - tried) > NEAR_BYTES // 2 for tried in rough[:count])
             if is_new and best.share > FOUND_SHARE:
-                source = base.around(place, len(data), NEAR_BYTES)
-                best = chunk.shorter(best, patch_of(data, source, base.read(source)), place)
+                source = base.around(position, len(data), NEAR_BYTES)
+                best = chunk.shorter(best, patch_of(data, source, base.read(source)), position)
         return best
 
     def _widened(self, chunk: _Chunk, best: _Patch) -> _Patch:
         """The patch with a wide dictionary, if that is worth the time and is shorter."""
         if best.share <= chunk.effort.wide_from_share or chunk.planes() != 1:
             return best
-        middle = round((best.place + len(chunk.data) // 2) / WIDE_STEP_BYTES) * WIDE_STEP_BYTES
+        middle = round((best.position + len(chunk.data) // 2) / WIDE_STEP_BYTES) * WIDE_STEP_BYTES
         base = chunk.base
         source = base.around(middle, 0, WIDE_BYTES + base.manifest.params.max_bytes // 2)
         if source.length_bytes <= NEAR_BYTES:  # the narrow dictionary was the whole base
@@ -208,7 +208,7 @@ class Packer:
             return best
         with wide.lock:
             record = encode(chunk.data, Recipe(Method.DICTIONARY, 1, wide.source), wide.compressor)
-        return chunk.shorter(best, record, best.place)
+        return chunk.shorter(best, record, best.position)
 
 
 def _wide_compressor(base: Base, source: BaseRange) -> WideCompressor:
@@ -218,21 +218,23 @@ def _wide_compressor(base: Base, source: BaseRange) -> WideCompressor:
     return WideCompressor(compressor_for(options_for(source), old), source, threading.Lock())
 
 
-def _spanning(chunk: _Chunk, best: _Patch, places: Sequence[int]) -> _Patch:
-    """The patch of a chunk whose parts come from several places, if it is shorter. A record names
-    only one range, which spans as many of the places as is worth the time."""
+def _spanning(chunk: _Chunk, best: _Patch, positions: Sequence[int]) -> _Patch:
+    """The patch of a chunk whose parts come from several positions, if it is shorter. A record
+    names only one range, which spans as many of the positions as is worth the time."""
     if best.share <= FOUND_SHARE:
         return best
-    data, first, last = chunk.data, best.place, best.place
+    data, first, last = chunk.data, best.position, best.position
     worth_bytes = INDEXING_OVER_WIDE * best.share * len(data) / chunk.effort.wide_from_share
-    for place in places:
-        if max(last, place) - min(first, place) <= min(len(data) + worth_bytes, 2 * WIDE_BYTES):
-            first, last = min(first, place), max(last, place)
+    for position in positions:
+        if max(last, position) - min(first, position) <= min(
+            len(data) + worth_bytes, 2 * WIDE_BYTES
+        ):
+            first, last = min(first, position), max(last, position)
     source = chunk.base.around(first, last - first + len(data), NEAR_BYTES)
-    return chunk.shorter(best, patch_of(data, source, chunk.base.read(source)), best.place)
+    return chunk.shorter(best, patch_of(data, source, chunk.base.read(source)), best.position)
 
 
-def _in_place(data: bytes, base: Base, offsets: Iterable[int]) -> _InPlace | None:
+def _most_similar(data: bytes, base: Base, offsets: Iterable[int]) -> _SimilarRange | None:
     """The most similar of the ranges at these offsets."""
     best, sample = None, _sample(data)
     for offset in dict.fromkeys(offsets):
@@ -240,7 +242,7 @@ def _in_place(data: bytes, base: Base, offsets: Iterable[int]) -> _InPlace | Non
             old = base.read(source := BaseRange(base.key, offset, len(data)))
             same_share = xor(sample, _sample(old)).count(0) / len(sample)
             if best is None or same_share > best.same_share:
-                best = _InPlace(same_share, source, old)
+                best = _SimilarRange(same_share, source, old)
             if same_share >= SAME_SHARE:
                 break
             del old  # before the next one is read

@@ -24,19 +24,19 @@ JOURNAL_SPARE: Final = 1024
 comes rarely reads all names again."""
 
 _Entry = tuple[int, str, str, Publication]
-"""Place, artifact, reference, and the record. No two entries have the same first three, which
+"""Position, artifact, reference, and the record. No two entries have the same first three, which
 decide the order."""
 
 
 class NameIndex:
     """One publication of each reference: a name, a withdrawn name, or another record of the fleet.
 
-    `get`, `records`, `withdrawn` and `placed_since` give any of them, to be stored and relayed.
+    `get`, `records`, `withdrawn` and `positioned_since` give any of them, to be stored and relayed.
     `find` and `of_kind` give typed records. All other queries give only names.
 
-    Lists are in order of the records' places, the lowest first. A place is the version, except
-    where `place` was called with another number. `lock` is held during each call; it is needed if
-    several threads use the index.
+    Lists are in order of the records' positions, the lowest first. A position is the version,
+    except where `put_at` was called with another number. `lock` is held during each call; it is
+    needed if several threads use the index.
     """
 
     def __init__(self, lock: AbstractContextManager[object] | None = None) -> None:
@@ -69,15 +69,15 @@ class NameIndex:
             known = self.get(record.reference)
             if known is not None and rank(known) >= rank(record):
                 return False
-            self.place(record, record.version)
+            self.put_at(record, record.version)
             return True
 
-    def place(self, record: Publication, place: int) -> None:
-        """Store a record at this place, in exchange for any other of its name."""
+    def put_at(self, record: Publication, position: int) -> None:
+        """Store a record at this position, in exchange for any other of its name."""
         with self._lock:
             if record.reference in self._entries:
                 self._take_out(record.reference)
-            entry = (place, record.artifact, record.reference, record)
+            entry = (position, record.artifact, record.reference, record)
             self._entries[record.reference] = entry
             _insert(self._in_order, entry)
             if is_withdrawn(record):
@@ -94,8 +94,8 @@ class NameIndex:
             self._note(record.reference)
 
     def load(self, records: Iterable[Publication]) -> None:
-        """Fill an empty index with one record of each name; faster than `place`. Readers of changes
-        have to read everything."""
+        """Fill an empty index with one record of each name; faster than `put_at`. Readers of
+        changes have to read everything."""
         with self._lock:
             assert not self._entries
             self._in_order = sorted(
@@ -194,13 +194,13 @@ class NameIndex:
             return [entry[3] for name in RECORD_NAMES for entry in self._others.get(name, ())]
 
     def access_count(self, revoked_since: int = 0) -> int:
-        """The number of `access_records`, without records of tokens below this place."""
+        """The number of `access_records`, without records of tokens below this position."""
         with self._lock:
-            earlier = bisect_left(self._others.get(REVOKED_NAME, []), revoked_since, key=_place)
+            earlier = bisect_left(self._others.get(REVOKED_NAME, []), revoked_since, key=_position)
             return sum(len(self._others.get(name, ())) for name in RECORD_NAMES) - earlier
 
     def oldest_revocation(self) -> Publication | None:
-        """The record of a token that has the lowest place."""
+        """The record of a token that has the lowest position."""
         with self._lock:
             return next((entry[3] for entry in self._others.get(REVOKED_NAME, ())), None)
 
@@ -233,16 +233,16 @@ class NameIndex:
         with self._lock:
             return [entry[3] for entry in self._withdrawn]
 
-    def placed_since(self, place: int, limit: int) -> list[tuple[int, Publication]]:
-        """Up to `limit` records with a higher place, each with its own."""
+    def positioned_since(self, position: int, limit: int) -> list[tuple[int, Publication]]:
+        """Up to `limit` records with a higher position, each with its own."""
         with self._lock:
-            start = bisect_left(self._in_order, place + 1, key=_place)
+            start = bisect_left(self._in_order, position + 1, key=_position)
             return [(entry[0], entry[3]) for entry in self._in_order[start : start + limit]]
 
-    def last_place(self, up_to: int) -> int:
-        """The highest place that is not above this one; 0 if there is none."""
+    def last_position(self, up_to: int) -> int:
+        """The highest position that is not above this one; 0 if there is none."""
         with self._lock:
-            end = bisect_right(self._in_order, up_to, key=_place)
+            end = bisect_right(self._in_order, up_to, key=_position)
             return self._in_order[end - 1][0] if end else 0
 
     def of_artifact(self, artifact: str) -> list[Publication]:
@@ -349,14 +349,14 @@ class JoinedNames(NameIndex):
         if newest is None:
             self.remove(reference)
         elif newest is not self.get(reference):
-            self.place(newest, newest.version)
+            self.put_at(newest, newest.version)
 
 
 def _name_of(record: Publication) -> str:
     return record.reference.rpartition(":")[0]
 
 
-def _place(entry: _Entry) -> int:
+def _position(entry: _Entry) -> int:
     return entry[0]
 
 

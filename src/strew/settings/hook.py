@@ -13,7 +13,7 @@ _WITH_PATTERN = re.compile(r"([^\s:]+(?::[^\s:]+)?):\s+(\S.*)", re.DOTALL)
 
 SHELL = "/bin/sh"
 
-_PLACE = re.compile(r"^\S*sh: (-c: )?(line )?[0-9]+: (syntax error: )?", re.IGNORECASE)
+_ERROR_PREFIX = re.compile(r"^\S*sh: (-c: )?(line )?[0-9]+: (syntax error: )?", re.IGNORECASE)
 """What a shell puts before an error."""
 
 
@@ -57,4 +57,4 @@ def _syntax_error(line: str) -> str:
     except (OSError, ValueError):  # no shell here; a null character
         return "it contains a NUL character" if "\0" in line else ""
     complaint = done.stderr.decode("utf-8", "replace").partition("\n")[0]
-    return _PLACE.sub("", complaint).lower() if done.returncode else ""
+    return _ERROR_PREFIX.sub("", complaint).lower() if done.returncode else ""

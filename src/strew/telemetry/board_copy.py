@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from strew.errors import ProtocolError
-from strew.telemetry.places import Place, places_of
+from strew.telemetry.areas import AreaFigures, areas_of
 from strew.telemetry.series import Rates, Series
 from strew.telemetry.view import BoardChange, BoardView, Flow, MachineRow, Previous, Totals
 
@@ -79,14 +79,14 @@ class BoardCopy:
         """The name of a machine's zone; may be empty."""
         return self.zones[row.zone_index] if 0 <= row.zone_index < len(self.zones) else ""
 
-    def by_zone(self) -> list[Place]:
+    def by_zone(self) -> list[AreaFigures]:
         """The figures of each zone."""
-        return places_of(self.machines, self.zone_of, self.size_bytes, self.chunk_count)
+        return areas_of(self.machines, self.zone_of, self.size_bytes, self.chunk_count)
 
-    def by_site(self) -> list[Place]:
+    def by_site(self) -> list[AreaFigures]:
         """The figures of each site; none if the fleet is one. Machines whose site is unknown are in
         a place without a name."""
-        found = places_of(self.machines, lambda row: row.site, self.size_bytes, self.chunk_count)
+        found = areas_of(self.machines, lambda row: row.site, self.size_bytes, self.chunk_count)
         return found if any(place.name for place in found) else []
 
     def _row(self, number: int) -> MachineRow:

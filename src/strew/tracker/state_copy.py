@@ -84,36 +84,37 @@ def copy_state(source: StateLocation, target: StateLocation) -> Copied:
 
 
 @contextmanager
-def opened(place: str, *, is_source: bool) -> Iterator[StateLocation]:
+def opened(location: str, *, is_source: bool) -> Iterator[StateLocation]:
     """A data folder of `strew serve`, or a database: its URL, or a file with it, as for the setting
     `state`. Raises NotFoundError if the source has no state; DiskError while a tracker uses the
     folder."""
-    if "://" not in place and Path(place).is_file():
-        place = decode_text(Path(place).read_bytes()).strip()
-    if "://" in place:
-        from strew.tracker.postgres.state_copy import DatabasePlace
+    if "://" not in location and Path(location).is_file():
+        location = decode_text(Path(location).read_bytes()).strip()
+    if "://" in location:
+        from strew.tracker.postgres.state_copy import DatabaseLocation
 
         with tempfile.TemporaryDirectory(prefix="strew-") as folder:
-            database = DatabasePlace(place, Path(folder))
+            database = DatabaseLocation(location, Path(folder))
             try:
                 yield database
             finally:
                 database.close()
         return
-    folder_path = Path(place)
+    folder_path = Path(location)
     if is_source and not (folder_path / STATE_FILE).is_file():
         raise NotFoundError(
-            f"no tracker's state in {quoted(place)}", hint="give the data folder of 'strew serve'"
+            f"no tracker's state in {quoted(location)}",
+            hint="give the data folder of 'strew serve'",
         )
     make_private_folder(folder_path)
-    opened_folder = FolderPlace(folder_path)
+    opened_folder = FolderLocation(folder_path)
     try:
         yield opened_folder
     finally:
         opened_folder.state.close()
 
 
-class FolderPlace:
+class FolderLocation:
     """A data folder whose tracker does not run."""
 
     def __init__(self, folder: Path) -> None:

@@ -70,7 +70,7 @@ class KnownNames:
         room for it: it keeps the last published names of the fleet."""
         self._heard.put(record)
         if len(self._heard) > HEARD_MAX:
-            self._heard.remove(self._heard.placed_since(0, 1)[0][1].reference)
+            self._heard.remove(self._heard.positioned_since(0, 1)[0][1].reference)
 
     def keep_trusted(self, admits: Admits) -> None:
         """Forget the names that trackers told of and that are no longer trusted."""

@@ -17,12 +17,12 @@ app = command_app(
     "Move the state of a tracker between its data folder and a PostgreSQL database.",
 )
 
-PLACE = "data folder of 'strew serve', postgresql://USER@HOST/DATABASE, or a file with that URL"
+LOCATION = "data folder of 'strew serve', postgresql://USER@HOST/DATABASE, or a file with that URL"
 
 
 @app.command()
 def copy(
-    source: Annotated[str, Parameter(help=f"A {PLACE}.")],
+    source: Annotated[str, Parameter(help=f"A {LOCATION}.")],
     target: Annotated[str, Parameter(help="Like SOURCE; it must not have any versions yet.")],
     /,
     *,
@@ -32,8 +32,8 @@ def copy(
     nodes keep running. Published data is not copied: nodes have it."""
     hide_arguments(text for text in (source, target) if without_credentials(text) != text)
     with (
-        opened(_place(source), is_source=True) as found,
-        opened(_place(target), is_source=False) as into,
+        opened(_location(source), is_source=True) as found,
+        opened(_location(target), is_source=False) as into,
     ):
         copied = copy_state(found, into)
     out.note(
@@ -44,7 +44,7 @@ def copy(
     out.result(**copied._asdict())
 
 
-def _place(text: str) -> str:
+def _location(text: str) -> str:
     """Parse a URL or a path. Raises UsageError if the text is neither, such as a URL without its
     colon, which as the name of a folder would show its password."""
     if "://" in text:
@@ -52,6 +52,7 @@ def _place(text: str) -> str:
     path = expanded(text)
     if "@" in text and not path.exists():
         raise UsageError(
-            f"{quoted(text)} is neither a folder nor the URL of a database", hint=f"give a {PLACE}"
+            f"{quoted(text)} is neither a folder nor the URL of a database",
+            hint=f"give a {LOCATION}",
         )
     return str(path)

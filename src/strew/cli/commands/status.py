@@ -69,7 +69,7 @@ ENDS_SHOWN_MAX = 10
 NAMED_MAX = 3
 """Zones and round trips that are named for each site."""
 
-_PLACE = 3
+_AREA_COLUMN = 3
 """The column that says where a machine is: its site, or in a fleet of one site its zone."""
 
 
@@ -332,7 +332,7 @@ def _fleet(nodes: list[NodeReport]) -> list[str]:
     return table(
         _with_sites(titles, rows, [node.site for node in nodes]),
         right=("HAS", "FETCHING", "UP"),
-        cuts=("NAME", "FOLLOWS", "ZONE", _PLACE),
+        cuts=("NAME", "FOLLOWS", "ZONE", _AREA_COLUMN),
         drops=("NODE", "ZONE"),
     )
 
@@ -363,7 +363,7 @@ def _swarm(
     lines = table(
         _with_sites(titles, (row[:-1] for row in rows), sites),
         right=("HAS", "IN", "OUT", "DONE"),
-        cuts=("NAME", "ZONE", _PLACE),
+        cuts=("NAME", "ZONE", _AREA_COLUMN),
         drops=("NODE", "OUT", "IN", "ZONE"),
         notes=[row[-1] for row in rows],
     )

@@ -56,8 +56,8 @@ from strew.protocol.publication import Publication, Signature
 from strew.settings.config import Configuration, Precedence
 from strew.settings.quantity import format_size
 from strew.store.inspection import Damage, inspect
-from strew.store.merge.place import Place
 from strew.store.merge.rules import MergeRules
+from strew.store.merge.target_paths import TargetPaths
 from strew.store.system.posix import inode_at
 from strew.store.target.mark import Record
 
@@ -221,7 +221,7 @@ async def _recorded_at(found: Configuration, path: Path) -> _Subject | None:
 
 
 def _record_at(path: Path) -> Record:
-    return Place.of(path.resolve(), is_tree=path.is_dir()).read_mark().record
+    return TargetPaths.of(path.resolve(), is_tree=path.is_dir()).read_mark().record
 
 
 async def _believed(found: Configuration, tracker: NodeClient, reference: Reference) -> Found:

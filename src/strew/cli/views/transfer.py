@@ -21,8 +21,8 @@ from strew.client.push.expected_nodes import SILENT
 from strew.protocol.prefetches import is_image_name
 from strew.protocol.zones import common_zone
 from strew.settings import quantity
+from strew.telemetry.areas import AreaFigures
 from strew.telemetry.board_copy import BoardCopy
-from strew.telemetry.places import Place
 from strew.telemetry.protocol import link_share
 from strew.telemetry.stragglers import INSTALLING, VERIFYING
 from strew.telemetry.traffic import link_rates
@@ -31,7 +31,7 @@ from strew.telemetry.view import MachineRow, Totals, TransferSummary
 STRAGGLERS_MAX = 8
 """Slow machines shown, in two or three lines each; `strew status REF` lists all."""
 
-PLACES_MAX = 6
+AREAS_MAX = 6
 
 NAME_COLUMNS = (14, 24)
 """The least and the most columns for the name of a site or zone."""
@@ -215,12 +215,12 @@ def block(board: BoardCopy, shown: str, columns: int, lines_max: int) -> list[Li
     """The whole view, fitted to a terminal of this size."""
     lines = figures(board, shown, columns)
     lag = stragglers(board)[:STRAGGLERS_MAX]
-    places = _places(board, columns)
+    areas = _areas(board, columns)
     left = lines_max - len(lines)
     needed = 2 + 2 * len(lag) if lag else 0
-    if places and left - len(places) - 1 >= needed:
-        lines += [(), *places]
-        left -= len(places) + 1
+    if areas and left - len(areas) - 1 >= needed:
+        lines += [(), *areas]
+        left -= len(areas) + 1
     lines_each = 3 if left >= 2 + 3 * len(lag) else 2
     room = min(len(lag), max(0, (left - 2) // lines_each))
     if room:
@@ -326,42 +326,42 @@ def _bound(board: BoardCopy) -> Line:
     return ((text, "dim"),)
 
 
-def _places(board: BoardCopy, columns: int) -> list[Line]:
+def _areas(board: BoardCopy, columns: int) -> list[Line]:
     """A bar for each site, or in one site for each zone, in a fixed order; the slowest ones if
     there are many."""
     sites = board.by_site()
     if not sites and len(board.zones) < 2:
         return []
     kind = "site" if sites else "zone"
-    places = [place for place in sites or board.by_zone() if place.total]
-    slowest = sorted(places, key=lambda place: (place.part, -(place.done_s_last or 0.0)))
-    shown = sorted(slowest[:PLACES_MAX], key=lambda place: place.name)
-    wider = "" if sites else common_zone([place.name for place in places])
-    names = [one_line(place.name.removeprefix(f"{wider}/")) or f"no {kind}" for place in shown]
+    areas = [area for area in sites or board.by_zone() if area.total]
+    slowest = sorted(areas, key=lambda area: (area.part, -(area.done_s_last or 0.0)))
+    shown = sorted(slowest[:AREAS_MAX], key=lambda area: area.name)
+    wider = "" if sites else common_zone([area.name for area in areas])
+    names = [one_line(area.name.removeprefix(f"{wider}/")) or f"no {kind}" for area in shown]
     least, most = NAME_COLUMNS
     name_columns = min(most, max([least, *map(columns_of, names)]))
     bar_columns = max(10, columns - name_columns - (54 if sites else 38))
     lines: list[Line] = []
-    for name, place in zip(names, shown, strict=True):
-        end = rate(_link_share(board.progress) * place.received_bytes_per_s)
+    for name, area in zip(names, shown, strict=True):
+        end = rate(_link_share(board.progress) * area.received_bytes_per_s)
         if sites:
-            end = end if place.done_s_last is None else duration(place.done_s_last)
-            copies = "" if ratio(place.copies) == "-" else f"  {ratio(place.copies)} entered"
+            end = end if area.done_s_last is None else duration(area.done_s_last)
+            copies = "" if ratio(area.copies) == "-" else f"  {ratio(area.copies)} entered"
             end = padded(end, 11) + copies
         lines.append(
             (
                 (padded(name, name_columns), ""),
-                (padded(f"{place.done} of {place.total}", 13, right=True) + "  ", ""),
-                *bar(place.part, bar_columns),
-                (f"  {100 * place.part:5.1f} %  {end}", ""),
+                (padded(f"{area.done} of {area.total}", 13, right=True) + "  ", ""),
+                *bar(area.part, bar_columns),
+                (f"  {100 * area.part:5.1f} %  {end}", ""),
             )
         )
-    if len(places) > PLACES_MAX:
-        lines.append(((f"… and {len(places) - PLACES_MAX} more {kind}s", "dim"),))
+    if len(areas) > AREAS_MAX:
+        lines.append(((f"… and {len(areas) - AREAS_MAX} more {kind}s", "dim"),))
     return lines
 
 
-def site_table(sites: Sequence[Place]) -> list[str]:
+def site_table(sites: Sequence[AreaFigures]) -> list[str]:
     """The sites of a transfer, below their titles."""
     rows = [
         (

@@ -15,7 +15,7 @@ from strew.client.output.text import counted, first_few
 from strew.content.listing import Entry, Owner
 from strew.content.manifest import Manifest
 from strew.errors import DeniedError, DiskError
-from strew.store.merge.place import Place
+from strew.store.merge.target_paths import TargetPaths
 from strew.store.system import owners
 from strew.store.system.folders import OpenFolders, folder_of, give_mode, opened_folder
 from strew.store.system.posix import as_disk_errors
@@ -100,7 +100,7 @@ def _is_the_copy(root: str, manifest: Manifest) -> bool:
     It keeps its permissions too."""
     if not manifest.is_tree or os.path.basename(root) == manifest.root.path:
         return True
-    return Place.of(Path(root), is_tree=True).read_mark().has_root()
+    return TargetPaths.of(Path(root), is_tree=True).read_mark().has_root()
 
 
 def _is_there(folder_fd: int, name: str, entry: Entry) -> os.stat_result | None:

@@ -36,7 +36,7 @@ from strew.protocol.prefetches import is_image_address, is_image_name, is_name_o
 from strew.protocol.publication import Publication
 from strew.protocol.releases import HOOK_RUNS, Release
 from strew.settings.settings import Settings
-from strew.telemetry.places import Place
+from strew.telemetry.areas import AreaFigures
 from strew.telemetry.view import MachineRow, TransferSummary
 
 _ORDER = {"seeding": 0, "fetching": 1, "waiting": 2, "paused": 3, "failed": 4}
@@ -51,7 +51,7 @@ class TransferStatus(msgspec.Struct, frozen=True):
     machines: Mapping[PeerId, MachineRow]
     away: list[NodeReport]
     conflicts: list[Publication]
-    sites: list[Place]
+    sites: list[AreaFigures]
     limited: list[Site]
     """The sites of the fleet that have a rate limit."""
     earlier_failures: list[tuple[ReleaseRow, Release]] = []

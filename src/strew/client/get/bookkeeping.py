@@ -16,7 +16,7 @@ from strew.store.system.mounts import is_below
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
-    from strew.store.merge.place import Place
+    from strew.store.merge.target_paths import TargetPaths
 
 
 class Bookkeeping:
@@ -28,7 +28,7 @@ class Bookkeeping:
         """Choose the folder for the store; None stands for a temporary one."""
         return store_folder_for(settings, target, artifact)
 
-    async def list_unfinished(self, data: Path, target: Place, stack: AsyncExitStack) -> None:
+    async def list_unfinished(self, data: Path, target: TargetPaths, stack: AsyncExitStack) -> None:
         """List a target, so that `strew gc` finds its parts after a kill."""
         from strew.client.machine.unfinished import list_unfinished
 
@@ -48,7 +48,7 @@ class _Temporary(Bookkeeping):
     def store_folder(self, settings: Settings, target: Path | None, artifact: ArtifactId) -> None:
         return None
 
-    async def list_unfinished(self, data: Path, target: Place, stack: AsyncExitStack) -> None:
+    async def list_unfinished(self, data: Path, target: TargetPaths, stack: AsyncExitStack) -> None:
         if is_below(await in_thread(os.path.realpath, data), target.root):
             return  # the list would be taken for a user's file in the target
         stack.enter_context(without_new_folders(data, always=True))

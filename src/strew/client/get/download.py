@@ -26,7 +26,7 @@ from strew.tasks import Tasks, in_thread, stoppable, uninterrupted
 if TYPE_CHECKING:
     from strew.agent.artifacts.transfer import Transfer
     from strew.store.disk import DiskStore
-    from strew.store.merge.place import Place
+    from strew.store.merge.target_paths import TargetPaths
 
 
 class Downloaded(msgspec.Struct, frozen=True):
@@ -143,17 +143,17 @@ async def download_locked(ready: LockedJob, out: Listener) -> AsyncIterator[Down
             await uninterrupted(_close(store, settings.data, at))
 
 
-def target_of(job: Job) -> Place:
+def target_of(job: Job) -> TargetPaths:
     """Where the files of a job with a target go. Raises UsageError or DiskError."""
     with without_collection():
-        from strew.store.merge.place import Place
+        from strew.store.merge.target_paths import TargetPaths
 
     assert job.target is not None
     with as_disk_errors("prepare", job.target):
-        return Place.of(job.target, is_tree=job.method.manifest.is_tree)
+        return TargetPaths.of(job.target, is_tree=job.method.manifest.is_tree)
 
 
-async def _close(store: DiskStore, data: Path | None, at: Place | None) -> None:
+async def _close(store: DiskStore, data: Path | None, at: TargetPaths | None) -> None:
     """Close the store of a download, and delete what cannot be resumed, or has no chunk."""
 
     def abandon_useless() -> None:

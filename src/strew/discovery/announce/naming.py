@@ -91,9 +91,9 @@ def next_version(last: int, now_s: float) -> int:
 
 
 def newest_version(names: NameIndex) -> int:
-    """The highest version of names that are placed by it. Versions near the end of the number range
-    are ignored, because they would leave no room for later ones."""
-    return names.last_place(up_to=int(2 * CLOCK_MAX_S * _MS_PER_S))
+    """The highest version of names that are positioned by it. Versions near the end of the number
+    range are ignored, because they would leave no room for later ones."""
+    return names.last_position(up_to=int(2 * CLOCK_MAX_S * _MS_PER_S))
 
 
 def is_too_far(version: int, last: int, now_s: float) -> bool:
@@ -224,10 +224,11 @@ def renewals(
     """Choose the names to sign again now, the newest first. A name is due if it `is_own`, and
     expires soon or lacks the signature of a current key.
 
-    A renewal raises the version by one (`renewed`). So a name keeps its place among the others, and
-    no node installs anything for it. The next name with the same NAME or file name may have exactly
-    that version. Then that name is renewed too; if others have signed it, both stay as they are. If
-    it decides what machines run, it goes ahead, and the earlier name waits for the next call."""
+    A renewal raises the version by one (`renewed`). So a name keeps its position among the others,
+    and no node installs anything for it. The next name with the same NAME or file name may have
+    exactly that version. Then that name is renewed too; if others have signed it, both stay as they
+    are. If it decides what machines run, it goes ahead, and the earlier name waits for the next
+    call."""
     moving: dict[str, Publication] = {}
     above: dict[str, list[Publication]] = {}
     """By reference, the later names whose version a renewal would reach."""

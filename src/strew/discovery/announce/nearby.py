@@ -16,7 +16,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol.zones import canonical
 
 
-class _Place(NamedTuple):
+class _Position(NamedTuple):
     group: str
     host: str
     port: int
@@ -27,36 +27,40 @@ class SiteOrder:
     """The nodes that follow names and have announced an address, in that order."""
 
     def __init__(self) -> None:
-        self._order: list[_Place] = []
-        self._places: dict[PeerId, _Place] = {}
+        self._order: list[_Position] = []
+        self._positions: dict[PeerId, _Position] = {}
 
     def put(self, record: NodeRecord) -> None:
         """Add or move a node that has announced."""
-        place = _place_of(record)
-        if place != self._places.get(record.peer.id):
+        position = _position_of(record)
+        if position != self._positions.get(record.peer.id):
             self.discard(record.peer.id)
-            if place is not None:
-                self._places[place.id] = place
-                insort(self._order, place)
+            if position is not None:
+                self._positions[position.id] = position
+                insort(self._order, position)
 
     def discard(self, peer: PeerId) -> None:
         """Remove a node that is gone."""
-        if (place := self._places.pop(peer, None)) is not None:
-            del self._order[bisect_left(self._order, place)]
+        if (position := self._positions.pop(peer, None)) is not None:
+            del self._order[bisect_left(self._order, position)]
 
     def around(self, record: NodeRecord) -> list[PeerId]:
         """The nodes before and after one, which need not have been put yet."""
-        own, order, count = _place_of(record), self._order, NEARBY_MAX // 2
+        own, order, count = _position_of(record), self._order, NEARBY_MAX // 2
         if own is None:
             return []
         start, end = bisect_left(order, own), bisect_right(order, own)
-        places = order[max(0, start - count) : start] + order[end : end + count]
-        return [place.id for place in places if place.group == own.group and place.id != own.id]
+        positions = order[max(0, start - count) : start] + order[end : end + count]
+        return [
+            position.id
+            for position in positions
+            if position.group == own.group and position.id != own.id
+        ]
 
 
-def _place_of(record: NodeRecord) -> _Place | None:
+def _position_of(record: NodeRecord) -> _Position | None:
     peer, own = record.peer, record.addresses
     if not (own and record.follows):
         return None
     group = canonical(peer.zone) or (peer.host if is_behind_nat(peer.host, own) else "")
-    return _Place(group, own[0], peer.port, peer.id)
+    return _Position(group, own[0], peer.port, peer.id)

@@ -215,14 +215,14 @@ class RegistryView(Protocol):
         """The newest record of a name. It can be a withdrawal."""
 
     def publications_since(self, version: int, limit: int) -> list[Publication]:
-        """The records of `placed_since`."""
+        """The records of `positioned_since`."""
 
-    def placed_since(self, place: int, limit: int) -> list[tuple[int, Publication]]:
-        """Up to `limit` records, withdrawals included, that follow `place` in the order in which
-        this tracker distributes names. Each comes with its own place."""
+    def positioned_since(self, position: int, limit: int) -> list[tuple[int, Publication]]:
+        """Up to `limit` records, withdrawals included, that follow `position` in the order in which
+        this tracker distributes names. Each comes with its own position."""
 
     def last_version(self) -> int:
-        """The highest version and place so far; 0 if there is none."""
+        """The highest version and position so far; 0 if there is none."""
 
 
 class Refused(msgspec.Struct, frozen=True):

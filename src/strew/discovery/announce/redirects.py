@@ -58,7 +58,7 @@ class _Group(Struct):
     began_s: float
     callers: list[Caller] = field(default_factory=list)
     """The nodes, in the order of their first requests."""
-    places: dict[Caller, tuple[int, float]] = field(default_factory=dict)
+    positions: dict[Caller, tuple[int, float]] = field(default_factory=dict)
     """The index of each node in `callers`, and the time until which its request may wait."""
     redirected: set[Caller] = field(default_factory=set)
 
@@ -73,16 +73,16 @@ class ManifestRedirects:
         """Decide on a request while `under_way` responses are in progress. A node that was
         redirected and asks again is answered."""
         group = self._group(artifact, now)
-        place, turn_by_s = group.places.get(caller, (len(group.callers), now + TURN_WITHIN_S))
-        if place == len(group.callers):
+        position, turn_by_s = group.positions.get(caller, (len(group.callers), now + TURN_WITHIN_S))
+        if position == len(group.callers):
             group.callers.append(caller)
-            group.places[caller] = place, turn_by_s
-        if under_way < ANSWERED_MAX or place < ANSWERED_MAX or caller in group.redirected:
+            group.positions[caller] = position, turn_by_s
+        if under_way < ANSWERED_MAX or position < ANSWERED_MAX or caller in group.redirected:
             return "answer"
         if now < turn_by_s:
             return "later"
         group.redirected.add(caller)
-        return group.callers[place // ANSWERED_MAX - 1]
+        return group.callers[position // ANSWERED_MAX - 1]
 
     def _group(self, artifact: ArtifactId, now: float) -> _Group:
         """The group that a new request belongs to."""

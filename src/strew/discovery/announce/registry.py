@@ -337,8 +337,8 @@ def _news_for(
     news: list[Publication] = []
     held = {holding.artifact for holding in announce.holdings}
     last_sent = since
-    scanned = view.placed_since(since, SCAN_MAX)
-    for place, publication in scanned:
+    scanned = view.positioned_since(since, SCAN_MAX)
+    for position, publication in scanned:
         is_past = publication.published_s < now - WITHDRAWAL_SENT_S
         if is_past and is_withdrawn(publication) and publication.artifact not in held:
             continue
@@ -346,7 +346,7 @@ def _news_for(
             if len(news) == PUBLICATIONS_MAX:
                 return tuple(news), last_sent, True
             news.append(publication)
-            last_sent = place
+            last_sent = position
     if len(scanned) == SCAN_MAX:
         return tuple(news), scanned[-1][0], True
     return tuple(news), last, False

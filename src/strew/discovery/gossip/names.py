@@ -75,7 +75,7 @@ class Names:
             self.conflicts.pop(reference, None)
             self.add_conflict(named, known)
         self.by_reference[reference] = named
-        self.index.place(named.publication, named.publication.version)
+        self.index.put_at(named.publication, named.publication.version)
         self.digests.add(named)
         return True
 
@@ -118,10 +118,10 @@ class Names:
         return True
 
     def _by_version(self) -> Iterator[Publication]:
-        place = -1
-        while placed := self.index.placed_since(place, 64):
-            yield from (publication for _, publication in placed)
-            place = placed[-1][0]
+        position = -1
+        while positioned := self.index.positioned_since(position, 64):
+            yield from (publication for _, publication in positioned)
+            position = positioned[-1][0]
 
     def _forget(self, named: Named) -> None:
         reference = named.publication.reference

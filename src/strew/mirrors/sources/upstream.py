@@ -53,7 +53,7 @@ RESOLVE_WITHIN_S = 2.0
 the internet."""
 
 KNOWN_S = 60.0
-"""For this long the place of a host and the authorities of a registry are not looked up again."""
+"""For this long the scope of a host and the authorities of a registry are not looked up again."""
 
 KNOWN_MAX = 1000
 
@@ -76,7 +76,7 @@ Follows = Callable[[aiohttp.ClientResponse, URL], bool]
 """Whether to follow an answer's redirect to this target."""
 
 
-class Place(IntEnum):
+class AddressScope(IntEnum):
     """Where a host is. A listed registry may send this node to hosts that are no closer than it."""
 
     OUTSIDE = 0
@@ -133,11 +133,13 @@ class Allowed:
             hint=f"start it with --mirror-upstream {name[:100]}" if name.isascii() else "",
         )
 
-    def check_address(self, host: str, text: str, reach: Place = Place.OUTSIDE) -> None:
+    def check_address(
+        self, host: str, text: str, reach: AddressScope = AddressScope.OUTSIDE
+    ) -> None:
         """Raise DeniedError for an address that is not on the internet, unless its network is
-        listed or its place is within `reach`."""
+        listed or its scope is within `reach`."""
         address = _address_of(text)
-        if host in self.own or Place.OUTSIDE < _place_of(text) <= reach:
+        if host in self.own or AddressScope.OUTSIDE < _scope_of(text) <= reach:
             return
         if address is not None and (_is_public(address) or self._lists(address)):
             return
@@ -156,7 +158,7 @@ class Allowed:
     def is_trusted_without_tls(self, url: URL) -> bool:
         """Whether a URL is on this machine, or its host and port are listed with http://."""
         host = (url.raw_host or "").lower()
-        is_local = host == "localhost" or _place_of(host) is Place.MACHINE
+        is_local = host == "localhost" or _scope_of(host) is AddressScope.MACHINE
         return is_local or (host, url.port) in self._without_tls
 
     def _lists(self, address: IPAddress) -> bool:
@@ -180,13 +182,17 @@ def _is_public(address: IPAddress) -> bool:
     return address.is_global and not address.is_multicast
 
 
-def _place_of(text: str) -> Place:
+def _scope_of(text: str) -> AddressScope:
     address = _address_of(text)
     if address is None or any(address in network for network in _METADATA):
-        return Place.OUTSIDE
+        return AddressScope.OUTSIDE
     if address.is_loopback:
-        return Place.MACHINE
-    return Place.COMPANY if any(address in network for network in _COMPANY) else Place.OUTSIDE
+        return AddressScope.MACHINE
+    return (
+        AddressScope.COMPANY
+        if any(address in network for network in _COMPANY)
+        else AddressScope.OUTSIDE
+    )
 
 
 async def _resolve(host: str) -> list[str]:
@@ -204,7 +210,7 @@ async def _resolve(host: str) -> list[str]:
 class _CheckedResolver(AbstractResolver):
     """Resolves names for connections, and checks every address."""
 
-    def __init__(self, allowed: Allowed, reach: Place) -> None:
+    def __init__(self, allowed: Allowed, reach: AddressScope) -> None:
         self._allowed = allowed
         self._reach = reach
         self._resolver = aiohttp.ThreadedResolver()
@@ -229,7 +235,7 @@ class Upstream:
         self.allowed = allowed
         self.on_bytes = on_bytes
         self.windows = SourceWindows(clocks.monotonic_s)
-        self._direct = {reach: _session(_CheckedResolver(allowed, reach)) for reach in Place}
+        self._direct = {reach: _session(_CheckedResolver(allowed, reach)) for reach in AddressScope}
         """The sessions without a proxy, by reach: a connection that one request may open must not
         be reused by all others."""
         self._proxied = _session(aiohttp.ThreadedResolver())
@@ -298,7 +304,7 @@ class Upstream:
             raise unreadable(url.host or "", error, proxy) from None
         raise UnavailableError(f"{url.host} redirects more than {REDIRECTS_MAX} times")
 
-    def check(self, url: URL, reach: Place = Place.OUTSIDE) -> None:
+    def check(self, url: URL, reach: AddressScope = AddressScope.OUTSIDE) -> None:
         """Raise UsageError for a URL of a kind that is never read, or DeniedError if its host is
         not allowed. A host to which a registry has led within `reach` need not be listed."""
         if url.scheme not in ("http", "https") or not url.host:
@@ -308,24 +314,27 @@ class Upstream:
                 "the URL contains a password, which other nodes would get to know",
                 hint="leave out what stands before the @; a push takes the login from ~/.netrc",
             )
-        if reach is Place.OUTSIDE:
+        if reach is AddressScope.OUTSIDE:
             self.allowed.check_host(url.host, has_tls=url.scheme == "https")
 
-    async def _reach(self, via: Sequence[URL]) -> Place:
-        """The place of the last server, if a listed registry vouches for it; else OUTSIDE. Each
+    async def _reach(self, via: Sequence[URL]) -> AddressScope:
+        """The scope of the last server, if a listed registry vouches for it; else OUTSIDE. Each
         step must stay in a private network, come no closer to this machine, and keep TLS."""
         if not via or via[0].host not in self.allowed.own or via[-1].host in self.allowed.own:
-            return Place.OUTSIDE
-        reach = Place.MACHINE
+            return AddressScope.OUTSIDE
+        reach = AddressScope.MACHINE
         for url in via:
-            places = set(map(_place_of, await self._addresses_of(url.raw_host or "")))
-            place = places.pop() if len(places) == 1 else Place.OUTSIDE
-            if not Place.OUTSIDE < place <= reach or url.scheme not in ("https", via[0].scheme):
-                return Place.OUTSIDE
-            reach = place
+            scopes = set(map(_scope_of, await self._addresses_of(url.raw_host or "")))
+            scope = scopes.pop() if len(scopes) == 1 else AddressScope.OUTSIDE
+            if not AddressScope.OUTSIDE < scope <= reach or url.scheme not in (
+                "https",
+                via[0].scheme,
+            ):
+                return AddressScope.OUTSIDE
+            reach = scope
         return reach
 
-    async def _check_for_proxy(self, host: str, reach: Place) -> None:
+    async def _check_for_proxy(self, host: str, reach: AddressScope) -> None:
         """Raise DeniedError for a host in a closed network. Behind a proxy, names on the internet
         often have no address on this machine; a name without a dot is never one of these."""
         if host in self.allowed.own:

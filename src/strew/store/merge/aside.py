@@ -13,7 +13,7 @@ import stat
 
 from strew.content.paths import ASIDE_FOLDER
 from strew.errors import DiskError
-from strew.store.merge.place import Place
+from strew.store.merge.target_paths import TargetPaths
 from strew.store.system.folders import (
     OWNER_FOLDER,
     OpenFolders,
@@ -56,7 +56,7 @@ class Aside:
     """Keeps the files of one merge. The folder is created with the first of them. It must be
     closed, and its methods raise OSError if a file cannot be kept."""
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: TargetPaths) -> None:
         self._place = place
         self._fd = -1
         self._folders: OpenFolders | None = None

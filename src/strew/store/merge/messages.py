@@ -10,7 +10,7 @@ from strew.errors import NoRoomError
 from strew.store.chunks.copy import OldVersion
 from strew.store.merge.aside import Aside
 from strew.store.merge.change_set import ChangeSet
-from strew.store.merge.place import Place
+from strew.store.merge.target_paths import TargetPaths
 from strew.store.system.usage import is_used, is_working_folder
 
 PATHS_NAMED = 3
@@ -74,7 +74,7 @@ def _as_typed(path: str) -> str:
     return shlex.quote(path)
 
 
-def of_old_version(old: OldVersion | None, place: Place) -> list[str]:
+def of_old_version(old: OldVersion | None, place: TargetPaths) -> list[str]:
     """A line if a program still has something open in the folder that was replaced."""
     path = os.path.join(os.path.dirname(place.root), old.name) if old is not None else ""
     if not (os.path.isdir(path) and is_used(path, math.inf)):  # only a program that is seen counts
@@ -85,7 +85,7 @@ def of_old_version(old: OldVersion | None, place: Place) -> list[str]:
     ]
 
 
-def of_refusals(paths: Sequence[str], place: Place) -> list[str]:
+def of_refusals(paths: Sequence[str], place: TargetPaths) -> list[str]:
     """A line if some folders have kept their permissions or times."""
     if not paths:
         return []
@@ -93,7 +93,7 @@ def of_refusals(paths: Sequence[str], place: Place) -> list[str]:
     return [f"cannot set the permissions or times of what belongs to another user: {named}"]
 
 
-def of_lost_mark(error: OSError, place: Place) -> str:
+def of_lost_mark(error: OSError, place: TargetPaths) -> str:
     """The line for a mark that could not be written."""
     return (
         f"cannot record which files of {place.root!r} strew installed: {error.strerror}; the next "

@@ -21,9 +21,9 @@ from strew.store.disk import DiskStore
 from strew.store.merge import messages
 from strew.store.merge.change_set import ChangeSet
 from strew.store.merge.merging import Merging
-from strew.store.merge.place import Place
 from strew.store.merge.rules import Merged, MergeRules
 from strew.store.merge.survey import Content, Survey
+from strew.store.merge.target_paths import TargetPaths
 from strew.store.reuse.conversion import Conversion
 from strew.store.reuse.copying import Filling, OnContent
 from strew.store.system.folders import kind_at
@@ -39,7 +39,7 @@ class MergingStore(DiskStore):
     """Downloads to one place. `merged` says what it has done there."""
 
     def __init__(
-        self, folder: Path, place: Place, rules: MergeRules, keep_free: KeepFree = None
+        self, folder: Path, place: TargetPaths, rules: MergeRules, keep_free: KeepFree = None
     ) -> None:
         super().__init__(folder, keep_free=keep_free)
         self.merged = Merged()

@@ -21,7 +21,7 @@ from strew.content.manifest import MODE_MASK, Manifest
 from strew.errors import IntegrityError
 from strew.store.chunks.comparing import GONE, compare
 from strew.store.chunks.placement import SIGNATURE_WORDS, Placement, is_signed, sign
-from strew.store.merge.place import Place
+from strew.store.merge.target_paths import TargetPaths
 from strew.store.system.folders import kind_at
 from strew.store.system.linux import SEEK_DATA
 from strew.store.system.pool import FilePool
@@ -48,7 +48,7 @@ class Survey:
     `contents` has a `Content` for each entry. `signatures` are those of the files before they were
     compared. `former` is the manifest in the target's mark, and `chunks` are there for sure."""
 
-    def __init__(self, place: Place, manifest: Manifest, mark: Mark, pool: FilePool) -> None:
+    def __init__(self, place: TargetPaths, manifest: Manifest, mark: Mark, pool: FilePool) -> None:
         self.place, self.manifest, self.mark = place, manifest, mark
         self.placement = Placement(pool, place.anchor, manifest.is_tree)
         self.placement_before = Placement(pool, place.anchor, manifest.is_tree)

@@ -38,7 +38,7 @@ KEYS_AT_ONCE = 500
 _ADDRESS, _FILE = "read address ", "read file "
 """The beginnings of the keys in the index."""
 
-_PLACE = struct.Struct("<QQ")
+_OFFSET_AND_SIZE = struct.Struct("<QQ")
 """The record of a file's key: its offset in the content, and its size."""
 
 _log = Logger(__name__)
@@ -165,7 +165,7 @@ class Remnants:
         for start in range(0, len(names), KEYS_AT_ONCE):
             for entry in self._index.keys(names[start : start + KEYS_AT_ONCE]):
                 offset_bytes, size_bytes = places[entry.key]
-                old_offset_bytes, old_size_bytes = _PLACE.unpack(entry.record)
+                old_offset_bytes, old_size_bytes = _OFFSET_AND_SIZE.unpack(entry.record)
                 if old_size_bytes == size_bytes:
                     heir = _Heir(entry.key, offset_bytes, old_offset_bytes, size_bytes)
                     files[entry.artifact].append(heir)
@@ -290,7 +290,10 @@ class Remnants:
 
     def _save_keys(self, artifact: ArtifactId, keys: SourceKeys) -> None:
         entries = [CacheEntry(_ADDRESS + keys.address, artifact, b"")]
-        entries += (CacheEntry(key, artifact, _PLACE.pack(*place)) for key, *place in _placed(keys))
+        entries += (
+            CacheEntry(key, artifact, _OFFSET_AND_SIZE.pack(*place))
+            for key, *place in _placed(keys)
+        )
         for start in range(0, len(entries), KEYS_AT_ONCE):
             self._index.set_keys(entries[start : start + KEYS_AT_ONCE])
 
@@ -339,7 +342,7 @@ class Remnants:
     def _files_of(self, artifact: ArtifactId) -> Iterator[tuple[str, int, int]]:
         for entry in self._index.keys_of(artifact):
             if entry.key.startswith(_FILE):
-                yield entry.key, *_PLACE.unpack(entry.record)
+                yield entry.key, *_OFFSET_AND_SIZE.unpack(entry.record)
 
 
 def _free_unwritten(download: ProvisionalCopy) -> None:

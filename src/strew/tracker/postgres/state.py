@@ -24,7 +24,7 @@ from strew.logs import Logger
 from strew.protocol.publication import Publication, is_renewal, is_withdrawn
 from strew.tracker.postgres.database import Cursor, Database, notify
 from strew.tracker.state.sqlite import SqliteState
-from strew.tracker.state.state import Overtaken, Placed
+from strew.tracker.state.state import Overtaken, Positioned
 
 NAMES = "names"
 """The notification to other trackers when names have changed."""
@@ -34,8 +34,8 @@ _log = Logger(__name__)
 
 def copy_path(folder: Path, database: Database) -> Path:
     """The local copy of this database: another one has another file."""
-    place = [str(database.arguments.get(key, "")) for key in ("host", "port", "dbname")]
-    digest = hashlib.sha256("\n".join(place).encode()).hexdigest()
+    location = [str(database.arguments.get(key, "")) for key in ("host", "port", "dbname")]
+    digest = hashlib.sha256("\n".join(location).encode()).hexdigest()
     return folder / f"shared-{digest[:8]}.sqlite"
 
 
@@ -91,13 +91,14 @@ class PostgresState(SqliteState):
                     (self._last_version,),
                 )
                 names = _decoded(cursor.fetchall())
-                floor = max([floor, *(place for place, _ in names)])  # some may have come since
+                # some may have come since
+                floor = max([floor, *(position for position, _ in names)])
                 self._fetch_manifests(cursor, names)
             self._take(names, max(floor, self._last_version))
             if whole or floor < self._last_version:
                 self._compare()
 
-    def _take(self, names: list[Placed], floor: int) -> None:
+    def _take(self, names: list[Positioned], floor: int) -> None:
         """Keep names that follow all others."""
         if not names:
             self._last_version = floor
@@ -108,11 +109,11 @@ class PostgresState(SqliteState):
         with self._lock:
             for publication in gone:
                 self.names.remove(publication.reference)
-            for place, publication in names:
-                self._name(place, publication)
+            for position, publication in names:
+                self._name(position, publication)
             self._last_version = floor
 
-    def _note_news(self, names: list[Placed]) -> None:
+    def _note_news(self, names: list[Positioned]) -> None:
         with self._news_lock:
             for _, publication in names:
                 known = self.publication(publication.reference)
@@ -125,9 +126,9 @@ class PostgresState(SqliteState):
         with self._shared.transaction() as cursor:
             floor = _floor(cursor, lock=True)
             cursor.execute("SELECT count(*), coalesce(sum(version), 0) FROM strew.names")
-            count, places = cursor.fetchone()
-            here = [place for place, _ in self.placed_since(0, REFERENCES_MAX)]
-            if (len(here), sum(here), self._last_version) == (count, places, floor):
+            count, positions = cursor.fetchone()
+            here = [position for position, _ in self.positioned_since(0, REFERENCES_MAX)]
+            if (len(here), sum(here), self._last_version) == (count, positions, floor):
                 return
             cursor.execute("SELECT version, message FROM strew.names")
             names = _decoded(cursor.fetchall())
@@ -137,11 +138,14 @@ class PostgresState(SqliteState):
             if lost:
                 _log.warning("the database has lost names, writing them again", names=len(lost))
                 start = max(floor, self._last_version) + 1  # others read what follows these
-                placed = list(enumerate(lost, start))
-                self._store(cursor, placed, [], placed[-1][0])
+                positioned = list(enumerate(lost, start))
+                self._store(cursor, positioned, [], positioned[-1][0])
                 notify(cursor, NAMES)
                 given = {record.reference for record in lost}
-                names = [*(entry for entry in names if entry[1].reference not in given), *placed]
+                names = [
+                    *(entry for entry in names if entry[1].reference not in given),
+                    *positioned,
+                ]
             self._fetch_manifests(cursor, names)
         self._replace(sorted(names, key=itemgetter(0)), max(floor, self._last_version))
 
@@ -156,12 +160,12 @@ class PostgresState(SqliteState):
                 lost.append(publication)
         return lost
 
-    def _replace(self, names: list[Placed], floor: int) -> None:
+    def _replace(self, names: list[Positioned], floor: int) -> None:
         """Keep these names instead of all others."""
         given = {record.reference for _, record in names}
         known = {
-            record.reference: (place, record)
-            for place, record in self.placed_since(0, REFERENCES_MAX)
+            record.reference: (position, record)
+            for position, record in self.positioned_since(0, REFERENCES_MAX)
         }
         gone = [record for _, record in known.values() if record.reference not in given]
         changed = [entry for entry in names if known.get(entry[1].reference) != entry]
@@ -170,11 +174,11 @@ class PostgresState(SqliteState):
         with self._lock:
             for publication in gone:
                 self.names.remove(publication.reference)
-            for place, publication in changed:
-                self.names.place(publication, place)
-            self._last_version = max([floor, *(place for place, _ in names)])
+            for position, publication in changed:
+                self.names.put_at(publication, position)
+            self._last_version = max([floor, *(position for position, _ in names)])
 
-    def _fetch_manifests(self, cursor: Cursor, names: list[Placed]) -> None:
+    def _fetch_manifests(self, cursor: Cursor, names: list[Positioned]) -> None:
         for _, publication in names:
             if publication.artifact not in self._facts and not is_withdrawn(publication):
                 self._fetch_manifest(cursor, publication.artifact)
@@ -202,23 +206,23 @@ class PostgresState(SqliteState):
             _insert_manifest(cursor, facts, raw)
         super()._keep_manifest(facts, raw)
 
-    def _keep_publications(self, placed: list[Placed], gone: list[Publication]) -> None:
+    def _keep_publications(self, positioned: list[Positioned], gone: list[Publication]) -> None:
         with self._shared.transaction() as cursor:
             if _floor(cursor, lock=True) != self._last_version:
                 raise Overtaken
-            self._store(cursor, placed, gone, max(place for place, _ in placed))
+            self._store(cursor, positioned, gone, max(position for position, _ in positioned))
             notify(cursor, NAMES)
-        super()._keep_publications(placed, gone)
+        super()._keep_publications(positioned, gone)
 
     def _store(
         self,
         cursor: Cursor,
-        placed: list[Placed],
+        positioned: list[Positioned],
         gone: list[Publication],
         floor: int,
     ) -> None:
         """Write names, and the manifests that another tracker removed when they had no name."""
-        named = {record.artifact for _, record in placed if not is_withdrawn(record)}
+        named = {record.artifact for _, record in positioned if not is_withdrawn(record)}
         cursor.execute(
             "SELECT artifact FROM strew.manifests WHERE artifact = ANY(%s)", (list(named),)
         )
@@ -226,14 +230,14 @@ class PostgresState(SqliteState):
             facts, raw = self.facts(artifact), self.manifest(artifact)
             if facts is not None and raw is not None:
                 _insert_manifest(cursor, facts, raw)
-        changed = [record.reference for record in (*gone, *(record for _, record in placed))]
+        changed = [record.reference for record in (*gone, *(record for _, record in positioned))]
         cursor.execute("DELETE FROM strew.names WHERE reference = ANY(%s)", (changed,))
-        newest = {record.reference: (place, record) for place, record in placed}
+        newest = {record.reference: (position, record) for position, record in positioned}
         cursor.executemany(
             "INSERT INTO strew.names VALUES (%s, %s, %s, %s)",
             [
-                (record.reference, place, record.artifact, msgspec.json.encode(record))
-                for place, record in newest.values()
+                (record.reference, position, record.artifact, msgspec.json.encode(record))
+                for position, record in newest.values()
             ],
         )
         cursor.execute("UPDATE strew.state SET floor = %s", (floor,))
@@ -271,12 +275,12 @@ def _insert_manifest(cursor: Cursor, facts: ArtifactFacts, raw: bytes) -> None:
     )
 
 
-def _decoded(rows: list[tuple[int, bytes]]) -> list[Placed]:
+def _decoded(rows: list[tuple[int, bytes]]) -> list[Positioned]:
     """The stored names; one that this version does not take is left out."""
     names = []
-    for place, message in rows:
+    for position, message in rows:
         try:
-            names.append((place, msgspec.json.decode(message, type=Publication)))
+            names.append((position, msgspec.json.decode(message, type=Publication)))
         except msgspec.ValidationError as error:
             _log.warning("ignoring an invalid stored name", reason=str(error))
     return names

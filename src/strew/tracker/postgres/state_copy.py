@@ -30,7 +30,7 @@ COPIED = "copied"
 """Stands for the tracker in the audit log."""
 
 
-class DatabasePlace:
+class DatabaseLocation:
     """A database as a `StateLocation`. `folder` is needed only during the copy."""
 
     def __init__(self, url: str, folder: Path) -> None:

@@ -162,43 +162,43 @@ class NodeLeases:
 class SampledSet:
     """A set from which random members can be drawn in time that does not grow with it."""
 
-    __slots__ = ("_members", "_places")
+    __slots__ = ("_members", "_positions")
 
     def __init__(self) -> None:
         self._members: list[PeerId] = []
-        self._places: dict[PeerId, int] = {}
+        self._positions: dict[PeerId, int] = {}
 
     def __len__(self) -> int:
         return len(self._members)
 
     def __contains__(self, peer: PeerId) -> bool:
-        return peer in self._places
+        return peer in self._positions
 
     def add(self, peer: PeerId) -> None:
         """Put a member in; nothing happens if it is in."""
-        if peer not in self._places:
-            self._places[peer] = len(self._members)
+        if peer not in self._positions:
+            self._positions[peer] = len(self._members)
             self._members.append(peer)
 
     def discard(self, peer: PeerId) -> None:
         """Take a member out; nothing happens if it is not in."""
-        place = self._places.pop(peer, None)
-        if place is None:
+        position = self._positions.pop(peer, None)
+        if position is None:
             return
         last = self._members.pop()
         if last != peer:
-            self._members[place] = last
-            self._places[last] = place
+            self._members[position] = last
+            self._positions[last] = position
 
     def drawn(self, limit: int, rng: random.Random) -> list[PeerId]:
         """`limit` different members, all if there are no more."""
         members = self._members
         if limit >= len(members):
             return list(members)
-        places: dict[int, None] = {}
-        while len(places) < limit:  # four times as fast as random.sample
-            places[int(rng.random() * len(members))] = None
-        return [members[place] for place in places]
+        positions: dict[int, None] = {}
+        while len(positions) < limit:  # four times as fast as random.sample
+            positions[int(rng.random() * len(members))] = None
+        return [members[position] for position in positions]
 
 
 class Roster:

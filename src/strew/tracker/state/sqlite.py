@@ -20,7 +20,7 @@ from strew.protocol.publication import Publication, is_withdrawn
 from strew.store.system import reserve
 from strew.store.system.posix import full_disk_error
 from strew.store.system.private import keep_database_private
-from strew.tracker.state.state import MemoryState, Placed
+from strew.tracker.state.state import MemoryState, Positioned
 
 _log = Logger(__name__)
 
@@ -63,9 +63,9 @@ CREATE TABLE IF NOT EXISTS taken_over (
 )
 """
 """The tables for names that were taken back or taken over. Version 0.1, which can open the file,
-does not look here. It would take names that were taken back for names, and expects each place (the
-column `version`) to be the version of the name, which it is not if the name was taken over from
-another tracker."""
+does not look here. It would take names that were taken back for names, and expects each position
+(the column `version`) to be the version of the name, which it is not if the name was taken over
+from another tracker."""
 
 _NAMES = ("publications", "taken_back", "taken_over")
 
@@ -133,23 +133,23 @@ class SqliteState(MemoryState):
         )
         self._write([("INSERT INTO manifests VALUES (?, ?, ?, ?, ?, ?, ?)", row)])
 
-    def _keep_publications(self, placed: list[Placed], gone: list[Publication]) -> None:
+    def _keep_publications(self, positioned: list[Positioned], gone: list[Publication]) -> None:
         statements: list[tuple[str, tuple[object, ...]]] = []
-        for p in (*gone, *(publication for _, publication in placed)):
+        for p in (*gone, *(publication for _, publication in positioned)):
             statements += [
                 (f"DELETE FROM {table} WHERE reference = ?", (p.reference,)) for table in _NAMES
             ]
-        for place, p in placed:
-            table = "publications" if place == p.version else "taken_over"
+        for position, p in positioned:
+            table = "publications" if position == p.version else "taken_over"
             table = "taken_back" if is_withdrawn(p) else table
-            row = (p.reference, place, msgspec.json.encode(p))
+            row = (p.reference, position, msgspec.json.encode(p))
             statements.append((f"INSERT OR REPLACE INTO {table} VALUES (?, ?, ?)", row))
-        floor = max((place for place, _ in placed), default=self._last_version)
+        floor = max((position for position, _ in positioned), default=self._last_version)
         statements.append(("UPDATE floor SET version = ?", (floor,)))
         try:
             self._write(statements)
         except NoRoomError:
-            if not all(is_withdrawn(publication) for _, publication in placed):
+            if not all(is_withdrawn(publication) for _, publication in positioned):
                 raise
             with contextlib.suppress(OSError):  # the second attempt reports the full disk
                 reserve.use(self._path.parent)
@@ -212,9 +212,9 @@ class SqliteState(MemoryState):
                 artifact, name, bool(is_tree), size_bytes, chunk_count, manifest_bytes, added_s
             )
         names = " UNION ALL ".join(f"SELECT message, version FROM {table}" for table in _NAMES)
-        for message, place in self._database.execute(f"{names} ORDER BY version"):
+        for message, position in self._database.execute(f"{names} ORDER BY version"):
             try:
-                self._name(place, msgspec.json.decode(message, type=Publication))
+                self._name(position, msgspec.json.decode(message, type=Publication))
             except msgspec.ValidationError as error:  # of a version that took other names
                 _log.warning(
                     "ignoring an invalid stored name", file=str(self._path), reason=str(error)

@@ -37,8 +37,8 @@ NAMED_WITHIN_S = 600.0
 """For this time a new manifest may still get its name, so it does not give way to another."""
 
 
-Placed = tuple[int, Publication]
-"""A name with its place in the order in which this tracker sends names: its version, or a higher
+Positioned = tuple[int, Publication]
+"""A name with its position in the order in which this tracker sends names: its version, or a higher
 number if it was taken over after later ones."""
 
 
@@ -51,7 +51,7 @@ class StateStore(RegistryView, Protocol):
     API lists."""
 
     names: NameIndex
-    """All names, withdrawn ones included, each at its place. Only `apply` changes it."""
+    """All names, withdrawn ones included, each at its position. Only `apply` changes it."""
 
     def apply(self, writes: Sequence[Write], after: int | None = None) -> None:
         """Carry out the writes of one decision, names first. When it returns, names are as safe as
@@ -125,10 +125,10 @@ class MemoryState:
         return self.names.present()
 
     def publications_since(self, version: int, limit: int) -> list[Publication]:
-        return [publication for _, publication in self.placed_since(version, limit)]
+        return [publication for _, publication in self.positioned_since(version, limit)]
 
-    def placed_since(self, place: int, limit: int) -> list[Placed]:
-        return self.names.placed_since(place, limit)
+    def positioned_since(self, position: int, limit: int) -> list[Positioned]:
+        return self.names.positioned_since(position, limit)
 
     def names_of(self, artifact: ArtifactId) -> list[Publication]:
         return self.names.of_artifact(artifact)
@@ -197,13 +197,13 @@ class MemoryState:
             if after is not None and after != self._last_version:
                 raise Overtaken
             gone = self._too_many({p.reference for p in publications})
-            placed = self._placed(publications)
-            self._keep_publications(placed, gone)
+            positioned = self._positioned(publications)
+            self._keep_publications(positioned, gone)
             with self._lock:
                 for publication in gone:
                     self.names.remove(publication.reference)
-                for place, publication in placed:
-                    self._name(place, publication)
+                for position, publication in positioned:
+                    self._name(position, publication)
 
     def close(self) -> None:
         """As StateStore.close."""
@@ -213,7 +213,7 @@ class MemoryState:
     def _keep_manifest(self, facts: ArtifactFacts, raw: bytes) -> None:
         self._raw[facts.artifact] = raw
 
-    def _keep_publications(self, placed: list[Placed], gone: list[Publication]) -> None:
+    def _keep_publications(self, positioned: list[Positioned], gone: list[Publication]) -> None:
         pass
 
     def _forget_manifests(self, artifacts: list[ArtifactId]) -> None:
@@ -222,20 +222,20 @@ class MemoryState:
 
     # --- the working copy ---
 
-    def _placed(self, publications: list[Publication]) -> list[Placed]:
-        """Give each publication a place after all others."""
-        placed: list[Placed] = []
+    def _positioned(self, publications: list[Publication]) -> list[Positioned]:
+        """Give each publication a position after all others."""
+        positioned: list[Positioned] = []
         last = self._last_version
         for publication in publications:
             last = max(last + 1, publication.version)
-            placed.append((last, publication))
-        return placed
+            positioned.append((last, publication))
+        return positioned
 
-    def _name(self, place: int, publication: Publication) -> None:
-        """Put a publication in its place, which is the last one."""
-        assert place > self._last_version
-        self.names.place(publication, place)
-        self._last_version = place
+    def _name(self, position: int, publication: Publication) -> None:
+        """Put a publication in its position, which is the last one."""
+        assert position > self._last_version
+        self.names.put_at(publication, position)
+        self._last_version = position
 
     def _too_many(self, given: set[ReferenceText]) -> list[Publication]:
         """The names to drop to make room for these: those that were withdrawn first. Evictions and

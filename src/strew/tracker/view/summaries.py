@@ -357,7 +357,7 @@ def _source_state(row: Row) -> CountedState | None:
     return "failed" if row.verdict.cause else None
 
 
-def _place(node: SwarmNode) -> tuple[bool, str, int]:
+def _sort_key(node: SwarmNode) -> tuple[bool, str, int]:
     return not node.origin, node.host, node.port
 
 
@@ -365,12 +365,12 @@ def _in_order(nodes: Sequence[SwarmNode]) -> Steps[list[SwarmNode]]:
     """Sort nodes: origins first, then by address."""
     runs = []
     for start in range(0, len(nodes), SORTED_AT_ONCE):
-        runs.append(sorted(nodes[start : start + SORTED_AT_ONCE], key=_place))
+        runs.append(sorted(nodes[start : start + SORTED_AT_ONCE], key=_sort_key))
         yield
     if len(runs) < 2:
         return runs[0] if runs else []
     found = []
-    for node in heapq.merge(*runs, key=_place):
+    for node in heapq.merge(*runs, key=_sort_key):
         found.append(node)
         if len(found) % ROWS == 0:
             yield

@@ -1,5 +1,5 @@
 // The progress of each site and each zone, so that a slow branch or rack shows as one row. The
-// terminal has the same figures in strew/telemetry/places.py.
+// terminal has the same figures in strew/telemetry/areas.py.
 import { SITE_LINK, linkShare, rateIn, receivedShare } from "../live/board.js";
 import { show } from "../live/route.js";
 import * as format from "../parts/format.js";

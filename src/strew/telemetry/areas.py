@@ -13,7 +13,7 @@ from strew.telemetry.traffic import received_share, wanted_link_bytes
 from strew.telemetry.view import MachineRow
 
 
-class Place(msgspec.Struct, frozen=True, kw_only=True):
+class AreaFigures(msgspec.Struct, frozen=True, kw_only=True):
     """A site or a zone. `total` and `done` count its machines without origins, `part` is the share
     of their chunks that they have. `done_s_last` is None until all are done.
 
@@ -34,24 +34,24 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
     waits_for_link: bool
 
 
-def places_of(
+def areas_of(
     machines: Iterable[MachineRow],
     name_of: Callable[[MachineRow], str],
     size_bytes: int,
     chunk_count: int,
-) -> list[Place]:
-    """The places in which a machine is running, by name."""
+) -> list[AreaFigures]:
+    """The areas in which a machine is running, by name."""
     groups: dict[str, list[MachineRow]] = {}
     for row in machines:
         groups.setdefault(name_of(row), []).append(row)
     return [
-        _place(name, groups[name], size_bytes, chunk_count)
+        _area(name, groups[name], size_bytes, chunk_count)
         for name in sorted(groups)
         if any(row.state != "gone" for row in groups[name])
     ]
 
 
-def _place(name: str, rows: list[MachineRow], size_bytes: int, chunk_count: int) -> Place:
+def _area(name: str, rows: list[MachineRow], size_bytes: int, chunk_count: int) -> AreaFigures:
     counted = [row for row in rows if not row.is_origin and row.state != "gone"]
     done = [row for row in counted if row.state == "seeding"]
     times_s = [row.done_s for row in done if row.done_s is not None]
@@ -71,7 +71,7 @@ def _place(name: str, rows: list[MachineRow], size_bytes: int, chunk_count: int)
         bool(row.received_bytes or row.reused_bytes) for row in counted if row.have_chunks
     ]
     is_known = needed_bytes > 0 and 2 * sum(have_counts) > len(have_counts)
-    return Place(
+    return AreaFigures(
         name=name,
         has_origin=any(row.is_origin for row in rows),
         total=len(counted),

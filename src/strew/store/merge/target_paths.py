@@ -19,7 +19,7 @@ from strew.store.target.mark import Mark
 from strew.store.target.swap import followed
 
 
-class Place(NamedTuple):
+class TargetPaths(NamedTuple):
     """The paths of a target. `root` is its path without links, and `anchor` is that or `ROOT/.`.
     Files that are kept aside go into `aside_parent`."""
 
