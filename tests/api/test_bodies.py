@@ -13,7 +13,7 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from strew.api.server import gate
-from strew.api.server.bodies import SMALL_BYTES, Room, body_of
+from strew.api.server.bodies import SMALL_BYTES, MemoryBudget, body_of
 from strew.api.server.gate import Gate, RequestMetrics
 from strew.content.reference import Address
 from tests.tracker.served import KEY, listening
@@ -23,38 +23,38 @@ LIMIT_BYTES = 2 * LARGE_BYTES
 
 
 async def test_whoever_comes_first_has_the_room_first() -> None:
-    room = Room(10)
-    await room.take(6)
+    budget = MemoryBudget(10)
+    await budget.take(6)
     order: list[int] = []
 
     async def take(size_bytes: int) -> None:
-        await room.take(size_bytes)
+        await budget.take(size_bytes)
         order.append(size_bytes)
 
     large, small, gone = (asyncio.ensure_future(take(size)) for size in (8, 3, 9))
     await asyncio.sleep(0)
     assert order == [], "a small one does not overtake a large one for ever"
     gone.cancel()
-    room.give_back(6)
+    budget.give_back(6)
     await asyncio.gather(large, gone, return_exceptions=True)
     assert order == [8]
-    room.give_back(8)
+    budget.give_back(8)
     await small
-    room.give_back(3)
-    await room.take(10)  # nothing was lost by who was cancelled
+    budget.give_back(3)
+    await budget.take(10)  # nothing was lost by who was cancelled
 
 
 async def test_who_is_cancelled_in_its_turn_gives_the_room_back() -> None:
-    room = Room(10)
-    await room.take(10)
-    waiting = asyncio.ensure_future(room.take(10))
+    budget = MemoryBudget(10)
+    await budget.take(10)
+    waiting = asyncio.ensure_future(budget.take(10))
     await asyncio.sleep(0)
-    room.give_back(10)
+    budget.give_back(10)
     waiting.cancel()
     with pytest.raises(asyncio.CancelledError):
         await waiting
     async with asyncio.timeout(90.0):
-        await room.take(10)
+        await budget.take(10)
 
 
 class Uploads:

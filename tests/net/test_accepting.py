@@ -87,7 +87,7 @@ class Visits:
         """The address of the connection that was accepted last."""
         return self.inside[-1].transport.get_extra_info("peername") if self.inside else None
 
-    def make_room(self) -> bool:
+    def close_idlest(self) -> bool:
         if not self.silent or not self.inside:
             return False
         transport = self.inside.pop(0).transport
@@ -113,7 +113,7 @@ async def visited(
     visits: Visits, count: int, knows: bool = True
 ) -> tuple[Acceptor, list[socket.socket]]:
     sockets = await stream_sockets("127.0.0.1", 0, 512)
-    acceptor = Acceptor(sockets, visits.protocol, lambda host: knows, visits.make_room, Tasks())
+    acceptor = Acceptor(sockets, visits.protocol, lambda host: knows, visits.close_idlest, Tasks())
     address = sockets[0].getsockname()
     return acceptor, [socket.create_connection(address) for _ in range(count)]
 

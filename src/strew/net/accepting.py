@@ -36,7 +36,7 @@ connect."""
 LOG_INTERVAL_S = 60.0
 """Minimum time between two log lines."""
 
-_NO_ROOM = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
+_OUT_OF_RESOURCES = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 
 _log = Logger(__name__)
 
@@ -45,7 +45,7 @@ class Acceptor:
     """Accepts connections on listening sockets, which it owns. `factory` makes the protocol of
     each.
 
-    `is_peer` tells whether an address is that of a connected peer. `make_room` closes an idle
+    `is_peer` tells whether an address is that of a connected peer. `close_idlest` closes an idle
     connection, if there is one. `tasks` owns the tasks that give new connections their transport.
     """
 
@@ -54,14 +54,14 @@ class Acceptor:
         sockets: list[socket.socket],
         factory: Callable[[], asyncio.Protocol],
         is_peer: Callable[[str], bool],
-        make_room: Callable[[], bool],
+        close_idlest: Callable[[], bool],
         tasks: Tasks,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self.sockets = sockets
         self._factory = factory
         self._is_peer = is_peer
-        self._make_room = make_room
+        self._close_idlest = close_idlest
         self._tasks = tasks
         self._timer: asyncio.TimerHandle | None = None
         self._logged_s: float | None = None
@@ -87,7 +87,7 @@ class Acceptor:
                 left = _left_of(limit, listening)
                 few_left = left <= spare
                 # its descriptor is free in the next iteration: closing a transport takes a moment
-                if few_left and (accepted or self._make_room()):
+                if few_left and (accepted or self._close_idlest()):
                     return
                 if left <= spare // 2:
                     raise OSError(
@@ -100,7 +100,7 @@ class Acceptor:
                 continue
             except OSError as error:
                 self._pause()
-                if error.errno in _NO_ROOM:
+                if error.errno in _OUT_OF_RESOURCES:
                     self._log_shortage(str(error.strerror), limit)
                 return
             host = str(address[0])

@@ -52,10 +52,10 @@ class ClientConnections:
         if len(self._hosts) >= self._sweep_at:
             # a sweep of 65,536 connections takes long: during a flood, replace an idle one instead
             is_costly = len(self._hosts) >= self._max > CLIENTS_MAX
-            if not (is_costly and self.make_room()):
+            if not (is_costly and self.close_idlest()):
                 self._sweep()
-        is_host_full = self._is_host_full(host) and not self.make_room(host)
-        if is_host_full or (len(self._hosts) >= self._max and not self.make_room()):
+        is_host_full = self._is_host_full(host) and not self.close_idlest(host)
+        if is_host_full or (len(self._hosts) >= self._max and not self.close_idlest()):
             return False
         self._hosts[transport] = self._idle[transport] = host
         self._count_by_host[host] = self._count_by_host.get(host, 0) + 1
@@ -69,7 +69,7 @@ class ClientConnections:
             and not is_loopback(host)
         )
 
-    def make_room(self, host: str | None = None) -> bool:
+    def close_idlest(self, host: str | None = None) -> bool:
         """Close the connection that has been idle for longest, of one address or of all. False if
         none is idle."""
         candidates = (t for t, idle_host in self._idle.items() if host is None or idle_host == host)

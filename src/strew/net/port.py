@@ -249,7 +249,7 @@ class Port:
             sockets,
             lambda: Sniffer(self),
             self._has_link_to,
-            lambda: self.clients.make_room(),
+            lambda: self.clients.close_idlest(),
             self._tasks,
         )
         self._check_paths()

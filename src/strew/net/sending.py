@@ -271,7 +271,7 @@ class ChunkSender:
         if wants == self._writing:
             return
         if self._subflows_in_use is not None:
-            self._subflows_in_use.when_room(self._pump if wants else None)
+            self._subflows_in_use.when_writable(self._pump if wants else None)
         elif wants:
             self._loop.add_writer(self._fd, self._pump)
         else:

@@ -4,8 +4,8 @@ Without BBR, TCP takes each lost packet for congestion, so the rate of one conne
 loss and round trip and not on the link. Several connections have several times that rate.
 
 The bytes are those that the data connection would have carried, so they are encrypted in the same
-way. They travel in blocks, each on any subflow that has room. A block begins with its offset in the
-whole stream. The receiver reads a block only when its turn has come, so early ones wait in the
+way. They travel in blocks, each on any subflow that is writable. A block begins with its offset in
+the whole stream. The receiver reads a block only when its turn has come, so early ones wait in the
 kernel and take no memory here. The listener begins each subflow with an empty block, to show that
 it accepts it. strew.net.subflow_policy decides which links get subflows.
 """
@@ -48,7 +48,7 @@ class _Subflow:
         """What is still to be read of the present block."""
 
     @property
-    def has_room(self) -> bool:
+    def is_writable(self) -> bool:
         return not self.unsent and bool(self.poll.poll(0))
 
 
@@ -67,7 +67,7 @@ class Subflows:
         """The subflows that are not being read, by the offset of their next byte."""
         self._due: _Subflow | None = None
         """The subflow whose turn has come with the last read."""
-        self._on_room: Callable[[], None] | None = None
+        self._on_writable: Callable[[], None] | None = None
         self.block_bytes = BLOCK_BYTES_MIN
         receiver.on_ready = self._read_next
 
@@ -126,11 +126,11 @@ class Subflows:
 
     def send(self, offset: int, data: bytes | memoryview) -> int:
         """Send one block from the beginning of the data; returns its length. Raises OSError, and
-        BlockingIOError if no subflow has room."""
+        BlockingIOError if no subflow is writable."""
         for _ in range(len(self._accepted)):
             self._accepted.rotate(-1)
             subflow = self._accepted[-1]
-            if subflow.has_room:
+            if subflow.is_writable:
                 count = min(len(data), self.block_bytes)
                 block = BLOCK_HEAD.pack(offset, count) + data[:count]
                 subflow.unsent = block[subflow.socket.send(block) :]
@@ -138,14 +138,14 @@ class Subflows:
                 return count
         raise BlockingIOError
 
-    def when_room(self, call: Callable[[], None] | None) -> None:
-        """Call this whenever a subflow has room, until None is given."""
-        self._on_room = call
+    def when_writable(self, call: Callable[[], None] | None) -> None:
+        """Call this whenever a subflow is writable, until None is given."""
+        self._on_writable = call
         for subflow in self._accepted:
             self._watch(subflow)
 
     def _watch(self, subflow: _Subflow) -> None:
-        is_writing = bool(subflow.unsent) or self._on_room is not None
+        is_writing = bool(subflow.unsent) or self._on_writable is not None
         if is_writing and not subflow.is_writing:
             self._loop.add_writer(subflow.socket.fileno(), self._write, subflow)
         elif subflow.is_writing and not is_writing:
@@ -161,8 +161,8 @@ class Subflows:
                 pass
             except OSError as error:
                 self._fail(subflow, error)
-        elif self._on_room is not None:
-            self._on_room()
+        elif self._on_writable is not None:
+            self._on_writable()
 
     # --- receiving -------------------------------------------------------------------------------
 

@@ -6,7 +6,7 @@ longer queue, so it gets the link.
 
 BBR does not, and no sender can where the router's buffer is short. So whenever the link is full,
 the receiver also leaves a little of it free for a while. If other traffic takes that, it leaves
-more (`Room`).
+more (`Headroom`).
 
 The result is a rate for the senders, and not a receive window. A sender with BBR would take a small
 window for the rate of the path, and need many seconds to speed up for a foreground chunk. A window
@@ -66,12 +66,13 @@ QUEUED_RATIO, FULL_RATIO = 0.9, 0.3
 """The link is full if the queue was above the first share of the target for the second share of
 that time. Lower: jitter and busy processes are taken for other traffic."""
 
-ROOMS = ((0.05, 16), (0.12, 20), (0.3, 32), (0.5, 56))
+HEADROOMS = ((0.05, 16), (0.12, 20), (0.3, 32), (0.5, 56))
 """The share of the rate that is left free, and for how many round trips: at first, and each time
 that other traffic has taken it. CUBIC needs about the longest time to recover from a loss."""
 
 TAKEN_RATIO = 0.7
-"""The room counts as taken if the link is full again while this share of it is still left free."""
+"""The headroom counts as taken if the link is full again while this share of it is still left
+free."""
 
 RETURN_RATIO, RETURN_ROUNDS = 1.03, 12
 """After a cut has ended, the rate rises only to this multiple of what it was, for this many round
@@ -114,7 +115,7 @@ class BaseDelay:
         return rtt_s - self._base_s
 
 
-class Room:
+class Headroom:
     """Leaves a part of a full link free. It counts time in steps of the controller.
 
     It never goes below RATE_START, in case the queue is only jitter.
@@ -124,7 +125,7 @@ class Room:
         self.ceiling = math.inf
         """The highest rate for now, in bytes/s."""
         self._level = 0
-        """The index in ROOMS of the last cut."""
+        """The index in HEADROOMS of the last cut."""
         self._full_rate = 0.0
         """The rate before that cut."""
         self._steps = math.inf
@@ -135,7 +136,7 @@ class Room:
     def step(self, bytes_per_s: float, *, is_queued: bool) -> None:
         """Count one step at this rate, and lower the ceiling if the link has been full."""
         self._steps += 1
-        over_rounds = self._steps / STEPS - ROOMS[self._level][1]
+        over_rounds = self._steps / STEPS - HEADROOMS[self._level][1]
         if over_rounds > 0:  # back to the former rate first: a search would overshoot it
             self.ceiling = (
                 RETURN_RATIO * self._full_rate if over_rounds < RETURN_ROUNDS else math.inf
@@ -148,9 +149,9 @@ class Room:
                 self._cut(sum(rates) / len(rates))
 
     def _cut(self, full_rate: float) -> None:
-        is_taken = full_rate < self._full_rate * (1 - TAKEN_RATIO * ROOMS[self._level][0])
-        self._level = min(self._level + 1, len(ROOMS) - 1) if is_taken else 0
-        self.ceiling, self._full_rate = full_rate * (1 - ROOMS[self._level][0]), full_rate
+        is_taken = full_rate < self._full_rate * (1 - TAKEN_RATIO * HEADROOMS[self._level][0])
+        self._level = min(self._level + 1, len(HEADROOMS) - 1) if is_taken else 0
+        self.ceiling, self._full_rate = full_rate * (1 - HEADROOMS[self._level][0]), full_rate
         self.ceiling = max(self.ceiling, RATE_START)
         self._steps = 0
         self._full_rates.clear()
@@ -171,7 +172,7 @@ class Yielding:
         self._stepped_s = now
         self._samples: deque[float] = deque(maxlen=SAMPLES)
         self._queued_s = 0.0
-        self._room = Room()
+        self._headroom = Headroom()
         self._arrivals: deque[float] = deque(maxlen=PEAK_ROUNDS * STEPS)
 
     @property
@@ -202,10 +203,10 @@ class Yielding:
             growth = GAIN * error + self._boost
             ceiling = max(self._steady, AHEAD_RATIO * max(self._arrivals))
             steady = min(self._steady * math.exp(growth * rounds), ceiling)
-        room = self._room
-        room.step(self.bytes_per_s, is_queued=queued_s > QUEUED_RATIO * self.target_s)
-        if steady >= room.ceiling:
-            steady, self._boost = room.ceiling, 0.0
+        headroom = self._headroom
+        headroom.step(self.bytes_per_s, is_queued=queued_s > QUEUED_RATIO * self.target_s)
+        if steady >= headroom.ceiling:
+            steady, self._boost = headroom.ceiling, 0.0
         self._steady = max(steady, RATE_MIN)
-        rate = min(self._steady * math.exp(DAMPING * error), room.ceiling)
+        rate = min(self._steady * math.exp(DAMPING * error), headroom.ceiling)
         self.bytes_per_s = max(rate, RATE_MIN)

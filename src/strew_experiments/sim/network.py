@@ -263,7 +263,7 @@ class Network:
             for trunk in trunks:
                 if trunk.load > trunk.bytes_per_s * SLACK:
                     self._divide_trunk(trunk, rounds <= TRUNK_ROUNDS)
-                elif rounds <= TRUNK_ROUNDS and _has_room(trunk):
+                elif rounds <= TRUNK_ROUNDS and _has_spare_rate(trunk):
                     self._divide_trunk(trunk, True)
                 self._divide_uplinks()
 
@@ -445,7 +445,7 @@ class Network:
         return queued if sending >= FULL_RATIO * source.up_bytes_per_s else 0.0
 
 
-def _has_room(trunk: Trunk) -> bool:
+def _has_spare_rate(trunk: Trunk) -> bool:
     """Whether a trunk limits its flows although it is not full."""
     return trunk.share < math.inf and trunk.load < TRUNK_FILLED_RATIO * trunk.bytes_per_s
 

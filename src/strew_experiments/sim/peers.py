@@ -304,7 +304,7 @@ class SimPeer:
         link.kernel.append(action)
         if link.flow is None:
             self._flow(link)
-        self._await_room(link)
+        self._await_buffer(link)
 
     def _flow(self, link: Link) -> None:
         """The first chunk in the kernel begins to flow; its header arrives first."""
@@ -330,7 +330,7 @@ class SimPeer:
         link.data_s = max(link.data_s, arrives_s)
         return link.data_s
 
-    def _await_room(self, link: Link) -> None:
+    def _await_buffer(self, link: Link) -> None:
         """The chunk is written when the kernel has room for all of it."""
         flow = link.flow
         assert flow is not None
@@ -389,7 +389,7 @@ class SimPeer:
         if link.kernel:
             self._flow(link)
             if link.handing:
-                self._await_room(link)
+                self._await_buffer(link)
 
     def _cancel_send(self, action: CancelSend) -> None:
         link = self.links.get(action.peer)

@@ -25,10 +25,10 @@ BODIES_BYTES_MAX = 64 << 20
 publishers wait for each other; higher: clients that may publish can use up twice as much memory."""
 
 SMALL_BYTES = 64 << 10
-"""Bodies up to this size do not wait for room, so announces are never queued behind manifests."""
+"""Bodies up to this size do not wait for memory, so announces are never queued behind manifests."""
 
 
-class Room:
+class MemoryBudget:
     """Bytes that may be taken, first come first served. Belongs to one event loop."""
 
     def __init__(self, bytes_max: int) -> None:
@@ -36,7 +36,7 @@ class Room:
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
 
     async def take(self, size_bytes: int) -> None:
-        """Wait until there is room, and take it."""
+        """Wait until there is memory, and take it."""
         if not self._waiting and size_bytes <= self._free_bytes:
             self._free_bytes -= size_bytes
             return
@@ -65,19 +65,21 @@ class Room:
 
 
 class _Taken:
-    """The room that one request's body has, and what is to be checked when it is here."""
+    """The memory that one request's body has, and what is to be checked when it is here."""
 
-    def __init__(self, room: Room, check: Callable[[], None], digest: bytes | None) -> None:
-        self._room = room
+    def __init__(
+        self, budget: MemoryBudget, check: Callable[[], None], digest: bytes | None
+    ) -> None:
+        self._budget = budget
         self.check = check
         self.digest = digest
         self._size_bytes = 0
 
     async def take(self, size_bytes: int) -> None:
-        """Take room for a body. Raises HttpRefusal if there is none in time."""
+        """Take memory for a body. Raises HttpRefusal if there is none in time."""
         try:
             async with asyncio.timeout(BODY_WITHIN_S):
-                await self._room.take(size_bytes)
+                await self._budget.take(size_bytes)
         except TimeoutError:
             raise HttpRefusal(
                 503,
@@ -89,21 +91,24 @@ class _Taken:
         self._size_bytes += size_bytes
 
     def give_back(self) -> None:
-        """Free the room after the request is answered."""
-        self._room.give_back(self._size_bytes)
+        """Free the memory after the request is answered."""
+        self._budget.give_back(self._size_bytes)
 
 
 _TAKEN = web.RequestKey("taken", _Taken)
 
 
 @contextmanager
-def with_room(
-    request: web.Request, room: Room, check: Callable[[], None], digest: bytes | None = None
+def with_budget(
+    request: web.Request,
+    budget: MemoryBudget,
+    check: Callable[[], None],
+    digest: bytes | None = None,
 ) -> Iterator[None]:
-    """Let a request's body take room, and free that when the block ends. `check` is called when the
-    body is here: much may have changed since its head came. `digest` is the SHA-256 that the body
-    must have."""
-    request[_TAKEN] = taken = _Taken(room, check, digest)
+    """Let a request's body take memory, and free that when the block ends. `check` is called when
+    the body is here: much may have changed since its head came. `digest` is the SHA-256 that the
+    body must have."""
+    request[_TAKEN] = taken = _Taken(budget, check, digest)
     try:
         yield
     finally:

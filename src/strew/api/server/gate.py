@@ -26,7 +26,7 @@ from prometheus_client import CollectorRegistry, Counter, Histogram
 from strew import clocks
 from strew.api.formats.problem import CONTENT_TYPE, HttpRefusal, Problem, refusal_of_error
 from strew.api.formats.values import FLEET_STATE, NEEDS_CERTIFICATE, PORT, TAKES_TLS
-from strew.api.server.bodies import BODIES_BYTES_MAX, Room, with_room
+from strew.api.server.bodies import BODIES_BYTES_MAX, MemoryBudget, with_budget
 from strew.api.server.bodies import body_of as body_of  # for handlers
 from strew.content.digest import parse_artifact_id
 from strew.content.reference import parse_name
@@ -235,7 +235,7 @@ class Gate:
         self._strangers = Budgets(STRANGER_PER_S, STRANGER_BURST)
         self._visitors = Budgets(STRANGER_PER_S, STRANGER_BURST)
         """Requests for the dashboard's files. No wrong credential counts here."""
-        self._bodies = Room(BODIES_BYTES_MAX)
+        self._bodies = MemoryBudget(BODIES_BYTES_MAX)
         self.fleet = fleet
         """The view of all known names. A credential that is limited to some names reads nothing
         else."""
@@ -317,7 +317,7 @@ class Gate:
                 request[_IS_CONFINED] = True
             shown = _proved.get()
             digest = shown.signed.digest if shown is not None and shown.signed is not None else None
-            with with_room(request, self._bodies, partial(self._check_again, request), digest):
+            with with_budget(request, self._bodies, partial(self._check_again, request), digest):
                 response = await (
                     self._held(row, handler, request) if row.held else handler(request)
                 )

@@ -63,7 +63,7 @@ class Holdings:
             if self.count >= HELD_MAX:
                 return False
             entries = self.by_node[held.id] = {}
-        elif not self._has_room(entries, held):
+        elif not self._has_capacity(entries, held):
             return False
         assert entries is not None
         entries[held.swarm] = held
@@ -75,7 +75,7 @@ class Holdings:
             self._by_swarm.setdefault(held.swarm, {})[held.id] = held
         return True
 
-    def _has_room(self, entries: dict[int, Held], held: Held) -> bool:
+    def _has_capacity(self, entries: dict[int, Held], held: Held) -> bool:
         """Whether an entry can be added; replaces the node's oldest one if necessary."""
         if len(entries) >= HELD_PER_NODE_MAX:
             oldest = min(entries.values(), key=lambda known: known.sequence)

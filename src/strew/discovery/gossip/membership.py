@@ -300,7 +300,7 @@ class Membership:
         self._met.add(peer)
 
     def _admit(self, claim: Member, *, direct: bool) -> bool:
-        if self.is_full and not (self._make_room() if direct else self._displace(claim.id)):
+        if self.is_full and not (self._free_capacity() if direct else self._displace(claim.id)):
             self.refused += 1
             return False
         self.table[claim.id] = claim
@@ -412,7 +412,7 @@ class Membership:
         del self._died_s[peer]
         self._on_entry(peer, self.table.pop(peer))
 
-    def _make_room(self) -> bool:
+    def _free_capacity(self) -> bool:
         if self._died_s:
             self._forget_oldest_tombstone()
         elif self.strangers:

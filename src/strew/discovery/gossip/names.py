@@ -61,7 +61,7 @@ class Names:
         reference = named.publication.reference
         known = self.by_reference.get(reference)
         if known is None:
-            if len(self.by_reference) >= NAMES_MAX and not self._make_room(named):
+            if len(self.by_reference) >= NAMES_MAX and not self._free_capacity(named):
                 return False
         elif rank(named.publication) <= rank(known.publication):
             if known.publication != named.publication or known.holders or not named.holders:
@@ -101,7 +101,7 @@ class Names:
             if reference not in self.by_reference or not admits(lost.publication):
                 del self.conflicts[reference]
 
-    def _make_room(self, named: Named) -> bool:
+    def _free_capacity(self, named: Named) -> bool:
         """Delete the name with the lowest version. Records that take access away are old, but stay,
         and displace any name. Once they fill half of the table, those of tokens that have expired
         go first."""

@@ -116,15 +116,15 @@ class RumourQueue:
             self._drop_one()
         self._put(_Waiting(subject, rumour, priority, size, min(sent, SENT_MAX - 1)))
 
-    def fill(self, room_bytes: int, members: int, copies: int = 1) -> Rumours:
-        """Take rumours for a datagram with `room_bytes` left. `copies`: how often that counts as
+    def fill(self, free_bytes: int, members: int, copies: int = 1) -> Rumours:
+        """Take rumours for a datagram with `free_bytes` left. `copies`: how often that counts as
         sent."""
         if not self._by_subject:
             return ()
         taken: list[_Waiting] = []
         for priority, tiers in enumerate(self._priorities):
             if self._counts[priority]:
-                room_bytes = _take(tiers, room_bytes, taken)
+                free_bytes = _take(tiers, free_bytes, taken)
         limits = [retransmits(members, priority) for priority in SendOrder]
         for waiting in taken:
             self._remove(waiting)
@@ -150,15 +150,15 @@ class RumourQueue:
         self._remove(next(iter(tier.values())))
 
 
-def _take(tiers: list[dict[str, _Waiting]], room_bytes: int, taken: list[_Waiting]) -> int:
+def _take(tiers: list[dict[str, _Waiting]], free_bytes: int, taken: list[_Waiting]) -> int:
     """Add the least sent rumours until one does not fit; returns the remaining space."""
     for tier in tiers:
         for waiting in tier.values():
-            if waiting.size > room_bytes:
-                return room_bytes
-            room_bytes -= waiting.size
+            if waiting.size > free_bytes:
+                return free_bytes
+            free_bytes -= waiting.size
             taken.append(waiting)
-    return room_bytes
+    return free_bytes
 
 
 class Outbox:
@@ -169,7 +169,7 @@ class Outbox:
         self._queue = queue
         self.actions: list[Action] = []
         self._measured = membership.me
-        self._room_bytes = _room(membership.me)
+        self._capacity_bytes = _capacity(membership.me)
 
     def take(self) -> list[Action]:
         """Remove and return all actions."""
@@ -216,28 +216,28 @@ class Outbox:
         """Send waiting rumours to some members."""
         if members:
             alive = sum(1 for member in members if member.state == MemberState.ALIVE)
-            self.send(members, self._queue.fill(self._room(), self._membership.living, alive))
+            self.send(members, self._queue.fill(self._capacity(), self._membership.living, alive))
 
     def _piggybacked(self, receiver: Member, *, counts: bool = True) -> Rumours:
         """Rumours for a datagram to a member. The claim about that member comes first, if it is not
         considered alive."""
         first = self._claim_about(receiver.id)
-        room_bytes = self._room()
+        free_bytes = self._capacity()
         if first:
-            room_bytes -= wire_bytes(first[0])
+            free_bytes -= wire_bytes(first[0])
         copies = 1 if counts and not first else 0
-        return first + self._queue.fill(room_bytes, self._membership.living, copies)
+        return first + self._queue.fill(free_bytes, self._membership.living, copies)
 
     def _claim_about(self, peer: PeerId) -> Rumours:
         """The claim about a member that is not considered alive."""
         known = self._membership.table.get(peer)
         return () if known is None or known.state == MemberState.ALIVE else (known,)
 
-    def _room(self) -> int:
+    def _capacity(self) -> int:
         if self._measured is not self._membership.me:
             self._measured = self._membership.me
-            self._room_bytes = _room(self._measured)
-        return self._room_bytes
+            self._capacity_bytes = _capacity(self._measured)
+        return self._capacity_bytes
 
     def _send_to(self, member: Member, message: Datagram) -> None:
         if not self._membership.me.sponsor and self._membership.reaches(member):
@@ -247,6 +247,6 @@ class Outbox:
         self.actions.append(SendDatagram(host, port, message))
 
 
-def _room(me: Member) -> int:
+def _capacity(me: Member) -> int:
     """Bytes for rumours in a datagram."""
     return DATAGRAM_BYTES_MAX - HEAD_BYTES_MAX - wire_bytes(me)

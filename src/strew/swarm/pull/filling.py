@@ -34,7 +34,7 @@ class Filling:
         """Request the first missing chunks, from sources that were never late first."""
         state, incoming = self._state, self._state.incoming
         for source in sorted(state.sources.values(), key=lambda source: source.stalls):
-            room = self._room(source)
+            room = self._requests_allowed(source)
             if room <= 0:
                 continue
             excluded = state.have.bits | incoming.in_flight
@@ -48,7 +48,7 @@ class Filling:
                 incoming.request(source, index, now)
                 state.send(source, Request(state.key, index))
 
-    def _room(self, source: Neighbour) -> int:
+    def _requests_allowed(self, source: Neighbour) -> int:
         """The number of requests that a source may get now."""
         incoming = self._state.incoming
         if source.id in self._busy:

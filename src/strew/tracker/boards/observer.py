@@ -283,7 +283,7 @@ class Observer:
             facts = self._fleet.facts(artifact)
             if facts is None:
                 return None
-            self._make_room()
+            self._free_capacity()
             kept = self._new_board(facts)
         self._kept[artifact] = kept  # the one moved last is the last to go
         kept.board.away = self._followers.away_count(kept.board.facts.references)
@@ -297,7 +297,7 @@ class Observer:
     def _boards(self) -> list[Board]:
         return [kept.board for kept in self._kept.values()]
 
-    def _make_room(self) -> None:
+    def _free_capacity(self) -> None:
         def weight() -> int:
             return sum(
                 len(board.rows) * (ROW_BYTES + board.facts.chunk_count // 8)

@@ -102,7 +102,7 @@ class MemoryState:
         with self._catalogue_lock:
             if facts.artifact in self._facts:
                 return False
-            self._make_room(facts.added_s)
+            self._free_capacity(facts.added_s)
             self._keep_manifest(facts, raw)
             with self._lock:
                 self._facts[facts.artifact] = facts
@@ -249,7 +249,7 @@ class MemoryState:
             raise DeniedError(f"too many versions: this tracker keeps at most {REFERENCES_MAX}")
         return [*islice(chain(filterfalse(is_lasting, gone), filter(is_lasting, gone)), over)]
 
-    def _make_room(self, now_s: float) -> None:
+    def _free_capacity(self, now_s: float) -> None:
         """At the limit, forget manifests without a name: those that no node has, or else the
         oldest, which nodes can still send."""
         if len(self._facts) < ARTIFACTS_MAX or self.prune(float("inf")):
