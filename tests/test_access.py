@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from strew.agent.trust import eviction
-from strew.security.certificates.holders import Holder, Holders
+from strew.security.certificates.holders import CertificateHolders, Holder
 from tests.test_locked_fleet import joined, locked
 from tests.test_locking import FIRST, Host, get, with_key
 from tests.virtual.world import World
@@ -113,7 +113,7 @@ def test_one_command_evicts_all_that_a_leaked_join_token_has_let_in(
     leaked = tracker.token("join", "--name=leaked", "--uses=9")
     intruder, own = instance(tracker, "intruder", leaked), joined(tracker, "own")
     tracker.stop()
-    holders = Holders(tracker.data)
+    holders = CertificateHolders(tracker.data)
     for number in range(4):  # they have enrolled, and never run
         holders.claim(Holder(f"{number:032x}", b"key", "", 0, leaked[:16], name=f"n{number}"))
     tracker.start()

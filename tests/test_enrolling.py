@@ -18,7 +18,7 @@ from strew.discovery.dht import krpc
 from strew.fleet_key import FleetKey
 from strew.net.datagram import Label
 from strew.net.datagram_cipher import DatagramCipher
-from strew.security.certificates.holding import Holding
+from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.identity import Certified
 from tests.virtual.machines import Site
 from tests.virtual.processes import Process
@@ -92,7 +92,7 @@ class Computer:
 
     @property
     def certified(self) -> Certified:
-        holding = Holding(self.data)
+        holding = HeldCertificate(self.data)
         assert holding.certified is not None and holding.is_valid(), "\n".join(self.lines)
         return holding.certified
 
@@ -129,7 +129,9 @@ def test_a_token_lets_in_as_many_machines_as_it_has_uses(computers: list[Compute
     for shown, reason in ((token, "is used up"), (expired, "has expired"), (wrong, "unknown")):
         assert reason in three.run(*three.node_words(), code=6, STREW_JOIN_TOKEN=shown)
     assert files_of(tracker.data) == before
-    assert Holding(three.data).certificate is None and not (three.data / "fleet.key").exists()
+    assert (
+        HeldCertificate(three.data).certificate is None and not (three.data / "fleet.key").exists()
+    )
 
 
 def test_a_machine_whose_answer_was_lost_asks_again_with_the_same_token(
@@ -180,7 +182,7 @@ def test_a_node_with_the_fleet_key_enrols_with_its_id_and_no_other_key_gets_that
     two.data.mkdir(mode=0o700)
     shutil.copy(one.data / "node.id", two.data)
     two.node(STREW_FLEET_KEY=tracker.key)
-    assert Holding(two.data).certificate is None and two.said("belongs to another key")
+    assert HeldCertificate(two.data).certificate is None and two.said("belongs to another key")
 
 
 def test_nodes_enrol_again_if_an_open_fleet_has_lost_its_authority(
@@ -250,7 +252,7 @@ def test_the_command_that_a_token_prints_works_in_profile_strict(computers: list
     push(tracker, 1, one, STREW_TOKEN=tracker.token(role="publish"))
     two.start(*two.node_words(), STREW_FLEET_KEY=tracker.key)
     time.sleep(10)
-    assert Holding(two.data).certificate is None and not (two.into / "app").exists()
+    assert HeldCertificate(two.data).certificate is None and not (two.into / "app").exists()
 
 
 def test_hand_made_and_enrolled_certificates_of_one_authority_share_a_fleet(

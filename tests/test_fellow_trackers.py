@@ -8,7 +8,7 @@ import pytest
 
 from strew.security.access.joining import COPY_HELD_S
 from strew.security.certificates import copying
-from strew.security.certificates.holding import Holding
+from strew.security.certificates.holding import HeldCertificate
 from strew.security.key_files import new_signing_key, publisher_key
 from tests.test_enrolling import DAY_S, TRACKER, Computer, computers, hears, shared_key
 from tests.test_identity import lock, readiness, skip
@@ -180,7 +180,7 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     push(ci, 3, one, off)
     shutil.rmtree(second.data)
     second.node(STREW_JOIN_TOKEN=image)
-    assert Holding(second.data).is_valid()
+    assert HeldCertificate(second.data).is_valid()
     from_node = f"--from={one.machine.host}:7301"
     ci.run("get", "app:3", f"--at={TRACKER}", from_node, STREW_TOKEN=reader)
 

@@ -8,7 +8,7 @@ import urllib.request
 
 import pytest
 
-from strew.security.certificates.holding import Holding
+from strew.security.certificates.holding import HeldCertificate
 from tests.test_enrolling import DAY_S, TRACKER, Computer, computers, push
 from tests.virtual.disks import used_bytes
 
@@ -61,7 +61,7 @@ def test_a_tracker_with_a_full_disk_renews_from_memory(computers: list[Computer]
     time.sleep(3)
     tracker.machine.disk.size_bytes = None
     time.sleep(3)
-    assert Holding(tracker.data).is_valid() and not Holding(tracker.data).is_due()
+    assert HeldCertificate(tracker.data).is_valid() and not HeldCertificate(tracker.data).is_due()
 
 
 def test_a_node_that_boots_with_an_old_date_works_once_its_clock_is_set(
@@ -160,7 +160,7 @@ def test_a_node_gets_back_what_it_can_prove_and_names_what_it_cannot(
         (one.data / name).write_text("damaged")
         one.node()
         assert one.certified.digits == peer == (one.data / "node.id").read_text().strip()
-        assert Holding(one.data).pem is not None and readiness(one) == 200
+        assert HeldCertificate(one.data).pem is not None and readiness(one) == 200
     one.stop()
     for name in ("tls/own.key", "fleet.key"):
         (one.data / name).rename(one.data / "aside")
@@ -195,4 +195,4 @@ def test_a_node_beside_a_locked_tracker_uses_its_join_token(computers: list[Comp
     words = ("node", f"--join={TRACKER}", f"--data={data}")
     node = tracker.start(*words, STREW_FLEET_KEY=tracker.key, STREW_JOIN_TOKEN=tracker.token())
     time.sleep(4)
-    assert node.is_alive and Holding(data).is_valid(), tracker.lines
+    assert node.is_alive and HeldCertificate(data).is_valid(), tracker.lines

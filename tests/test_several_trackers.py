@@ -14,7 +14,7 @@ from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
 from strew.fleet_key import FleetKey
 from strew.security.certificates.holders import Holder
-from strew.security.certificates.holding import Holding
+from strew.security.certificates.holding import HeldCertificate
 from strew.tracker.postgres.database import Database
 from strew.tracker.postgres.shared_files import SharedHolders
 from tests.cli.processes import until
@@ -231,7 +231,7 @@ def test_trackers_on_one_database_have_one_authority(database_url: str, tmp_path
         fleet.env["STREW_STATE"] = database_url
         one, two = fleet.tracker("one"), fleet.tracker("two")
         node = fleet.member("node", by=[two.at], follow="app:*")
-        until(lambda: Holding(node.data).certified, "the node to enrol", WITHIN_S)
+        until(lambda: HeldCertificate(node.data).certified, "the node to enrol", WITHIN_S)
         assert len({(each.data / "tls/ca.pem").read_text() for each in (one, two, node)}) == 1
         peer = node.node()["id"]
         node.kill()

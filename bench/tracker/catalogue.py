@@ -35,7 +35,7 @@ from strew.discovery.gossip.protocol import Entries, Held, Member, Rumour
 from strew.node.pending import Remembered
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.publication import Publication
-from strew.security.certificates.holders import Holders
+from strew.security.certificates.holders import CertificateHolders
 from strew.settings.config import load
 from strew.store.disk import DiskStore
 
@@ -134,7 +134,7 @@ async def opened(folder: Path, *, is_tracker: bool) -> AsyncIterator[Process]:
             node = open_node(settings, store, KEY, trusting, guard, seeds=())
             yield await stack.enter_async_context(node)
             return
-        custody = Custody(settings, peer_id_in(folder), Holders(folder))
+        custody = Custody(settings, peer_id_in(folder), CertificateHolders(folder))
         tracker = await stack.enter_async_context(open_tracker(folder, KEY, guard, trusting))
         process = open_tracker_process(settings, store, KEY, trusting, tracker, custody)
         yield await stack.enter_async_context(process)

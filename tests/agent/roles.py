@@ -7,7 +7,7 @@ from strew.agent.roles.node import open_node
 from strew.agent.roles.tracker import open_tracker_process
 from strew.agent.trust.custody import Custody
 from strew.agent.trust.trusting import trusting_of
-from strew.security.certificates.holders import Holders
+from strew.security.certificates.holders import CertificateHolders
 
 
 @asynccontextmanager
@@ -23,7 +23,7 @@ async def running_node(settings, store, key, trusting=None, seeds=(), **more):
 @asynccontextmanager
 async def running_tracker(settings, store, key, trusting=None, **more):
     folder, trusting = settings.data_folder, trusting or trusting_of(settings, key)
-    custody = Custody(settings, peer_id_in(folder), Holders(folder))
+    custody = Custody(settings, peer_id_in(folder), CertificateHolders(folder))
     async with (
         open_guard(settings, pin=custody.issuer.pin if custody.issuer else b"") as guard,
         open_tracker(folder, key, guard, trusting) as tracker,

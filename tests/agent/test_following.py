@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent.artifacts.runner import Artifacts, Deletion
+from strew.agent.artifacts.runner import Artifacts, DeletionOrder
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.install import following
 from strew.agent.process import Process
@@ -305,7 +305,7 @@ async def test_a_version_returns_while_the_next_is_being_put_in_place(tmp_path: 
         publish(origin, old, "app:now")
         await until(lambda: not node.artifacts.running)
         (partial,) = (stored for stored in node.store.artifacts() if stored.state == "partial")
-        node.artifacts.delete(Deletion(partial, math.inf, "replaced"), ())  # as retention does
+        node.artifacts.delete(DeletionOrder(partial, math.inf, "replaced"), ())  # as retention does
         await node.follower.check()
         go_on.set()
         await until(has_finished.is_set)

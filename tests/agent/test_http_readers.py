@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 
 from strew.agent.artifacts import http_readers
-from strew.agent.artifacts.http_readers import COPIES_MAX, FINISH_S, IDLE_S, Readers
+from strew.agent.artifacts.http_readers import COPIES_MAX, FINISH_S, IDLE_S, HttpReaders
 from strew.agent.artifacts.retention import CHECK_EVERY_S
 from strew.api.handlers.files import PART_WITHIN_S
 from strew.errors import NoRoomError, NotFoundError
@@ -137,7 +137,7 @@ def clock():
 @pytest.fixture
 def closed(clock):
     """The readers of a closed artifact, of which the address `a` has read a part."""
-    record = Readers(lambda: clock.now)
+    record = HttpReaders(lambda: clock.now)
     assert read(record, "a")
     record.close("id")
     return record
@@ -176,7 +176,7 @@ def test_an_artifact_whose_deletion_is_no_longer_wanted_is_reopened(closed, cloc
 
 
 def test_a_response_that_was_cut_can_be_resumed(clock):
-    record = Readers(lambda: clock.now)
+    record = HttpReaders(lambda: clock.now)
     with pytest.raises(ConnectionResetError), record.reading("id", "a", 1.0):
         record.close("id")
         raise ConnectionResetError
@@ -185,7 +185,7 @@ def test_a_response_that_was_cut_can_be_resumed(clock):
 
 def test_addresses_beyond_the_limit_are_not_remembered(clock, monkeypatch):
     monkeypatch.setattr(http_readers, "CLIENTS_MAX", 1)
-    record = Readers(lambda: clock.now)
+    record = HttpReaders(lambda: clock.now)
     assert read(record, "a") and read(record, "b")
     record.close("id")
     assert read(record, "a") and not read(record, "b")

@@ -26,7 +26,7 @@ from strew.agent.volumes.folder import files_of
 from strew.agent.volumes.keeping import Volumes, VolumeUse
 from strew.content.digest import ArtifactId
 from strew.csi import mounts
-from strew.csi.driver import SWEEP_EVERY_S, Driver
+from strew.csi.driver import SWEEP_EVERY_S, CsiDriver
 from strew.errors import DiskError
 from strew.security.trust.keys import SigningKey
 from strew.store.disk import DiskStore
@@ -74,10 +74,10 @@ def weights(node: Process, volume: str, reference: str) -> Path:
     return files_of(node.data, artifact) / "weights"
 
 
-def driver_of(fleet: Members, node: Process, monkeypatch: pytest.MonkeyPatch) -> Driver:
+def driver_of(fleet: Members, node: Process, monkeypatch: pytest.MonkeyPatch) -> CsiDriver:
     connect = asyncio.open_unix_connection  # virtual sockets know their names only as bytes
     monkeypatch.setattr(asyncio, "open_unix_connection", lambda name: connect(name.encode()))
-    return Driver(node.data, fleet.folder, {"shop": ("model:*",)})
+    return CsiDriver(node.data, fleet.folder, {"shop": ("model:*",)})
 
 
 def copies(*folders: Path) -> int:

@@ -13,7 +13,7 @@ from strew.agent.install.places import (
     release_folder,
     remove_unused_folders,
 )
-from strew.agent.install.wanted import Earlier, Wanted
+from strew.agent.install.wanted import InstalledEarlier, Wanted
 from strew.content.digest import artifact_id_of
 from strew.discovery.announce.naming import withdrawal_of
 from strew.protocol.name_index import NameIndex
@@ -76,7 +76,7 @@ async def test_no_older_version_replaces_one_whose_name_is_not_known_again(tmp_p
     wanted, names = Wanted(FlatPlaces(tmp_path)), index_of(old)
     followed = FollowedNames(names, ("app:*",))
     await wanted.update(followed, ())
-    wanted.set_earlier({"app": Earlier(5, "app:2")})
+    wanted.set_earlier({"app": InstalledEarlier(5, "app:2")})
     assert await wanted.update(followed, ()) == {"app"} and not wanted.by_place
     names.put(newer := record_of("app:3", C, 9))
     assert await wanted.update(followed, ()) == {"app"} and wanted.by_place == {"app": newer}

@@ -54,7 +54,7 @@ async def test_all_subscribers_get_all_events_in_order(monkeypatch: pytest.Monke
     feed, got = EventFeed(), dict[int, list[bytes]]()
 
     class Noted(Subscriber):
-        def put(self, event: streaming.Event) -> None:
+        def put(self, event: streaming.StreamEvent) -> None:
             got.setdefault(id(self), []).append(event.data)
 
     monkeypatch.setattr(streaming, "Subscriber", Noted)

@@ -9,7 +9,7 @@ import pytest
 grpc = pytest.importorskip("grpc")
 
 from strew import __version__  # noqa: E402
-from strew.csi.driver import Driver  # noqa: E402
+from strew.csi.driver import CsiDriver  # noqa: E402
 from strew.csi.server import Services, serving  # noqa: E402
 from tests.csi.kubelet import field, publish_request  # noqa: E402
 
@@ -47,7 +47,7 @@ INVALID = {
 
 
 async def test_calls_are_answered_or_refused_with_their_reason(tmp_path: Path) -> None:
-    driver = Driver(tmp_path, Path("/kubelet"), {"shop": ("model:*",)})
+    driver = CsiDriver(tmp_path, Path("/kubelet"), {"shop": ("model:*",)})
     services = Services(driver, "strew", "m1")
     with tempfile.TemporaryDirectory() as short:
         socket = Path(short, "strew.sock")

@@ -67,7 +67,7 @@ async def with_user_namespaces(here: Path) -> None:
 
     assert links() == [1, 1]
     with mock.patch.object(mounts, "can_map_ids", lambda: False):
-        async with running({"keeper": driver.Driver(here, here, {}).keep_user_namespaces}):
+        async with running({"keeper": driver.CsiDriver(here, here, {}).keep_user_namespaces}):
             await until(lambda: links()[0] == 2)
     assert links() == [2, 1]
     for pod in "ab":
@@ -86,7 +86,7 @@ async def with_changing_faults(here: Path) -> None:
     readiness.CHECK_EVERY_S = 0.01
     async with running(
         {
-            "check": readiness.Readiness(
+            "check": readiness.DriverReadiness(
                 "strew", here, here / "socket", here / "data", registered
             ).keep
         }

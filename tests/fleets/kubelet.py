@@ -17,7 +17,7 @@ from concurrent.futures import Future, wait
 from typing import Any
 
 from strew.csi import mounts
-from strew.csi.driver import Driver
+from strew.csi.driver import CsiDriver
 from strew.errors import StrewError
 from tests.fleets.fleet import Fleet, Host
 from tests.fleets.records import Pod
@@ -31,7 +31,7 @@ CALL_S = 120.0
 PAUSE_MIN_S, PAUSE_MAX_S = 0.5, 4.0
 """The pause after a call that has failed doubles. A real kubelet goes on to two minutes."""
 
-Call = Callable[[Driver], Coroutine[Any, Any, None]]
+Call = Callable[[CsiDriver], Coroutine[Any, Any, None]]
 
 
 class Mounts:
@@ -76,7 +76,7 @@ class Kubelet:
         (self._folder / "pods").mkdir(parents=True)
         self._pods: list[Pod] = []
         self._process: Process | None = None
-        self._serving: tuple[Driver, asyncio.AbstractEventLoop] | None = None
+        self._serving: tuple[CsiDriver, asyncio.AbstractEventLoop] | None = None
         fleet.world.on_end.append(self._on_end)
         self.keep_driver()
 
@@ -95,7 +95,7 @@ class Kubelet:
 
     def _serve(self, _: Sequence[str]) -> None:
         async def serve() -> None:
-            driver = Driver(self._host.data, self._folder, {NAMESPACE: ("*:*",)})
+            driver = CsiDriver(self._host.data, self._folder, {NAMESPACE: ("*:*",)})
             self._serving = driver, asyncio.get_running_loop()
             await driver.keep_sweeping()
 
@@ -159,10 +159,10 @@ class Kubelet:
         attributes = {f"csi.storage.k8s.io/{name}": value for name, value in own.items()}
         attributes["reference"] = pod.version
 
-        def publish(driver: Driver) -> Coroutine[Any, Any, None]:
+        def publish(driver: CsiDriver) -> Coroutine[Any, Any, None]:
             return driver.publish(f"csi-{pod.name}", target, attributes, is_read_only=True)
 
-        def unpublish(driver: Driver) -> Coroutine[Any, Any, None]:
+        def unpublish(driver: CsiDriver) -> Coroutine[Any, Any, None]:
             return driver.unpublish(f"csi-{pod.name}", target)
 
         pause_s, outcome = PAUSE_MIN_S, False

@@ -12,7 +12,7 @@ from typing import Any
 
 import strew
 import strew.aio
-from strew.security.certificates.holding import Holding
+from strew.security.certificates.holding import HeldCertificate
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.names import existing
 from tests.fleets.contents import OF_USERS, Content, digest_of
@@ -132,7 +132,7 @@ class Operations:
         guest.env |= {"STREW_FLEET_KEY": "", "STREW_JOIN_TOKEN": made.last["token"]}
         node = fleet.start_guest()
         time.sleep(self._rng.choice((1.0, 6.0)))
-        if (holder := Holding(guest.data).certified) is not None:
+        if (holder := HeldCertificate(guest.data).certified) is not None:
             as_owner("evict", holder.digits, "--off")
             time.sleep(self._rng.choice((0.0, 6.0)))
         node.kill()

@@ -33,7 +33,7 @@ from strew.errors import UnavailableError
 from strew.mirrors.coordination.leases import ABSENT_S, DEAD_S, Leases
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import AtLocation
-from strew.mirrors.engine.reports import Reports
+from strew.mirrors.engine.reports import ContentReports
 from strew.mirrors.host import Host, ImagePulls
 from strew.mirrors.oci.evidence import Evidence
 from strew.mirrors.oci.images import ADMITTED_S, ANONYMOUS, Images, Rights
@@ -147,7 +147,7 @@ class Node:
     """The mirror of one process. All nodes share a table, but cannot send each other a byte."""
 
     def __init__(self, host: Host, leases: Leases, upstream: str) -> None:
-        self.contents = Contents(host, Reports(host, leases), lambda _: asyncio.sleep(0))
+        self.contents = Contents(host, ContentReports(host, leases), lambda _: asyncio.sleep(0))
         self.lookups = Lookups(self.contents)
         settings = structs.replace(host.settings, mirror_upstream=(upstream,), oci_tag_ttl_s=0.0)
         self.images = Images(settings, self.contents, lambda _: None)

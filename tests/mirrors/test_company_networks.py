@@ -21,7 +21,7 @@ from strew.errors import DeniedError, UnavailableError, UsageError
 from strew.mirrors.sources import authorities
 from strew.mirrors.sources.logins import Login
 from strew.mirrors.sources.proxy import proxy_for
-from strew.mirrors.sources.registries import ANY_MANIFEST, Registries, Session
+from strew.mirrors.sources.registries import ANY_MANIFEST, Registries, RegistrySession
 from strew.mirrors.sources.upstream import AddressScope, Allowed, Upstream
 from strew.mirrors.sources.web import Location
 from strew.settings.setting import parse_upstream
@@ -69,7 +69,9 @@ class Network:
         server = await self._stack.enter_async_context(RawTestServer(handler))
         return f"127.0.0.1:{server.port}"
 
-    def session(self, registry: str, *upstreams: str, login: Login | None = None) -> Session:
+    def session(
+        self, registry: str, *upstreams: str, login: Login | None = None
+    ) -> RegistrySession:
         registries = Registries([*map(parse_upstream, upstreams or (registry,))])
         self._stack.push_async_callback(registries.close)
         return registries.session(Repository(registry, "org/app"), login)
@@ -123,7 +125,7 @@ async def network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
         yield made
 
 
-async def layer_of(session: Session) -> bytes:
+async def layer_of(session: RegistrySession) -> bytes:
     """The blob DIGEST, read as the mirror reads a layer."""
     async with aclosing(Location(session, session.url(f"blobs/{DIGEST}")).source()) as source:
         await source.describe(first_bytes=1)

@@ -22,7 +22,7 @@ from strew.mirrors.engine.content import Content
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.intake import Intake
 from strew.mirrors.engine.originals import layout_of_file
-from strew.mirrors.engine.reports import Reports
+from strew.mirrors.engine.reports import ContentReports
 from strew.mirrors.engine.stored import FILE_NAME
 from strew.mirrors.host import Host
 from strew.mirrors.imports.stored_files import find_file
@@ -97,7 +97,7 @@ async def host(tmp_path: Path) -> AsyncIterator[Host]:
 @asynccontextmanager
 async def engine(host: Host) -> AsyncIterator[Contents]:
     """All contents have ended afterwards, and have released their holds."""
-    contents = Contents(host, Reports(host, Leases(host.now)), lambda _: asyncio.sleep(0))
+    contents = Contents(host, ContentReports(host, Leases(host.now)), lambda _: asyncio.sleep(0))
     try:
         async with asyncio.timeout(60.0):
             yield contents

@@ -11,7 +11,7 @@ from strew.mirrors.compat.migration import FOLDER, LIST_NAME, Migration
 from strew.mirrors.runtimes.clients import client_of
 from strew.mirrors.runtimes.containerd import Containerd
 from strew.mirrors.runtimes.docker import Docker
-from strew.mirrors.runtimes.files import Files
+from strew.mirrors.runtimes.files import RuntimeFiles
 from tests.mirrors.test_runtime_files import CONFIG, MIRROR, URL, write
 
 
@@ -27,7 +27,7 @@ def test_a_check_deletes_an_image_only_if_docker_did_not_have_it(
     )
     (tmp_path / "docker").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    client = client_of(Docker(Files(tmp_path)), MIRROR)
+    client = client_of(Docker(RuntimeFiles(tmp_path)), MIRROR)
     assert client is not None
     if "No such" in said:
         client.pull("app:1", 60.0)
@@ -39,7 +39,7 @@ def test_a_check_deletes_an_image_only_if_docker_did_not_have_it(
 
 def test_a_removal_says_that_it_does_not_know_all_folders_of_containerd(tmp_path: Path) -> None:
     write(tmp_path, {CONFIG: "config_path = ["})
-    runtime = Containerd(Files(tmp_path))
+    runtime = Containerd(RuntimeFiles(tmp_path))
     assert not runtime.remove()
     [step] = runtime.steps(is_removal=True)
     assert str(tmp_path / CONFIG) in step and "remove the mirror again" in step

@@ -19,7 +19,7 @@ from strew.content.reference import Address
 from strew.errors import ConfigurationError, DiskError, InputChangedError
 from strew.mirrors.runtimes.containerd import Containerd
 from strew.mirrors.runtimes.docker import Docker
-from strew.mirrors.runtimes.files import Files
+from strew.mirrors.runtimes.files import RuntimeFiles
 from strew.mirrors.runtimes.podman import Podman
 from strew.mirrors.runtimes.runtime import Certificates, Coverage, Mirror
 from strew.settings.setting import parse_upstream
@@ -106,7 +106,7 @@ def state(root: Path) -> dict[str, object]:
 
 
 def install(kind: Any, root: Path, mirror: Mirror = CACHED, *more: Path) -> Coverage:
-    runtime = kind(Files(root), *more)
+    runtime = kind(RuntimeFiles(root), *more)
     runtime.remove()
     coverage: Coverage = runtime.add(mirror)
     runtime.files.write()
@@ -114,7 +114,7 @@ def install(kind: Any, root: Path, mirror: Mirror = CACHED, *more: Path) -> Cove
 
 
 def remove(kind: Any, root: Path) -> set[str]:
-    runtime = kind(Files(root))
+    runtime = kind(RuntimeFiles(root))
     found: set[str] = runtime.remove()
     runtime.files.write()
     return found
@@ -239,7 +239,7 @@ def test_an_error_says_that_other_files_are_changed(tmp_path: Path) -> None:
 
 
 def test_an_edit_during_the_installation_is_not_overwritten(tmp_path: Path) -> None:
-    docker = Docker(Files(tmp_path))
+    docker = Docker(RuntimeFiles(tmp_path))
     docker.add(MIRROR)
     write(tmp_path, {DAEMON: "{}"})
     with pytest.raises(InputChangedError):
@@ -296,7 +296,7 @@ def test_no_new_file_or_folder_hides_what_containerd_read_before(tmp_path: Path)
 
 def test_install_says_when_it_lists_certificates_by_name(tmp_path: Path) -> None:
     write(tmp_path, {f"{CERTS}/a.corp:5000/ca.crt": ""})
-    runtime = Containerd(Files(tmp_path))
+    runtime = Containerd(RuntimeFiles(tmp_path))
     runtime.add(MIRROR)
     (step,) = [step for step in runtime.steps(is_removal=False) if "certificate" in step]
     assert f"{CERTS}/a.corp:5000 " in step

@@ -16,7 +16,7 @@ import pytest
 from strew.fleet_key import FleetKey
 from strew.net import handshaking
 from strew.net import port as port_module
-from strew.net.limits import Buckets
+from strew.net.limits import RateBuckets
 from strew.net.payload_loops import Threads
 from strew.net.peer import PeerLink
 from strew.net.port import Identity, Port
@@ -187,7 +187,7 @@ class Station:
     ) -> None:
         clock = asyncio.get_running_loop().time
         self.owner = Owner()
-        self.buckets = Buckets.limited(up, down, clock)
+        self.buckets = RateBuckets.limited(up, down, clock)
         identity = identity or Identity(name, "rack")
         security = credentials.keyring if credentials else keyring
         loops = Threads(0 if up or down else PAYLOAD_LOOPS)

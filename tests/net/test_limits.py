@@ -11,8 +11,8 @@ from strew.net.limits import (
     QUANTUM_BYTES_MAX,
     QUANTUM_BYTES_MIN,
     QUANTUM_S,
-    Buckets,
     ByteRate,
+    RateBuckets,
 )
 
 
@@ -105,7 +105,7 @@ def test_the_pace_is_that_of_the_last_while(rate: float | None) -> None:
 @pytest.mark.parametrize(("up", "down"), [(1000, 400), (400, 1000)])
 def test_a_nodes_pace_is_that_of_its_busier_direction(up: int, down: int) -> None:
     clock = Clock()
-    buckets = Buckets.limited(None, 1e6, clock)
+    buckets = RateBuckets.limited(None, 1e6, clock)
     assert not buckets.up.limited and buckets.down.rate_bytes_per_s == 1e6
     buckets.up.take(up)
     buckets.down.take(down)

@@ -11,7 +11,7 @@ import pytest
 from strew.net.limits import CongestionControl
 from strew.net.linux import TCP_CONGESTION
 from strew.net.pacing import FIRST_RATE, Pacer
-from strew.net.sending import RateLimits
+from strew.net.sending import ConnectionRates
 from strew.node.passing import BURST_S, JOIN_S, PASS_S, TIME_RATIO
 from strew.node.yielding import RATE_MIN
 from strew.protocol.codec import decode, encode
@@ -29,7 +29,7 @@ class Link:
         self.sent_bytes = self.arrived_bytes = 0
         self.sending_rate, self.packets_rtt_s = 1e6, 0.0
         self.messages: list[Wire] = []
-        self.rates, self.pace = RateLimits(), Pace(0)
+        self.rates, self.pace = ConnectionRates(), Pace(0)
         self.held_back_until_s = 0.0
         pacer.link_up(self)
         pacer.on_message(self, Priority(0, False))
@@ -47,7 +47,7 @@ class Link:
     def interleave(self, *, is_distant: bool) -> None:
         pass
 
-    def set_rates(self, rates: RateLimits) -> None:
+    def set_rates(self, rates: ConnectionRates) -> None:
         self.rates = rates
 
     def hold_back(self, until_s: float) -> None:
@@ -90,7 +90,7 @@ async def test_a_foreground_transfer_is_neither_probed_nor_limited() -> None:
     link = Link(bench.pacer)
     bench.receive(link)
     bench.run(1.0, {link: 0.5})
-    assert (link.pace, link.rates) == (Pace(0, 0, FIRST_RATE), RateLimits())
+    assert (link.pace, link.rates) == (Pace(0, 0, FIRST_RATE), ConnectionRates())
 
 
 async def test_only_the_site_behind_a_queue_yields_and_is_not_closed_for_it() -> None:
@@ -109,9 +109,9 @@ async def test_the_setting_of_either_end_makes_all_chunks_of_a_distant_link_yiel
     bench = Bench()
     link, near = Link(bench.pacer), Link(bench.pacer, is_far=False)
     bench.pacer.on_message(link, Pace(0, 0, 5000, probe=9))
-    assert link.rates == RateLimits(None, 5000) and link.messages[-1] == Echo(0, 9)
+    assert link.rates == ConnectionRates(None, 5000) and link.messages[-1] == Echo(0, 9)
     bench.pacer.on_message(link, Priority(0, True))
-    assert link.rates == RateLimits(5000)
+    assert link.rates == ConnectionRates(5000)
     assert near.pace == Pace(0)
     assert Link(Bench(is_background=True).pacer).messages[0] == Priority(0, True)
 
@@ -122,7 +122,7 @@ async def test_a_site_limit_is_divided_among_far_links_and_claimed_on_near_ones(
     bench.receive(one, two)
     bench.run(2.0, {one: 0.06, two: 0.06})
     assert one.pace.rate == two.pace.rate == 300_000
-    assert (near.pace, near.rates) == (Pace(0), RateLimits())
+    assert (near.pace, near.rates) == (Pace(0), ConnectionRates())
     assert any(isinstance(message, Claims) for message in near.messages)
     two.is_receiving = False
     bench.run(1.0, {one: 0.06})
@@ -136,7 +136,7 @@ async def test_a_site_limit_is_divided_among_far_links_and_claimed_on_near_ones(
     assert one.pace.rate == 100_000
     one.is_far = False
     bench.pacer.distance_changed(one)
-    assert (one.pace.rate, one.rates) == (0, RateLimits())
+    assert (one.pace.rate, one.rates) == (0, ConnectionRates())
 
 
 @pytest.mark.parametrize(("later", "for_s"), [(False, 0.5), (None, JOIN_S), (True, PASS_S)])

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from strew.net import payload_loops
-from strew.net.limits import Buckets
+from strew.net.limits import RateBuckets
 from strew.net.payload_loops import (
     BUSY_BYTES_PER_S,
     LOAD_OVER_S,
@@ -72,7 +72,7 @@ def test_the_number_of_threads(
 
 
 async def test_no_thread_starts_while_there_is_a_rate_limit() -> None:
-    buckets = Buckets.limited(1e6, None, lambda: 0.0)
+    buckets = RateBuckets.limited(1e6, None, lambda: 0.0)
     loops = PayloadLoops(Threads(2), buckets)
     assert not loops.wants_thread(1)
     buckets.up.set_rate(None)
@@ -108,7 +108,7 @@ def test_the_load_is_high_if_payload_takes_most_of_a_core(
 async def test_a_connection_gets_a_second_thread_only_if_a_core_is_left(
     cores: int, connections: int, is_spare: bool
 ) -> None:
-    loops = PayloadLoops(Threads(cores), Buckets.limited(None, None, lambda: 0.0))
+    loops = PayloadLoops(Threads(cores), RateBuckets.limited(None, None, lambda: 0.0))
     chosen = [loops.choose(receives=True) for _ in range(connections)]
     answers = {loop.has_spare_core for loop in chosen}
     await loops.close()

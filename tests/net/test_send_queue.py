@@ -17,7 +17,7 @@ from strew.net.send_queue import (
     SendQueue,
     Slicing,
 )
-from strew.net.sending import RateLimits
+from strew.net.sending import ConnectionRates
 from strew.protocol.codec import INTERLEAVED_MAX, ChunkHeader
 from tests.net.ends import StoredChunk, header, two_linked, until
 
@@ -103,13 +103,13 @@ async def test_a_foreground_chunk_does_not_wait_for_the_rate_of_a_background_one
     if interleaves:
         low.link.interleave(is_distant=True)
     low.link.set_background({1})
-    low.link.set_rates(RateLimits(background=1.0))
+    low.link.set_rates(ConnectionRates(background=1.0))
     low.link.send_chunk(head(1, 1, len(large)), lambda: StoredChunk(large))
     await until(lambda: high.owner.begun)
     low.link.send_chunk(head(2, 2, len(small)), lambda: StoredChunk(small))
     await until(lambda: 2 in high.owner.chunks)
     assert (1 in high.owner.chunks) != interleaves
-    low.link.set_rates(RateLimits())
+    low.link.set_rates(ConnectionRates())
     await until(lambda: len(low.owner.sent) == len(high.owner.chunks) == 2)
     assert high.owner.chunks == {1: large, 2: small}
     await low.port.close()
@@ -119,12 +119,12 @@ async def test_a_foreground_chunk_does_not_wait_for_the_rate_of_a_background_one
 async def test_many_swarms_stay_within_what_the_receiver_allows() -> None:
     low, high = await two_linked()
     low.link.interleave(is_distant=True)
-    low.link.set_rates(RateLimits(1.0))
+    low.link.set_rates(ConnectionRates(1.0))
     chunks = {n: random.Random(n).randbytes(200_000) for n in range(3 * INTERLEAVED_MAX)}
     high.owner.unwanted = {3}
     for index, data in chunks.items():
         low.link.send_chunk(head(index + 1, index, len(data)), lambda d=data: StoredChunk(d))
-    low.link.set_rates(RateLimits())
+    low.link.set_rates(ConnectionRates())
     del chunks[3]
     await until(lambda: len(high.owner.chunks) == len(chunks) or high.owner.lost)
     assert high.owner.chunks == chunks

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from strew.errors import NotFoundError
-from strew.net.limits import Buckets
+from strew.net.limits import RateBuckets
 from strew.net.secured import SecuredTransport
 from strew.net.secured_sending import SecuredChunkSender
 from strew.net.send_queue import Outgoing, Piece
@@ -47,7 +47,7 @@ class Line:
         self.far.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)
         self.reports: list[tuple[int, bool]] = []
         self.lost: list[str] = []
-        self.buckets = Buckets.limited(rate, None, loop.time)
+        self.buckets = RateBuckets.limited(rate, None, loop.time)
         self.out = b""
         self.sender: ChunkSender
         self._tls: ssl.SSLObject | None = None
@@ -211,7 +211,7 @@ async def test_the_kernel_has_a_whole_chunk_before_it_has_left() -> None:
     far.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32 << 10)
     loop = asyncio.get_running_loop()
     left: list[bool] = []
-    buckets = Buckets.limited(None, None, loop.time)
+    buckets = RateBuckets.limited(None, None, loop.time)
     sender = ChunkSender(loop, near, buckets, lambda _, done: left.append(done), pytest.fail)
     with near, far:
         size = 128 << 10

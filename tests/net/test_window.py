@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strew.net.limits import MEASURE_S, Buckets
+from strew.net.limits import MEASURE_S, RateBuckets
 from strew.net.receiving import BufferPool
 from strew.net.window import (
     FAST_BYTES_PER_S,
@@ -61,7 +61,7 @@ def test_a_wide_window_and_a_fast_machine_are_left_to_the_kernel() -> None:
 
 async def test_the_kernel_offers_no_more_until_the_machine_moves_much() -> None:
     now_s = 100.0
-    buckets = Buckets.limited(None, None, lambda: now_s)
+    buckets = RateBuckets.limited(None, None, lambda: now_s)
     one, two = socket_pair(segment_bytes=8000)
     pool = BufferPool()
     senders = [pool.take() for _ in range(8)]
@@ -110,7 +110,7 @@ async def test_what_is_offered_holds_while_much_comes() -> None:
     one, two = socket_pair(segment_bytes=8000)
     with one, two:
         fits_buffers(two)
-        window = Window(two, Buckets.limited(None, None, lambda: 0.0), BufferPool())
+        window = Window(two, RateBuckets.limited(None, None, lambda: 0.0), BufferPool())
         await pour(8000, one, two)
         window.fit()
         offered = two.getsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP)
@@ -125,14 +125,14 @@ async def test_a_buffer_that_grew_is_not_cut_under_what_is_on_its_way() -> None:
         await pour(8 << 20, one, two)
         grown_bytes = two.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
         assert grown_bytes > 2 * WIDE_BYTES
-        Window(two, Buckets.limited(None, None, lambda: 0.0), BufferPool()).fit()
+        Window(two, RateBuckets.limited(None, None, lambda: 0.0), BufferPool()).fit()
         assert two.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) == grown_bytes
 
 
 async def test_the_process_is_woken_when_all_that_is_expected_has_come() -> None:
     one, two = socket_pair(segment_bytes=8000)
     with one, two:
-        window = Window(two, Buckets.limited(None, None, lambda: 0.0), BufferPool(), 100)
+        window = Window(two, RateBuckets.limited(None, None, lambda: 0.0), BufferPool(), 100)
         window.fit()
         window.expect(5100)
         one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -149,7 +149,7 @@ async def test_the_process_is_woken_when_all_that_is_expected_has_come() -> None
 async def test_waiting_for_a_whole_slice_does_not_widen_the_window() -> None:
     one, two = socket_pair(segment_bytes=8000)
     with one, two:
-        window = Window(two, Buckets.limited(None, None, lambda: 0.0), BufferPool())
+        window = Window(two, RateBuckets.limited(None, None, lambda: 0.0), BufferPool())
         window.fit()
         options = (
             (socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP),
@@ -166,7 +166,7 @@ async def test_a_narrow_window_does_not_cut_a_chunk_into_several_wake_ups() -> N
     with one, two:
         two.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)  # as on a new connection
         fits_buffers(two)
-        window = Window(two, Buckets.limited(None, None, lambda: 0.0), BufferPool())
+        window = Window(two, RateBuckets.limited(None, None, lambda: 0.0), BufferPool())
         window.fit()
         window.expect(100_000)  # the usual `net.core.rmem_max` allows little more
         assert two.getsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT) == 100_000
@@ -203,7 +203,7 @@ async def test_a_download_limit_fixes_the_buffer_only_on_a_short_path(
     one, two = socket_pair(segment_bytes=8000)
     with one, two:
         fits_buffers(two)
-        window = Window(two, Buckets.limited(None, 10e6, lambda: 0.0), BufferPool())
+        window = Window(two, RateBuckets.limited(None, 10e6, lambda: 0.0), BufferPool())
         window.fix_buffer(rtt_s)
         window.is_far = not is_fixed
         window.fit()
@@ -214,7 +214,7 @@ async def test_a_buffer_is_released_when_the_download_limit_ends() -> None:
     one, two = socket_pair(segment_bytes=8000)
     with one, two:
         fits_buffers(two)
-        buckets = Buckets.limited(None, 100e3, lambda: 0.0)
+        buckets = RateBuckets.limited(None, 100e3, lambda: 0.0)
         window = Window(two, buckets, BufferPool())
         window.is_far = True
         window.fix_buffer(0.06)

@@ -10,7 +10,7 @@ from strew.protocol.name_index import NameIndex
 from strew.telemetry.board import Board
 from strew.telemetry.recording import Recording
 from strew.telemetry.steps import at_once
-from strew.tracker.recordings.history import History
+from strew.tracker.recordings.history import TransferHistory
 from strew.tracker.recordings.recording_files import RecordingFiles
 from strew.tracker.recordings.recordings import Recordings
 from strew.tracker.state.state import MemoryState
@@ -38,11 +38,11 @@ def recorded(
     )
 
 
-def history(folder: Path, *kept: Recording) -> History:
+def history(folder: Path, *kept: Recording) -> TransferHistory:
     files = RecordingFiles(folder)
     for recording in kept:
         files.keep(recording)
-    return History(Recordings(MemoryState(), files))
+    return TransferHistory(Recordings(MemoryState(), files))
 
 
 def running(size_bytes: int = 1000) -> Board:
@@ -106,7 +106,7 @@ async def test_without_one_of_the_same_name_a_board_or_one_of_that_size_is_taken
 
 
 async def test_where_nothing_is_recorded_nothing_is_compared() -> None:
-    assert await History(None).previous(running(), []) is None
+    assert await TransferHistory(None).previous(running(), []) is None
 
 
 def test_a_version_that_nobody_keeps_is_done_even_if_a_machine_is_away(tmp_path: Path) -> None:

@@ -3,7 +3,7 @@
 import random
 from collections import Counter
 
-from strew.tracker.state.leases import Roster, SampledSet
+from strew.tracker.state.leases import SampledSet, SwarmRoster
 from tests.discovery.announce.makers import peer_id
 
 
@@ -37,7 +37,7 @@ def test_a_draw_is_fair_and_without_repetition() -> None:
 
 
 def test_an_empty_roster_has_no_zones_left() -> None:
-    roster = Roster()
+    roster = SwarmRoster()
     roster.put(peer_id(1), "a", complete=True)
     roster.put(peer_id(1), "b", complete=True)
     roster.listed((peer_id(1),))

@@ -27,7 +27,7 @@ from strew.agent.trust.admitted import Admitted
 from strew.agent.trust.enrolment import Enrolled
 from strew.agent.trust.eviction import CertificateEviction, FleetKeyReplacement
 from strew.agent.trust.issuers import issuers_in
-from strew.agent.trust.keeper import Source
+from strew.agent.trust.keeper import CertificateSource
 from strew.agent.trust.key_rotation import KeyRotation
 from strew.agent.trust.locking import Locking
 from strew.agent.trust.profile import hand_made_for
@@ -46,7 +46,7 @@ from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.node import FollowsChanged
 from strew.protocol.messages import PeerId, Retiring
-from strew.security.certificates.holding import Holding
+from strew.security.certificates.holding import HeldCertificate
 from strew.settings.changes import reloaded
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
@@ -71,7 +71,7 @@ def member_core(
     store: DiskStore,
     key: FleetKey,
     trusting: Trusting,
-    holding: Holding | None = None,
+    holding: HeldCertificate | None = None,
     names: Callable[[Driver], KnownNames] = KnownNames,
 ) -> Core:
     """Build the core of a process from its data folder. Raises ConfigurationError or DiskError."""
@@ -83,7 +83,7 @@ def member_core(
     return Core(settings, store, key, protection, peer, folder, names)
 
 
-def member_certificate(core: Core, trackers: Trackers) -> Source:
+def member_certificate(core: Core, trackers: Trackers) -> CertificateSource:
     """Build the source of a certificate that another process or a person issues."""
     protection = core.protection
     if protection.hand_made is not None:

@@ -34,7 +34,7 @@ from strew.agent.observe.own_certificate import OwnCertificate
 from strew.agent.observe.this_machine import ThisMachine
 from strew.agent.packs.packs import Packs
 from strew.agent.rates import RateKeeper, rates_now
-from strew.agent.trust.keeper import SPREAD_PER_NODE_S, IdentityKeeper, Source
+from strew.agent.trust.keeper import SPREAD_PER_NODE_S, CertificateSource, IdentityKeeper
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
 from strew.api.client.client import Clients
@@ -42,7 +42,7 @@ from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import Nudge
 from strew.fleet_key import FleetKey
-from strew.net.limits import Buckets
+from strew.net.limits import RateBuckets
 from strew.net.pacing import Pacer
 from strew.net.payload_loops import threads_for
 from strew.net.port import Identity
@@ -140,7 +140,7 @@ class Network:
         storage: Storage,
         gossiping: Gossiping | None,
         trackers: tuple[Address, ...] = (),
-        certificate: Callable[[Trackers], Source | None] = lambda trackers: None,
+        certificate: Callable[[Trackers], CertificateSource | None] = lambda trackers: None,
         tokens: KnownTokens | None = None,
         confinement: Confinement | None = None,
     ) -> None:
@@ -163,7 +163,7 @@ class Network:
         )
         self.fallbacks = fallbacks = Fallbacks()
         self.storing = StoreThread(loop)
-        self.buckets = buckets = Buckets.limited(rates.up, rates.down, loop.time)
+        self.buckets = buckets = RateBuckets.limited(rates.up, rates.down, loop.time)
         self.pacer = pacer = Pacer(core.peer, rates.site, settings.background)
         running = core.artifacts.running
         self.packs = Packs(settings.pack, driver, store.records, running, buckets.down, fallbacks)
@@ -199,7 +199,7 @@ class Network:
         core: Core,
         storage: Storage,
         addresses: tuple[Address, ...],
-        certificate: Callable[[Trackers], Source | None],
+        certificate: Callable[[Trackers], CertificateSource | None],
         tokens: KnownTokens | None,
     ) -> None:
         """Build the client of the trackers, and what it tells them of this machine. That includes

@@ -16,7 +16,7 @@ import msgspec
 from strew.agent import control
 from strew.errors import ConfigurationError, DeniedError, DiskError, StrewError, UnavailableError
 from strew.logs import Logger
-from strew.settings.changes import Changes, changes_between
+from strew.settings.changes import SettingChanges, changes_between
 from strew.settings.settings import Settings
 from strew.store.system.private import remedy_for
 from strew.tasks import Tasks, in_thread
@@ -32,7 +32,7 @@ _log = Logger(__name__)
 class _Answer(msgspec.Struct, frozen=True):
     """The result of a reload. If `changes` is None, `problem` and `hint` say why."""
 
-    changes: Changes | None = None
+    changes: SettingChanges | None = None
     problem: str = ""
     hint: str = ""
 
@@ -55,7 +55,7 @@ class Reloader:
         self._overridden = overridden
         self._lock = asyncio.Lock()
 
-    async def reload(self) -> Changes:
+    async def reload(self) -> SettingChanges:
         """Read and apply the settings, and log the result. Raises StrewError if they are wrong."""
         async with self._lock:
             try:
@@ -73,7 +73,7 @@ class Reloader:
             _log.warning("changed settings need a restart", settings=",".join(needs_restart))
         if overridden:
             _log.warning("flags or variables override the file", settings=",".join(overridden))
-        return Changes(applied, needs_restart, overridden)
+        return SettingChanges(applied, needs_restart, overridden)
 
     @asynccontextmanager
     async def running(self, folder: Path, hangup: asyncio.Event) -> AsyncIterator[None]:
@@ -109,7 +109,7 @@ class Reloader:
             return _Answer(problem=f"internal error: {error!r}", hint="restart the process")
 
 
-def request_reload(folder: Path) -> Changes:
+def request_reload(folder: Path) -> SettingChanges:
     """Have the process with this data folder reload its settings, and wait for the result.
 
     Raises ConfigurationError if it finds them wrong, UnavailableError if it does not answer,

@@ -130,9 +130,9 @@ async def _of_machine(folder: Path, address: Address, *, asks: bool = False) -> 
     """The certificate of a process on this machine. If the file has none that is valid, because
     the disk is full or the process is stopped, or if it `asks`, the tracker renews it for this
     command. Saving it is left to the process. Raises DeniedError if the machine was evicted."""
-    from strew.security.certificates.holding import Holding  # slow to load
+    from strew.security.certificates.holding import HeldCertificate  # slow to load
 
-    holding = Holding(folder)
+    holding = HeldCertificate(folder)
     if holding.has_key and (asks or not holding.is_valid()):
         from strew.api.client.enrolling import renew, without_certificate
 

@@ -2,7 +2,7 @@
 
 A file is selected if it matches a pattern of `include`, or there is none, and no pattern of
 `exclude`. Links and empty folders count as files; other folders come with what is selected in them.
-strew.content.patterns says what one pattern means.
+strew.content.path_patterns says what one pattern means.
 
 A pattern that matches a folder matches all that is in it. Patterns may come from another machine,
 so a path is compared name by name with all of them at once, and nothing is tried twice.
@@ -14,7 +14,7 @@ from typing import NamedTuple, Self
 
 from msgspec import Struct
 
-from strew.content.patterns import Pattern, alternatives, parse_pattern, portable
+from strew.content.path_patterns import Pattern, alternatives, parse_pattern, portable
 from strew.errors import NotFoundError, UsageError, quoted
 
 PATTERNS_MAX = 256

@@ -57,7 +57,7 @@ _NO_MAPPED_IDS = "this kernel cannot give an overlay to a pod with hostUsers: fa
 _log = Logger(__name__)
 
 
-class Driver:
+class CsiDriver:
     """Serves the kubelet whose folder is `kubelet`, from the node whose folder is `data_folder`.
     `allowed` has the patterns of the names that each namespace may read."""
 

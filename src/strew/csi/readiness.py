@@ -41,7 +41,7 @@ def require_machine(kubelet: Path) -> None:
         ) from None
 
 
-class Readiness:
+class DriverReadiness:
     """Keeps the file of the driver `name` current. `registered` is set when a kubelet has found the
     driver's `socket`, which shows that `kubelet` is its folder."""
 

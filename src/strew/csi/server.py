@@ -13,7 +13,7 @@ from typing import Any
 import grpc
 
 from strew import __version__
-from strew.csi.driver import Driver
+from strew.csi.driver import CsiDriver
 from strew.csi.messages import MESSAGES
 from strew.errors import ConfigurationError, StrewError, UsageError
 from strew.logs import Logger
@@ -41,7 +41,7 @@ class Services:
     `machine`. `registered` is set when the kubelet has registered it, and `refused` if it does
     not."""
 
-    def __init__(self, driver: Driver, name: str, machine: str) -> None:
+    def __init__(self, driver: CsiDriver, name: str, machine: str) -> None:
         self._driver = driver
         self._name = name
         self._machine = machine

@@ -29,7 +29,7 @@ from strew.client.release.activate import Activate, run_activate
 from strew.client.release.waves import parse_share, parse_waves
 from strew.client.versions.finding import find_newest, patiently
 from strew.content.digest import ARTIFACT_ID_PREFIX
-from strew.content.pattern import matches
+from strew.content.name_patterns import matches
 from strew.content.reference import LINK_PREFIX, Reference, parse_name
 from strew.content.selection import Patterns
 from strew.errors import UsageError, quoted

@@ -42,9 +42,9 @@ from strew.telemetry.view import TransferSummary
 
 __all__ = [
     "PIECE_BYTES",
+    "ContentHold",
     "Download",
     "Feeding",
-    "Hold",
     "Host",
     "ImageAttempt",
     "ImagePulls",
@@ -52,7 +52,7 @@ __all__ = [
 ]
 
 
-class Hold:
+class ContentHold:
     """Keeps an artifact from being deleted until `release`, or until the end of `with`."""
 
     def __init__(self, process: OriginProcess, handle: HoldHandle) -> None:
@@ -76,7 +76,7 @@ class Hold:
         return self._process.streams.read(self.artifact, offset, end)
 
 
-class Download(Hold):
+class Download(ContentHold):
     """A hold on an artifact whose chunks are still arriving, from peers or from a feed."""
 
     def __init__(self, process: OriginProcess, wish: Wish) -> None:
@@ -224,9 +224,9 @@ class Host:
 
     # --- artifacts -------------------------------------------------------------------------------
 
-    async def hold(self, artifact: ArtifactId) -> Hold:
+    async def hold(self, artifact: ArtifactId) -> ContentHold:
         """Keep whatever the store has of an artifact from now on. It need not have any of it."""
-        return Hold(self._process, await self._process.artifacts.secure(artifact))
+        return ContentHold(self._process, await self._process.artifacts.secure(artifact))
 
     def download(self, manifest: Manifest, peers: Iterable[Peer]) -> Download:
         """Download an artifact from these peers into the cache, or join its running download. What

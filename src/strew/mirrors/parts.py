@@ -15,7 +15,7 @@ from strew.mirrors.compat.copies import send_copy
 from strew.mirrors.compat.migration import Migration
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import AtLocation
-from strew.mirrors.engine.reports import Reports
+from strew.mirrors.engine.reports import ContentReports
 from strew.mirrors.host import Host
 from strew.mirrors.hub import Hub
 from strew.mirrors.imports.imports import Imports
@@ -27,7 +27,7 @@ from strew.mirrors.oci.registry import RegistryHandlers
 from strew.mirrors.serving.resumes import Resumes
 from strew.mirrors.serving.sending import Sender, read_all, refusal_of
 from strew.mirrors.sources.addresses import Sources
-from strew.mirrors.sources.repositories import PAGE_BYTES_MAX, Page
+from strew.mirrors.sources.repositories import PAGE_BYTES_MAX, HubPage
 from strew.mirrors.sources.web import Location
 from strew.mirrors.url import UrlMirror
 from strew.settings.settings import Settings
@@ -37,7 +37,7 @@ class MirrorParts:
     """The sources, the engine and the mirrors of a running process. The caller closes them."""
 
     def __init__(
-        self, host: Host, settings: Settings, reports: Reports, migration: Migration
+        self, host: Host, settings: Settings, reports: ContentReports, migration: Migration
     ) -> None:
         self.host = host
         self.sources = Sources(
@@ -90,11 +90,11 @@ class MirrorParts:
             except (PeerError, InputChangedError) as error:
                 raise refusal_of(error) from None
 
-    async def _page(self, location: Location) -> Page:
+    async def _page(self, location: Location) -> HubPage:
         """An answer of the hub's API, read once for the fleet. In profile strict no other node has
         a say in which digests a model has."""
         if self.host.is_strict():
             return await self.sources.repositories.own_page(location)
         with self.contents.open(AtLocation(location)) as content:
             body = await read_all(content, PAGE_BYTES_MAX)
-            return Page(body, (await content.described()).headers.get(hdrs.LINK, ""))
+            return HubPage(body, (await content.described()).headers.get(hdrs.LINK, ""))

@@ -27,7 +27,7 @@ from strew.mirrors.compat.migration import Migration
 from strew.mirrors.compat.peers import ReleasedLeases, copy_request_in
 from strew.mirrors.coordination.coordinator import answer_node
 from strew.mirrors.coordination.leases import Leases
-from strew.mirrors.engine.reports import Reports
+from strew.mirrors.engine.reports import ContentReports
 from strew.mirrors.host import Host, ImageAttempt, OriginProcess
 from strew.mirrors.hub_errors import reasons_for_clients
 from strew.mirrors.imports.handlers import ImportHandlers
@@ -170,7 +170,7 @@ class _Running:
         self.host = host
         self._settings = settings
         host.on_departure(leases.on_departed)
-        self.reports = Reports(host, leases)
+        self.reports = ContentReports(host, leases)
         self.migration = Migration(host, self.reports.add)
         self._parts: MirrorParts | None = None
         self._loading = asyncio.Lock()

@@ -17,13 +17,13 @@ from collections.abc import Callable, Container
 from typing import Protocol
 
 from strew.logs import Logger
-from strew.net.limits import Buckets
+from strew.net.limits import RateBuckets
 from strew.net.payload_loops import DataLoop, PayloadLoops, ThreadLoop
 from strew.net.receiving import ChunkReceiver, SliceBuffer
 from strew.net.secured import BUFFERED_BYTES_MAX, SecuredTransport
 from strew.net.secured_sending import SecuredChunkSender
 from strew.net.send_queue import Outgoing
-from strew.net.sending import ChunkSender, RateLimits
+from strew.net.sending import ChunkSender, ConnectionRates
 from strew.net.slice_cipher import SliceDecryptor, SliceEncryptor
 from strew.net.subflows import Subflows
 from strew.net.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, Window
@@ -55,7 +55,7 @@ class DataOwner(Protocol):
 class DataConnection:
     """Sends and receives the chunks of one link. Public methods are called on the main loop."""
 
-    def __init__(self, owner: DataOwner, loops: PayloadLoops, buckets: Buckets) -> None:
+    def __init__(self, owner: DataOwner, loops: PayloadLoops, buckets: RateBuckets) -> None:
         self._owner = owner
         self._loops = loops
         self._buckets = buckets
@@ -132,7 +132,7 @@ class DataConnection:
     def interleave(self, *, is_distant: bool) -> None:
         self.data_loop.run(self._do, lambda sender: sender.interleave(is_distant=is_distant))
 
-    def set_rates(self, rates: RateLimits) -> None:
+    def set_rates(self, rates: ConnectionRates) -> None:
         self.data_loop.run(self._do, lambda sender: sender.set_rates(rates))
 
     @property

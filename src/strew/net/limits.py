@@ -116,7 +116,7 @@ class ByteRate:
 
 
 @dataclass(frozen=True, slots=True)
-class Buckets:
+class RateBuckets:
     """The upload and the download limit of a node."""
 
     up: ByteRate
@@ -128,7 +128,7 @@ class Buckets:
         up_bytes_per_s: float | None,
         down_bytes_per_s: float | None,
         clock: Callable[[], float],
-    ) -> Buckets:
+    ) -> RateBuckets:
         """Make both limits with these rates; None is unlimited."""
         return cls(ByteRate(up_bytes_per_s, clock), ByteRate(down_bytes_per_s, clock))
 

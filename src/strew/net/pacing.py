@@ -25,7 +25,7 @@ from strew import clocks
 from strew.limits.shares import Demand, fair_shares
 from strew.net.limits import PACED_QUANTUM_BYTES_MIN
 from strew.net.progress import PROGRESS_BYTES_MIN, PROGRESS_S
-from strew.net.sending import RateLimits
+from strew.net.sending import ConnectionRates
 from strew.node.passing import SLOW_BYTES_PER_S, IsAwaited, Passing
 from strew.node.site_rate import SiteRate
 from strew.node.yielding import RATE_START, STEPS, BaseDelay, Yielding
@@ -86,7 +86,7 @@ class PacedLink(Protocol):
     def send(self, message: Wire) -> None: ...
     def set_background(self, swarms: Container[int]) -> None: ...
     def interleave(self, *, is_distant: bool) -> None: ...
-    def set_rates(self, rates: RateLimits) -> None: ...
+    def set_rates(self, rates: ConnectionRates) -> None: ...
     def hold_back(self, until_s: float) -> None: ...
 
 
@@ -145,7 +145,7 @@ class _Link:
         self.is_greeted = False
         """The peer knows these messages, and has said before whether it is far."""
         self.sent_pace = self.received_pace = Pace(0)
-        self.rates = RateLimits()
+        self.rates = ConnectionRates()
         self.is_held_back = False
 
     @property
@@ -462,9 +462,9 @@ class Pacer:
         link, received_pace, sent_pace = state.link, state.received_pace, state.sent_pace
         rate = min(state.up.site_rate, received_pace.rate or math.inf)
         background = received_pace.background_rate or math.inf
-        rates = RateLimits(_limit(rate), _limit(background))
+        rates = ConnectionRates(_limit(rate), _limit(background))
         if state.is_background:
-            rates = RateLimits(_limit(min(rate, background)))
+            rates = ConnectionRates(_limit(min(rate, background)))
         if rates != state.rates:
             state.rates = rates
             link.set_rates(rates)

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from strew import clocks
-from strew.net.limits import Buckets
+from strew.net.limits import RateBuckets
 from strew.net.receiving import BUFFERS_MAX, BufferPool
 from strew.store.system.cores import available_cores
 from strew.tasks import Tasks, in_thread, together
@@ -229,7 +229,7 @@ class PayloadLoops:
     """Assigns data connections to event loops. Threads start when they are needed, but not while
     `buckets` have a limit, because one loop keeps it most evenly."""
 
-    def __init__(self, threads: Threads, buckets: Buckets) -> None:
+    def __init__(self, threads: Threads, buckets: RateBuckets) -> None:
         self._buckets = buckets
         self._count = threads.count
         self._load = Load() if threads.on_demand else None

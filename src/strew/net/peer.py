@@ -20,8 +20,8 @@ from strew.net.limits import (
     LOST_AFTER_S,
     PROBE_AFTER_S,
     RESTING_PROBE_AFTER_S,
-    Buckets,
     CongestionControl,
+    RateBuckets,
     keep_alive,
 )
 from strew.net.paths import (
@@ -35,7 +35,7 @@ from strew.net.paths import (
 from strew.net.payload_loops import DataLoop, PayloadLoops
 from strew.net.receiving import SliceBuffer
 from strew.net.send_queue import Outgoing, Piece, ReadableChunk
-from strew.net.sending import RateLimits
+from strew.net.sending import ConnectionRates
 from strew.protocol.codec import (
     CONTROL_FRAME_BYTES_MAX,
     ChunkHeader,
@@ -203,7 +203,7 @@ class PeerLink:
         control: tuple[asyncio.Transport, bytes],
         data: tuple[asyncio.Transport, bytes],
         loops: PayloadLoops,
-        buckets: Buckets,
+        buckets: RateBuckets,
     ) -> None:
         """Take over both transports, each with data that was received with its handshake.
         Raises OSError."""
@@ -371,7 +371,7 @@ class PeerLink:
         if self._data is not None and not self.closed:
             self._data.interleave(is_distant=is_distant)
 
-    def set_rates(self, rates: RateLimits) -> None:
+    def set_rates(self, rates: ConnectionRates) -> None:
         """Limit the rate at which chunks are sent."""
         self.rate_limit = rates.any_chunk
         if self._data is not None and not self.closed:

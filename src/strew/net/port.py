@@ -37,7 +37,7 @@ from strew.net.clients import ClientConnections
 from strew.net.countdown import Countdown
 from strew.net.handshake import Handshake
 from strew.net.handshaking import HANDSHAKE_S, HandshakeProtocol
-from strew.net.limits import Buckets, ByteRate
+from strew.net.limits import ByteRate, RateBuckets
 from strew.net.listening import stream_sockets
 from strew.net.paths import (
     Paths,
@@ -187,7 +187,7 @@ class Port:
         identity: Identity,
         key: FleetKey,
         owner: LinkOwner,
-        buckets: Buckets,
+        buckets: RateBuckets,
         keyring: Keyring | None = None,
         threads: Threads | None = None,
     ) -> None:
@@ -522,10 +522,10 @@ class Port:
 
     # --- pairing ---------------------------------------------------------------------------------
 
-    def _buckets_for(self, link: PeerLink) -> Buckets:
+    def _buckets_for(self, link: PeerLink) -> RateBuckets:
         if not (self.exempts_own_machine and is_own_address(link.host)):
             return self._buckets
-        return Buckets(ByteRate(None, asyncio.get_running_loop().time), self._buckets.down)
+        return RateBuckets(ByteRate(None, asyncio.get_running_loop().time), self._buckets.down)
 
     def _established(
         self, hello: Hello, transport: asyncio.Transport, rest: bytes, dialled: bool

@@ -15,7 +15,7 @@ import socket
 from collections import deque
 from collections.abc import Callable
 
-from strew.net.limits import Buckets
+from strew.net.limits import RateBuckets
 from strew.net.scratch import PIECE_BYTES, scratch
 from strew.net.secured import SecuredTransport
 from strew.net.sending import ChunkSender
@@ -31,7 +31,7 @@ class SecuredChunkSender(ChunkSender):
         self,
         loop: asyncio.AbstractEventLoop,
         sock: socket.socket,
-        buckets: Buckets,
+        buckets: RateBuckets,
         sent: Callable[[ChunkHeader, bool], None],
         lost: Callable[[str], None],
         cipher: SecuredTransport | SliceEncryptor,

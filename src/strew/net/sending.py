@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from strew.errors import NotFoundError
 from strew.logs import Logger
-from strew.net.limits import PACED_QUANTUM_BYTES_MIN, Buckets, ByteRate
+from strew.net.limits import PACED_QUANTUM_BYTES_MIN, ByteRate, RateBuckets
 from strew.net.linux import TCP_NOTSENT_LOWAT
 from strew.net.send_queue import Outgoing, SendQueue, Slicing
 from strew.net.subflows import Subflows
@@ -49,7 +49,7 @@ _READ_ERRORS = (errno.EIO, errno.ESTALE)
 """Errors of sendfile(2) that come from the file and not from the socket."""
 
 
-class RateLimits(NamedTuple):
+class ConnectionRates(NamedTuple):
     """The limits of one connection in bytes/s, besides that of the node; None is unlimited."""
 
     any_chunk: float | None = None
@@ -69,7 +69,7 @@ class ChunkSender:
         self,
         loop: asyncio.AbstractEventLoop,
         sock: socket.socket,
-        buckets: Buckets,
+        buckets: RateBuckets,
         sent: Callable[[ChunkHeader, bool], None],
         lost: Callable[[str], None],
     ) -> None:
@@ -83,7 +83,7 @@ class ChunkSender:
         self._bucket = buckets.up
         self._sent = sent
         self._lost = lost
-        self._rates = RateLimits()
+        self._rates = ConnectionRates()
         self._pace = ByteRate(None, loop.time, PACED_QUANTUM_BYTES_MIN)
         self._unsent_bytes_max = 0
         self._queue = SendQueue()
@@ -135,7 +135,7 @@ class ChunkSender:
         """Send on the subflows as soon as there are some."""
         self._prefers_subflows = True
 
-    def set_rates(self, rates: RateLimits) -> None:
+    def set_rates(self, rates: ConnectionRates) -> None:
         """Change the limits, also for the chunk that is being sent."""
         self._rates = rates
         self._review_pace()

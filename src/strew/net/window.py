@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Protocol
 
-from strew.net.limits import RECEIVE_QUEUE_LIMITED_BYTES, Buckets, ByteRate
+from strew.net.limits import RECEIVE_QUEUE_LIMITED_BYTES, ByteRate, RateBuckets
 
 WINDOW_BYTES_MIN = 16 << 10
 """Minimum window, approximately. Lower: segments arrive one by one and are acknowledged late;
@@ -121,7 +121,7 @@ class Window:
     kernel widens the window again whenever segments grow."""
 
     def __init__(
-        self, sock: socket.socket, buckets: Buckets, senders: Senders, buffered_bytes: int = 0
+        self, sock: socket.socket, buckets: RateBuckets, senders: Senders, buffered_bytes: int = 0
     ) -> None:
         """`buffered_bytes`: how much may have left the socket without reaching the receiver."""
         self._sock = sock
@@ -227,7 +227,7 @@ class SourceWindows:
     and with their small windows the node passes on less than half of what it reads."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        self._buckets = Buckets.limited(None, None, clock)
+        self._buckets = RateBuckets.limited(None, None, clock)
         self.in_use = 0
         """Connections that are being read."""
 

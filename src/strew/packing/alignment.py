@@ -19,7 +19,7 @@ FILES_TRIED_MAX = 8
 """The entries that are looked up in the base: of a chunk, and on each side of it."""
 
 
-class Anchor(NamedTuple):
+class OffsetPair(NamedTuple):
     """An offset in the new content, and its counterpart in the base."""
 
     new: int
@@ -67,17 +67,17 @@ class Alignment:
             before.old + int((offset - before.new) * growth),
         )
 
-    def _equal_chunks_around(self, index: int) -> tuple[Anchor, Anchor]:
+    def _equal_chunks_around(self, index: int) -> tuple[OffsetPair, OffsetPair]:
         new, old, news, olds = self._new, self._old, self._new_indexes, self._old_indexes
-        before, after = Anchor(0, 0), Anchor(new.size_bytes, old.size_bytes)
+        before, after = OffsetPair(0, 0), OffsetPair(new.size_bytes, old.size_bytes)
         at = bisect_left(news, index)
         if at > 0:
-            before = Anchor(new.offset(news[at - 1] + 1), old.offset(olds[at - 1] + 1))
+            before = OffsetPair(new.offset(news[at - 1] + 1), old.offset(olds[at - 1] + 1))
         if at < len(news):
-            after = Anchor(new.offset(news[at]), old.offset(olds[at]))
+            after = OffsetPair(new.offset(news[at]), old.offset(olds[at]))
         return before, after
 
-    def _files_around(self, index: int) -> tuple[Anchor | None, Anchor | None]:
+    def _files_around(self, index: int) -> tuple[OffsetPair | None, OffsetPair | None]:
         """The start and end of the file with most of a chunk, among those that the base has. If its
         files have new names, the end of a file before them and the start of one after them."""
         spans = self._new.spans(index)
@@ -88,7 +88,7 @@ class Alignment:
         after = self._first_in_base(range(spans[-1].entry_index + 1, len(self._new.entries)))
         return before[1] if before else None, after[0] if after else None
 
-    def _first_in_base(self, entry_indexes: Iterable[int]) -> tuple[Anchor, Anchor] | None:
+    def _first_in_base(self, entry_indexes: Iterable[int]) -> tuple[OffsetPair, OffsetPair] | None:
         """The start and end of the first of these files that has data in both versions."""
         new, old = self._new, self._old
         for new_index in islice(entry_indexes, FILES_TRIED_MAX):
@@ -99,6 +99,8 @@ class Alignment:
                 continue
             earlier = old.entries[old_index]
             if entry.kind == earlier.kind == "file" and entry.data_bytes and earlier.data_bytes:
-                start = Anchor(new.file_offset(new_index), old.file_offset(old_index))
-                return start, Anchor(start.new + entry.data_bytes, start.old + earlier.data_bytes)
+                start = OffsetPair(new.file_offset(new_index), old.file_offset(old_index))
+                return start, OffsetPair(
+                    start.new + entry.data_bytes, start.old + earlier.data_bytes
+                )
         return None

@@ -11,8 +11,8 @@ from typing import Annotated, Literal, TypeVar
 import msgspec
 
 from strew.content.digest import ArtifactId
+from strew.content.name_patterns import PATTERN_PATTERN
 from strew.content.paths import NAME_PATTERN
-from strew.content.pattern import PATTERN_PATTERN
 from strew.content.reference import NAME_MAX_CHARS, REFERENCE_PATTERN, TAG_MAX_CHARS
 from strew.protocol.messages import PeerId
 from strew.protocol.messages import ZoneText as ZoneText

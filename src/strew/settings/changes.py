@@ -10,7 +10,7 @@ from strew.settings.keys import SETTINGS
 from strew.settings.settings import Settings
 
 
-class Changes(NamedTuple):
+class SettingChanges(NamedTuple):
     """The keys of the settings that have changed, by whether they can be reloaded. `overridden`
     are those whose value in the file has no effect, because a flag or a variable has another."""
 
@@ -19,14 +19,14 @@ class Changes(NamedTuple):
     overridden: tuple[str, ...] = ()
 
 
-def changes_between(before: Settings, after: Settings) -> Changes:
+def changes_between(before: Settings, after: Settings) -> SettingChanges:
     """Compare two sets of settings."""
     changed = [
         setting
         for field, setting in SETTINGS.items()
         if getattr(before, field) != getattr(after, field)
     ]
-    return Changes(
+    return SettingChanges(
         applied=tuple(setting.key for setting in changed if setting.reloads),
         needs_restart=tuple(setting.key for setting in changed if not setting.reloads),
     )

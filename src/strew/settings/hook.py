@@ -3,7 +3,7 @@
 import re
 from typing import NamedTuple
 
-from strew.content.pattern import matches
+from strew.content.name_patterns import matches
 from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import UsageError, quoted
 

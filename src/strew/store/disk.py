@@ -7,8 +7,8 @@
     FOLDER/held/cache/   cached artifacts
     FOLDER/reserve       space for a start, or a removal, on a full disk
 
-A published artifact is served from its original path, which is only read (`Source`). A downloaded
-one is served from its target.
+A published artifact is served from its original path, which is only read (`PublishedSource`). A
+downloaded one is served from its target.
 """
 
 import contextlib
@@ -33,7 +33,7 @@ from strew.store.chunks.placement import Files, Placement
 from strew.store.chunks.provisional import ProvisionalCopy
 from strew.store.chunks.reader import FileReader
 from strew.store.chunks.seals import Sealer
-from strew.store.chunks.source import Source, UnhashedFile
+from strew.store.chunks.source import PublishedSource, UnhashedFile
 from strew.store.chunks.states import STATES, CopyState
 from strew.store.compat.earlier_names import rename_earlier
 from strew.store.index import collection
@@ -47,7 +47,7 @@ from strew.store.ranges import Ranges
 from strew.store.reuse import incomplete
 from strew.store.reuse.borrowing import Repayment
 from strew.store.reuse.conversion import Conversion, converting
-from strew.store.reuse.copying import Filling, OnContent, reuse
+from strew.store.reuse.copying import LocalFilling, OnContent, reuse
 from strew.store.reuse.remnants import KeptBytes, Remnants
 from strew.store.reuse.sharing import alike_copies, intact_copy, share_equal_files
 from strew.store.system import reserve, temporary
@@ -67,7 +67,13 @@ from strew.store.target.changes import Changes
 from strew.store.target.hard_links import FileLinker
 from strew.store.target.link_tree import link_verified
 from strew.store.target.mark import Mark
-from strew.store.values import Candidate, ChunkWriter, Kind, ProgressCallback, StoredArtifact
+from strew.store.values import (
+    ChunkWriter,
+    DeletionCandidate,
+    Kind,
+    ProgressCallback,
+    StoredArtifact,
+)
 
 
 class DiskStore:
@@ -159,7 +165,7 @@ class DiskStore:
     def require_source(self, artifact: ArtifactId) -> None:
         """Check that no chunk was lost of what `ingest` has read. Raises InputChangedError if a
         file has changed since, and DiskError if it cannot be read any more."""
-        if isinstance(source := self._catalogue.places(artifact)[0], Source):
+        if isinstance(source := self._catalogue.places(artifact)[0], PublishedSource):
             source.require_all_chunks()
 
     def has_alike(self, name: str, size_bytes: int) -> bool:
@@ -253,7 +259,7 @@ class DiskStore:
                 copy.recheck_changed_files()
                 if target is None and not cached and copy.have.complete:
                     promote(catalogue, artifact)
-                if isinstance(copy, Source) and not copy.have.complete:
+                if isinstance(copy, PublishedSource) and not copy.have.complete:
                     if copy.root == root:
                         copy.require_all_chunks()
                 elif target is None and (cached or artifact not in catalogue.replaced):
@@ -390,7 +396,7 @@ class DiskStore:
         too."""
         if (copy := self._reusing(artifact)) is None:
             return 0, {}
-        filling = Filling(copy, on_chunk)
+        filling = LocalFilling(copy, on_chunk)
         with contextlib.closing(incomplete.Donors(self._catalogue, copy)) as donors:
             filling.from_index(self._catalogue.index, donors.open, None)
         return filling.filled_bytes, filling.awaited
@@ -801,7 +807,7 @@ class DiskStore:
             self.clean_up()
         return cached + stored
 
-    def candidates(self, *, cached: bool) -> Iterator[Candidate]:
+    def candidates(self, *, cached: bool) -> Iterator[DeletionCandidate]:
         """The artifacts that nothing in the index protects, in the order in which they are deleted
         for their space: the `cached` ones, or all others. They may be deleted meanwhile."""
         catalogue, index = self._catalogue, self._catalogue.index
@@ -812,9 +818,9 @@ class DiskStore:
                 size_bytes = max(row.size_bytes, CACHED_BYTES_MIN) if cached else row.size_bytes
                 folder = own_folder if row.kind == "held" else os.path.dirname(row.root)
                 facts = row.name, size_bytes, row.state, row.kind, cached, row.last_used_unix_s
-                yield Candidate(row.artifact, *facts, folder)
+                yield DeletionCandidate(row.artifact, *facts, folder)
 
-    def taken_bytes(self, candidate: Candidate, going: Counter[int]) -> int | None:
+    def taken_bytes(self, candidate: DeletionCandidate, going: Counter[int]) -> int | None:
         """The space that the deletion of an artifact frees; None if its files cannot be read. A
         file that several artifacts share counts for the last of them: `going` has the links to
         each inode that earlier calls have counted."""

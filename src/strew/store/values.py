@@ -43,7 +43,7 @@ class StoredArtifact(msgspec.Struct, frozen=True):
     replaced: bool = False
 
 
-class Candidate(msgspec.Struct, frozen=True):
+class DeletionCandidate(msgspec.Struct, frozen=True):
     """An artifact that may be deleted for its space. `folder` is on its disk."""
 
     artifact: ArtifactId

@@ -77,7 +77,7 @@ from strew.swarm.haves import Haves
 from strew.swarm.misbehaviour import Misbehaviour
 from strew.swarm.pull.filling import Filling
 from strew.swarm.pull.pull import CREDIT_DEFAULT, STALL_DEFAULT_S, STALLS_MAX, Pull
-from strew.swarm.pull.serving import Serving
+from strew.swarm.pull.serving import RequestServing
 from strew.swarm.push.push import Forwarding
 from strew.swarm.push.routes import Routes
 from strew.swarm.receiving import Receiving
@@ -134,7 +134,7 @@ class Swarm:
         self._haves = Haves(state)
         self._pull = Pull(state, credit, stall_s)
         self._filling = Filling(state)
-        self._serving = Serving(state, self._haves)
+        self._serving = RequestServing(state, self._haves)
         self._border = Border(state, self._haves, self._planning, stall_s)
         self._inlet = InletWatch(state, self._planning.election)
         self._handover = HandOver(state)

@@ -59,7 +59,7 @@ TEXTS: Final[dict[LossCause, str]] = {
 CAUSES: Final = tuple(LossCause)
 
 
-class Uplinks(Protocol):
+class UplinkActivity(Protocol):
     """The activity of all machines' uplinks, by time since the publication."""
 
     def idle(self, begin_s: float, end_s: float) -> float:
@@ -87,7 +87,7 @@ class _Bin(NamedTuple):
 
 
 def losses_of(
-    timeline: Timeline, done_s: float, link_bytes_per_s: float, uplinks: Uplinks
+    timeline: Timeline, done_s: float, link_bytes_per_s: float, uplinks: UplinkActivity
 ) -> tuple[float, ...]:
     """Seconds per cause, in the order of LossCause. Their sum is `done_s` minus payload divided by
     the link's rate.
@@ -179,7 +179,7 @@ def _receiving(
     interval: _Bin,
     lost: dict[LossCause, float],
     link_bytes_per_s: float,
-    uplinks: Uplinks,
+    uplinks: UplinkActivity,
     first: float,
 ) -> None:
     """Assign time in which chunks arrived below the link's rate."""
@@ -209,7 +209,7 @@ def _receiving(
 def _waiting(
     interval: _Bin,
     lost: dict[LossCause, float],
-    uplinks: Uplinks,
+    uplinks: UplinkActivity,
     first: float,
     *,
     waits_long: bool,

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from strew.content.digest import ArtifactId
-from strew.content.pattern import matches
+from strew.content.name_patterns import matches
 from strew.protocol.prefetches import layers_id
 from strew.protocol.publication import ReferenceText
 from strew.telemetry.bound import (

@@ -102,7 +102,7 @@ class _Sums(NamedTuple):
 
 
 class FleetUplinks(NamedTuple):
-    """Implements strew.telemetry.causes.Uplinks from recorded data."""
+    """Implements strew.telemetry.causes.UplinkActivity from recorded data."""
 
     once_bytes: float
     """What the origin must send at least."""

@@ -78,7 +78,7 @@ from strew.protocol.envelope import is_name, subject_in
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature, is_renewal, is_withdrawn, rank
 from strew.protocol.records import FleetRecord, Revocation, Successor, Withdrawal
-from strew.security.access.node_tokens import Readers, SharedKey, readers_of, salt_of
+from strew.security.access.node_tokens import ReadTokens, SharedKey, readers_of, salt_of
 from strew.security.access.tokens import Record
 from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.tasks import Work, in_detached_thread, in_thread, next_beat, running
@@ -234,7 +234,7 @@ class Tracker:
         self.gate.lacking = self._lacking
         self.gate.tokens_changed = self.tokens_changed
         self._salt = salt_of(key)
-        self._readers = Readers()
+        self._readers = ReadTokens()
         self._shared: SharedKey | None = None
         self._readers_from: tuple[str, list[Record]] | None = None
         """The issuer and the records from which `_readers` was made."""
@@ -511,7 +511,7 @@ class Tracker:
 
     # --- read tokens for nodes -------------------------------------------------------------------
 
-    def readers(self) -> Readers:
+    def readers(self) -> ReadTokens:
         if self._sync is not None and not (self._sync.is_up and self.feed.group):
             raise DatabaseAwayError("the database of the trackers does not answer")
         return self._readers

@@ -12,7 +12,7 @@ import pytest
 from strew.errors import ConfigurationError, DiskError
 from strew.security.certificates.authority import Authority
 from strew.security.certificates.files import private_bytes, write_private, write_public
-from strew.security.certificates.holding import Holding
+from strew.security.certificates.holding import HeldCertificate
 
 
 def test_a_private_file_is_private_whatever_was_there_and_whatever_the_umask(
@@ -52,7 +52,11 @@ def test_a_disk_that_fails_costs_no_key_and_no_eviction(
     def fail(*_: object, **__: object) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    path, holding, unread = tmp_path / "authority.key", Holding(tmp_path), Holding(tmp_path)
+    path, holding, unread = (
+        tmp_path / "authority.key",
+        HeldCertificate(tmp_path),
+        HeldCertificate(tmp_path),
+    )
     authority = Authority.in_file(path, "fleet")
     before = path.read_bytes(), holding.key()
     with monkeypatch.context() as patch:

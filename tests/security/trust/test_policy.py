@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from strew.content.pattern import matches
+from strew.content.name_patterns import matches
 from strew.protocol.publication import TAKEN_BACK_S, Publication, Signature
 from strew.security.trust import dsse, policy
 from strew.security.trust.keys import PublicKey, SigningKey

@@ -17,7 +17,7 @@ from collections.abc import Container, Iterable
 from itertools import islice
 from pathlib import Path
 
-from strew.agent.artifacts.runner import Artifacts, Deletion, Owned
+from strew.agent.artifacts.runner import Artifacts, DeletionOrder, Owned
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.install.places import has_own_folder, remove_empty_folder, remove_unused_folders
@@ -72,7 +72,7 @@ class Deleter:
         peers and readers over HTTP do not hold it. Files that were edited stay.
 
         Returns whether it was deleted; errors are only logged."""
-        deletion = Deletion(stored, seen_s, why)
+        deletion = DeletionOrder(stored, seen_s, why)
         if stored not in self._named:
             self._artifacts.readers.close(stored.artifact)
             holds = self._holds(stored, () if cuts else _DOWNLOADERS)
@@ -93,7 +93,7 @@ class Deleter:
         only what is pinned or kept. With `evicts`, peers and readers over HTTP hold nothing, and
         the holds on cached artifacts are revoked."""
         spared = () if evicts else _DOWNLOADERS
-        deletions = [Deletion(stored, seen_s, "") for stored in candidates]
+        deletions = [DeletionOrder(stored, seen_s, "") for stored in candidates]
         waiting = iter(deletions)
         while batch := list(islice(waiting, AT_ONCE)):
             for deletion in batch:
@@ -185,7 +185,7 @@ class Deleter:
             return None
         return None if stored.replaced < listed.replaced else stored
 
-    def _hide(self, deletion: Deletion) -> bool:
+    def _hide(self, deletion: DeletionOrder) -> bool:
         """Take a version from its target, and keep it for its downloaders. Returns False if it has
         to be deleted instead. The folder of a release of one file would stay behind."""
         try:
@@ -208,7 +208,7 @@ class Deleter:
         )
         return True
 
-    def _remove_listed(self, deletion: Deletion) -> StoredArtifact | None:
+    def _remove_listed(self, deletion: DeletionOrder) -> StoredArtifact | None:
         """Delete an artifact, unless it has changed since it was listed."""
         artifact, stored = deletion.stored.artifact, self._unchanged(deletion.stored)
         if stored is None:

@@ -55,7 +55,7 @@ class _Read(Struct):
     """When its deletion was last wanted."""
 
 
-class Readers:
+class HttpReaders:
     """Says which artifacts are held by programs that read them over HTTP."""
 
     def __init__(self, now: Callable[[], float]) -> None:

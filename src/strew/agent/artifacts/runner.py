@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Protocol
 
 from strew.agent.artifacts.holds import HoldHandle, Place, Wish
-from strew.agent.artifacts.http_readers import Readers
+from strew.agent.artifacts.http_readers import HttpReaders
 from strew.agent.artifacts.targets import Followed, GivenPath
 from strew.agent.artifacts.transfer import STAGES, Transfer, set_result
 from strew.api.client.arriving import Arriving
@@ -77,7 +77,7 @@ _log = Logger(__name__)
 
 
 @dataclass(slots=True)
-class Deletion:
+class DeletionOrder:
     """An order to delete an artifact, which the store listed as `stored` at `seen_s`."""
 
     stored: StoredArtifact
@@ -100,7 +100,7 @@ class Owned:
     """The running transfer, or the last one."""
     wishes: dict[Hold, Wish] = field(default_factory=dict)
     work: asyncio.Task[WorkResult] | None = None
-    deletion: Deletion | None = None
+    deletion: DeletionOrder | None = None
     """The order by which the artifact is being deleted; None if only the data of a download is
     deleted."""
     rank: int = 0
@@ -178,7 +178,7 @@ class Artifacts:
         """The artifacts that have a hold."""
         self.on_unheld: Callable[[ArtifactId], None] = lambda artifact: None
         """Called when the last hold on an artifact has ended."""
-        self.readers = Readers(driver.now)
+        self.readers = HttpReaders(driver.now)
         """The artifacts that programs hold over HTTP."""
         self._owned: dict[ArtifactId, Owned] = {}
         self._leaving: set[Owned] = set()
@@ -353,7 +353,7 @@ class Artifacts:
 
     # --- deleting --------------------------------------------------------------------------------
 
-    def delete(self, deletion: Deletion, standing: Collection[HoldKind]) -> None:
+    def delete(self, deletion: DeletionOrder, standing: Collection[HoldKind]) -> None:
         """Begin to delete an artifact, unless it is held or has changed since it was listed.
         `standing` are the holds of its names, peers and readers."""
         owned = self._own(deletion.stored.artifact)

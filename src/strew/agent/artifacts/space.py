@@ -49,7 +49,7 @@ from strew.store.system.posix import (
     is_folder_in_memory,
     no_room_error,
 )
-from strew.store.values import Candidate, StoredArtifact
+from strew.store.values import DeletionCandidate, StoredArtifact
 from strew.tasks import in_thread, next_beat
 
 CHECK_EVERY_S = 1.0
@@ -496,11 +496,11 @@ class Space:
         )
         return _Spared(frozenset(self._artifacts.held), frozenset(names))
 
-    def _candidates(self, need: _Need, spared: _Spared) -> Iterator[Candidate]:
+    def _candidates(self, need: _Need, spared: _Spared) -> Iterator[DeletionCandidate]:
         """What may be deleted for a need, in the order of the module. To be called in a thread."""
         is_on_disk = cache(partial(_same_disk, need.folder))
 
-        def is_old(candidate: Candidate) -> bool:
+        def is_old(candidate: DeletionCandidate) -> bool:
             return candidate.used_unix_s < need.before_unix_s
 
         if need.takes in ("all", "cached") and is_on_disk(self._folder):

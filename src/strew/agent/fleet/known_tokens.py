@@ -21,7 +21,7 @@ from strew.discovery.announce.announcer import SPREAD_MAX_S
 from strew.errors import NotFoundError, StrewError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
-from strew.security.access.node_tokens import Readers, SharedKey, salt_of
+from strew.security.access.node_tokens import ReadTokens, SharedKey, salt_of
 from strew.security.access.tokens import Tokens
 from strew.store.system.saved import NeededFile
 from strew.tasks import in_thread
@@ -35,7 +35,7 @@ class Saved(msgspec.Struct, frozen=True):
     """Content of the file. `lists` are by the address of their tracker."""
 
     salt: str
-    lists: dict[str, Readers]
+    lists: dict[str, ReadTokens]
     shared: SharedKey | None = None
 
 
@@ -48,7 +48,7 @@ class KnownTokens:
         self._path = folder / READERS_FILE
         self._file = NeededFile(self._path, Saved)
         self._saving = asyncio.Lock()
-        self._lists: dict[str, Readers] = {}
+        self._lists: dict[str, ReadTokens] = {}
         self._versions: dict[str, str] = {}
         """The versions of the lists that came since the start."""
         self._named: dict[NodeClient, set[str]] = {}
@@ -85,7 +85,7 @@ class KnownTokens:
                 try:
                     readers = await tracker.readers()
                 except NotFoundError:  # a released version
-                    readers = Readers()
+                    readers = ReadTokens()
                 await self._take(name, readers)
             del self._named[tracker]
         except StrewError as error:
@@ -95,7 +95,7 @@ class KnownTokens:
         finally:
             self._asking.remove(tracker)
 
-    async def _take(self, name: str, readers: Readers) -> None:
+    async def _take(self, name: str, readers: ReadTokens) -> None:
         """Use and save a tracker's list of read tokens. It replaces all other lists of its issuer,
         which may still have a revoked token."""
         lists = dict(self._lists)
@@ -111,7 +111,7 @@ class KnownTokens:
         async with self._saving:
             await in_thread(self._save, Saved(self._salt, self._lists, self.shared))
 
-    def _use(self, lists: dict[str, Readers]) -> None:
+    def _use(self, lists: dict[str, ReadTokens]) -> None:
         """Accept the read tokens of these lists. Lists that were derived with an older key do not
         count: an evicted machine has them."""
         self._lists, secret = lists, self.shared and self.shared.secret

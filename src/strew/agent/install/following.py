@@ -33,7 +33,7 @@ from strew.agent.install.hooks import Hooks
 from strew.agent.install.installer import HINTS_MAX, REFUSED_MAX, RETRY, START_WITHIN_S
 from strew.agent.install.late import LateDownloads
 from strew.agent.install.places import Places
-from strew.agent.install.wanted import Earlier, Wanted
+from strew.agent.install.wanted import InstalledEarlier, Wanted
 from strew.agent.trust.trusting import Trusting
 from strew.content.digest import ArtifactId
 from strew.content.paths import display_name
@@ -366,7 +366,7 @@ class Follower:
         self._forget_reported({publication.artifact for publication in missing})
         return missing
 
-    def _earlier(self) -> dict[str, Earlier]:
+    def _earlier(self) -> dict[str, InstalledEarlier]:
         """What was put in place before a restart, by file name. To be called in a thread."""
         if self._trusting.records is None or self._activator is not None:
             return {}
@@ -377,11 +377,11 @@ class Follower:
             and stored.path is not None
             and self._places.has(stored.path)
         }
-        earlier: dict[str, Earlier] = {}
+        earlier: dict[str, InstalledEarlier] = {}
         for floor in self._trusting.records.floors():
             name = placed.get(floor.artifact)
             if name is not None and self._trusting.trust.trusts(floor.key, floor.reference):
-                found = Earlier(floor.version, floor.reference)
+                found = InstalledEarlier(floor.version, floor.reference)
                 earlier[name] = max(earlier.get(name, found), found)
         return earlier
 

@@ -18,7 +18,7 @@ from strew.protocol.publication import Publication, is_withdrawn
 _log = Logger(__name__)
 
 
-class Earlier(NamedTuple):
+class InstalledEarlier(NamedTuple):
     """The record by which something was put in place before a restart."""
 
     version: int
@@ -40,7 +40,7 @@ class Wanted:
         """The place of each followed name that is not withdrawn."""
         self._revision: int | None = None
         self._surplus: Collection[str] = frozenset()
-        self._earlier: dict[str, Earlier] = {}
+        self._earlier: dict[str, InstalledEarlier] = {}
         """By place, what was installed before a restart, until its name is known again. No older
         version may take its place."""
         self._due: set[str] = set()
@@ -55,7 +55,7 @@ class Wanted:
         """The places of those of these artifacts that belong in one."""
         return {self._by_artifact[artifact] for artifact in artifacts if artifact in self}
 
-    def set_earlier(self, earlier: Mapping[str, Earlier]) -> None:
+    def set_earlier(self, earlier: Mapping[str, InstalledEarlier]) -> None:
         """Replace what was put in place before a restart."""
         self._due |= self._earlier.keys() | earlier.keys()
         self._earlier = dict(earlier)

@@ -31,7 +31,7 @@ from strew.content.reference import Address
 from strew.errors import NotFoundError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
-from strew.net.limits import Buckets
+from strew.net.limits import RateBuckets
 from strew.net.pacing import Pacer
 from strew.net.payload_loops import Threads
 from strew.net.peer import PeerLink
@@ -88,7 +88,7 @@ class Links:
         artifacts: Artifacts,
         repairs: Repairs,
         metrics: AgentMetrics,
-        buckets: Buckets,
+        buckets: RateBuckets,
         keyring: Keyring | None,
         *,
         payload_threads: Threads,

@@ -33,7 +33,7 @@ from strew.lifecycle.messages import Outcome
 from strew.logs import Logger
 from strew.net.datagram import DatagramPort
 from strew.net.datagram_cipher import DatagramFault
-from strew.net.limits import Buckets
+from strew.net.limits import RateBuckets
 from strew.net.port import Port
 from strew.protocol.messages import Ban, Banned
 from strew.security.trust.policy import RefusalKind
@@ -217,7 +217,7 @@ class Readings(Collector):
         store: DiskStore,
         transfers: Mapping[ArtifactId, Transfer],
         sampler: Sampler,
-        buckets: Buckets,
+        buckets: RateBuckets,
         port: Port,
         datagrams: DatagramPort | None,
         not_begun: Callable[[], Iterable[ArtifactId]] = tuple,

@@ -20,7 +20,7 @@ from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.logs import Logger
-from strew.net.limits import Buckets
+from strew.net.limits import RateBuckets
 from strew.net.port import Port
 from strew.node import Node
 from strew.node.participation import Participation
@@ -83,7 +83,7 @@ class Sampler:
         peer: PeerId,
         driver: Driver,
         port: Port,
-        buckets: Buckets,
+        buckets: RateBuckets,
         store: DiskStore,
         transfers: Mapping[ArtifactId, Transfer],
     ) -> None:

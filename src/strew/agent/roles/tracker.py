@@ -26,7 +26,7 @@ from strew.agent.trust.custody import Custody
 from strew.agent.trust.eviction import FleetKeyReplacement
 from strew.agent.trust.fellows import Fellows
 from strew.agent.trust.issuers import issuers_in
-from strew.agent.trust.keeper import Source
+from strew.agent.trust.keeper import CertificateSource
 from strew.agent.trust.revocations import Revocations
 from strew.agent.trust.trusting import Trusting
 from strew.api.handlers.contents import ContentHandlers
@@ -95,7 +95,7 @@ def _storage(core: Core, tracker: Tracker) -> OriginStorage:
     return OriginStorage(core, versions, NoInstaller(core.driver), retention)
 
 
-def _certificate(core: Core, custody: Custody, trackers: Trackers) -> Source:
+def _certificate(core: Core, custody: Custody, trackers: Trackers) -> CertificateSource:
     """Choose the source of a tracker's certificate. With the authority, it issues its own."""
     if custody.issuer is not None and core.protection.hand_made is None:
         return custody

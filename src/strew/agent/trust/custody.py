@@ -25,8 +25,8 @@ from strew.errors import ConfigurationError, DatabaseAwayError, DiskError, Strew
 from strew.net.hosts import ALL_INTERFACES, local_hosts
 from strew.security.certificates.authority import Authority, host_name
 from strew.security.certificates.files import is_there, write_private
-from strew.security.certificates.holders import HOLDERS_FILE, Holders
-from strew.security.certificates.holding import Holding
+from strew.security.certificates.holders import HOLDERS_FILE, CertificateHolders
+from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.issuing import Issuer
 from strew.security.certificates.pem import TlsBytes
 from strew.security.key_files import PUBLISHER_FILE
@@ -48,14 +48,14 @@ class Custody:
     change of its `issuer`. Trackers on one database `agree` through that."""
 
     def __init__(
-        self, settings: Settings, node: str, holders: Holders, agree: Agree | None = None
+        self, settings: Settings, node: str, holders: CertificateHolders, agree: Agree | None = None
     ) -> None:
         """Open the authority of `tls-issuer` or of the data folder, and issue the own certificate.
         Blocks. Raises ConfigurationError or DiskError."""
         self._settings, self._node, self.holders, self.agree = settings, node, holders, agree
         self._path = settings.data_folder / AUTHORITY_FILE
         self.is_hand_made = settings.tls_cert is not None
-        self.holding = Holding(settings.data_folder)
+        self.holding = HeldCertificate(settings.data_folder)
         self.issuer: Issuer | None = None
         self.on_authority: list[Callable[[Issuer], None]] = []
         self._unsaved: Authority | None = None
@@ -143,7 +143,7 @@ class Custody:
             return error
         return None
 
-    # --- strew.agent.trust.keeper.Source ---------------------------------------------------------
+    # --- strew.agent.trust.keeper.CertificateSource -----------------------------------------------
 
     @property
     def certificate(self) -> x509.Certificate | None:

@@ -28,7 +28,7 @@ from strew.errors import DeniedError, NotFoundError, StrewError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.security.certificates.authority import request_of
-from strew.security.certificates.holding import Holding
+from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.pem import TlsBytes
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
@@ -48,7 +48,7 @@ class Enrolled:
         settings: Settings,
         key: FleetKey,
         node: str,
-        holding: Holding,
+        holding: HeldCertificate,
         trackers: Trackers,
         clients: Clients,
         recorded: Callable[[], Sequence[Address]],

@@ -120,7 +120,7 @@ class HandMade:
         until = x509.load_pem_x509_certificate(pem).not_valid_after_utc
         return RenewedCertificate(pem, certified_by(current).digits, f"{until:%FT%TZ}")
 
-    # --- strew.agent.trust.keeper.Source ---------------------------------------------------------
+    # --- strew.agent.trust.keeper.CertificateSource -----------------------------------------------
 
     @property
     def certificate(self) -> x509.Certificate:

@@ -72,7 +72,7 @@ class Standing(NamedTuple):
     """Whether the process can take part in its fleet now."""
 
 
-class Source(Protocol):
+class CertificateSource(Protocol):
     """Where a process gets its certificate. Its methods raise StrewError."""
 
     @property
@@ -107,7 +107,7 @@ class IdentityKeeper:
     def __init__(
         self,
         protection: Protection,
-        source: Source | None,
+        source: CertificateSource | None,
         on_change: Callable[[], None] = lambda: None,
         is_admitted: Callable[[], bool] = lambda: False,
         spread_s: Callable[[], float] = lambda: 0.0,
@@ -200,7 +200,7 @@ class IdentityKeeper:
                 self._failures, self._next_try_s = 0, -math.inf
             self._report()
 
-    async def _ask(self, source: Source) -> None:
+    async def _ask(self, source: CertificateSource) -> None:
         try:
             await source.ask()
             self._of_request = None
@@ -215,7 +215,7 @@ class IdentityKeeper:
             pause_s = min(pause_s, RETRY_MAX_RATIO * life.total_seconds())
         self._next_try_s = clocks.monotonic_s() + pause_s
 
-    async def _reconcile(self, source: Source, event: str) -> None:
+    async def _reconcile(self, source: CertificateSource, event: str) -> None:
         """Bring files and memory together, and present what the memory has in any case. `event` is
         logged if that is another certificate."""
         try:

@@ -41,7 +41,7 @@ from strew.security.trust.keys import KEY_BYTES, PublicKey
 if TYPE_CHECKING:
     from strew.agent.trust.hand_made import HandMade
     from strew.security.certificates.eviction import Evictions
-    from strew.security.certificates.holding import Holding
+    from strew.security.certificates.holding import HeldCertificate
 
 AHEAD_MAX_S = 86_400.0
 """How far the clock of the process that was told to encrypt may be ahead."""
@@ -67,7 +67,7 @@ class Protection:
         keyring: Keyring | None = None,
         *,
         is_strict: bool = False,
-        holding: Holding | None = None,
+        holding: HeldCertificate | None = None,
     ) -> None:
         """Load the saved state. Raises ConfigurationError if it cannot be read, or if the process
         `is_strict` by its settings and has never had a certificate. Raises DiskError if the data
@@ -77,15 +77,15 @@ class Protection:
         """Called after the state has changed."""
         self.on_evicted: Callable[[PeerId, float], None] = lambda peer, until_s: None
         """Called with each peer that is evicted, and the unix time from which it may start anew."""
-        self.holding: Holding | None = None
+        self.holding: HeldCertificate | None = None
         self.keyring = None
         if hand_made is not None:
             self.keyring = hand_made.keyring
         elif folder is not None:
             from strew.security.certificates.eviction import evictable  # commands do without
-            from strew.security.certificates.holding import Holding
+            from strew.security.certificates.holding import HeldCertificate
 
-            self.holding = holding or Holding(folder)
+            self.holding = holding or HeldCertificate(folder)
             new_context = partial(evictable, self.evictions)
             self.keyring = Keyring(key, state_in(folder), new_context=new_context)
             if is_strict and not (self.holding.has_key or has_enrolled(folder)):

@@ -39,7 +39,7 @@ class Details(msgspec.Struct, frozen=True):
     target: str = ""
 
 
-class Record(NamedTuple):
+class VolumeRecord(NamedTuple):
     """A volume that has taken an artifact."""
 
     volume: str
@@ -52,7 +52,7 @@ def files_of(data_folder: Path, artifact: str) -> Path:
     return data_folder / _FOLDER / artifact.removeprefix(ARTIFACT_ID_PREFIX) / "files"
 
 
-def load(store: DiskStore) -> dict[ArtifactId, list[Record]]:
+def load(store: DiskStore) -> dict[ArtifactId, list[VolumeRecord]]:
     """The artifacts that have a folder, each with its volumes."""
     folder = store.folder / _FOLDER
     with as_disk_errors("read", folder):
@@ -65,7 +65,7 @@ def load(store: DiskStore) -> dict[ArtifactId, list[Record]]:
         }
 
 
-def _records_in(folder: Path) -> list[Record]:
+def _records_in(folder: Path) -> list[VolumeRecord]:
     records = []
     for name in os.listdir(folder):
         volume, _, pod = name.partition("@")
@@ -73,7 +73,7 @@ def _records_in(folder: Path) -> list[Record]:
             details = Details()
             with contextlib.suppress(msgspec.DecodeError):
                 details = msgspec.json.decode((folder / name).read_bytes(), type=Details)
-            records.append(Record(volume, pod, details))
+            records.append(VolumeRecord(volume, pod, details))
     return records
 
 
@@ -126,7 +126,7 @@ def link(store: DiskStore, artifact: ArtifactId) -> bool:
     return True
 
 
-def add_volume(store: DiskStore, artifact: ArtifactId, record: Record) -> None:
+def add_volume(store: DiskStore, artifact: ArtifactId, record: VolumeRecord) -> None:
     """Record that a volume has taken an artifact. It is on the disk when this returns."""
     folder = files_of(store.folder, artifact).parent
     file = folder / f"{record.volume}@{record.pod}"

@@ -356,7 +356,7 @@ class Volumes:
             self._version_for(take, volume, artifact)
             if volume.is_taken:
                 return
-            record = folder.Record(take.volume, volume.pod, details)
+            record = folder.VolumeRecord(take.volume, volume.pod, details)
             await in_thread(folder.add_volume, self._store, artifact, record)
             volume.details, volume.is_taken = details, True
         _log.info("volume taken", reference=take.reference, artifact=artifact, pod=volume.pod)

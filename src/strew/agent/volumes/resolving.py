@@ -8,7 +8,7 @@ from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.trackers import Trackers
 from strew.agent.trust.trusting import Trusting
 from strew.agent.volumes.calls import Take
-from strew.content.pattern import any_matches
+from strew.content.name_patterns import any_matches
 from strew.content.reference import Link, Name, parse_reference
 from strew.errors import DeniedError, NotFoundError, StrewError, UsageError
 from strew.logs import Logger

@@ -133,7 +133,7 @@ from strew.security.access.joining import (
     decrypt_welcome,
     prove,
 )
-from strew.security.access.node_tokens import TOKEN_SALT, Readers
+from strew.security.access.node_tokens import TOKEN_SALT, ReadTokens
 from strew.security.access.signing import SIGNATURE, RequestKey, decrypt_secret
 from strew.security.access.tokens import TokenRole, id_of, verifier_of
 from strew.security.certificates.keyring import Keyring
@@ -188,7 +188,7 @@ class NodeClient(Connection):
         )
         return self._decode(body, TelemetryWanted)
 
-    async def readers(self) -> Readers:
+    async def readers(self) -> ReadTokens:
         """The tracker's read tokens, for its nodes. NotFoundError from a version without this
         route."""
         timeout = aiohttp.ClientTimeout(total=ANSWER_WITHIN_S)
@@ -202,7 +202,7 @@ class NodeClient(Connection):
             body = decrypt_secret(
                 RequestKey.from_fleet_key(self._key, Role.NODE), sent, body
             ).encode()
-        return self._decode(body, Readers)
+        return self._decode(body, ReadTokens)
 
     async def exchange(self, body: bytes) -> bytes:
         """Run a gossip exchange; see strew.discovery.gossip.exchange for the bodies."""

@@ -43,7 +43,7 @@ from strew.security.certificates.authority import (
     request_of,
     succeeds,
 )
-from strew.security.certificates.holding import Holding
+from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.identity import TRACKER_HOST
 from strew.security.certificates.parsing import UNREADABLE
 from strew.security.certificates.refusals import not_pinned
@@ -113,7 +113,7 @@ def _has_pin(authority: x509.Certificate, lineage: str, pin: bytes) -> bool:
     return any(succeeds(authority, earlier, each) for each in pinned)
 
 
-async def renew(client: NodeClient, holding: Holding) -> None:
+async def renew(client: NodeClient, holding: HeldCertificate) -> None:
     """Show a certificate to a tracker, or only its key, and take the one that it answers with. That
     is not saved yet. Raises DeniedError if this machine was evicted, and NotFoundError if it did
     not enrol with the authority of that tracker."""
@@ -137,7 +137,7 @@ async def has_authority(address: Address) -> bool:
 async def copy_from(
     client: NodeClient,
     node: str,
-    holding: Holding,
+    holding: HeldCertificate,
     cursor: Cursor,
     signing: SigningKey | None = None,
 ) -> tuple[copying.Copy, Authority]:

@@ -17,7 +17,7 @@ from strew.discovery.announce.protocol import (
     decode_announce,
     encode,
 )
-from strew.security.access.node_tokens import Readers
+from strew.security.access.node_tokens import ReadTokens
 from strew.security.certificates.identity import certified_zone, require_certified
 from strew.telemetry.protocol import (
     TELEMETRY_BYTES_MAX,
@@ -38,7 +38,7 @@ class Announces(Protocol):
         """Take a node's telemetry; the answer says when to send it again. Raises NotFoundError for
         a node that has not announced itself."""
 
-    def readers(self) -> Readers:
+    def readers(self) -> ReadTokens:
         """The read tokens for nodes. Raises UnavailableError if they may be outdated."""
 
 

@@ -80,7 +80,7 @@ class ReadersChanged(msgspec.Struct, frozen=True):
     spread_s: float
 
 
-class Event(msgspec.Struct, frozen=True):
+class StreamEvent(msgspec.Struct, frozen=True):
     """One event in its wire form. `artifact` is empty for what concerns everybody."""
 
     id: int
@@ -101,17 +101,17 @@ class Ring:
     """Past events, the oldest of which are forgotten."""
 
     def __init__(self, events_max: int, floor: int) -> None:
-        self._events: deque[Event] = deque(maxlen=events_max)
+        self._events: deque[StreamEvent] = deque(maxlen=events_max)
         self.floor = floor
         """Events up to this id are gone."""
 
-    def add(self, event: Event) -> None:
+    def add(self, event: StreamEvent) -> None:
         """Keep an event; in a full ring it replaces the oldest."""
         if len(self._events) == self._events.maxlen:
             self.floor = self._events[0].id
         self._events.append(event)
 
-    def after(self, event_id: int) -> Iterator[Event]:
+    def after(self, event_id: int) -> Iterator[StreamEvent]:
         """The events that came after this one."""
         return (event for event in self._events if event.id > event_id)
 
@@ -123,7 +123,7 @@ class Subscriber:
         self,
         kinds: frozenset[str],
         artifact: str,
-        backlog: list[Event],
+        backlog: list[StreamEvent],
         opening: bytes,
         may_read: MayRead | None = None,
     ) -> None:
@@ -147,7 +147,7 @@ class Subscriber:
         """Whether the subscriber asked for events of this kind about this artifact."""
         return kind in self.kinds and _is_about(artifact, self.artifact)
 
-    def put(self, event: Event) -> None:
+    def put(self, event: StreamEvent) -> None:
         """Queue an event if it was asked for; end the stream if it does not keep up."""
         if self._ended or not self.wants(event.kind, event.artifact) or not self._shows(event):
             return
@@ -180,7 +180,7 @@ class Subscriber:
         transport.write(b"%x\r\n%b\r\n" % (len(frame), frame))
         return True
 
-    def _shows(self, event: Event) -> bool:
+    def _shows(self, event: StreamEvent) -> bool:
         if self._may_read is None or event.kind == READERS:  # which has no name
             return True
         return self._may_read(event.artifact, event.data)
@@ -224,7 +224,7 @@ class EventFeed:
         self._by_kind: dict[str, set[Subscriber]] = {kind: set() for kind in (*KINDS, READERS)}
         """The subscribers of each kind of event. All nodes of a fleet subscribe to names; few
         clients subscribe to boards, whose events are frequent."""
-        self._sending: deque[tuple[Event, list[Subscriber]]] = deque()
+        self._sending: deque[tuple[StreamEvent, list[Subscriber]]] = deque()
         """Events and those to whom they have not been sent yet."""
         self._looking: asyncio.TimerHandle | None = None
         self._closed = False
@@ -257,7 +257,7 @@ class EventFeed:
         assert b"\n" not in data
         self._next_id(now)
         frame = b"id: %d\nevent: %s\ndata: %s\n\n" % (self._last_id, kind.encode(), data)
-        event = Event(self._last_id, kind, frame, artifact)
+        event = StreamEvent(self._last_id, kind, frame, artifact)
         (self._ring_of(artifact) if kind == BOARD else self._ring).add(event)
         self._sending.append((event, list(self._by_kind[kind])))
         if len(self._sending) == 1:
@@ -316,7 +316,7 @@ class EventFeed:
         With `after_id` it first gets what came after that event, if that is still known."""
         rings = list(self._rings_for(kinds, artifact))
         resumed = after_id is not None and self._goes_back_to(after_id, rings)
-        backlog: list[Event] = []
+        backlog: list[StreamEvent] = []
         if resumed and after_id is not None:
             backlog = [
                 event

@@ -33,7 +33,7 @@ from strew.errors import ConfigurationError, StrewError, UnavailableError, Usage
 from strew.mirrors.runtimes.clients import Client, client_of
 from strew.mirrors.runtimes.containerd import Containerd
 from strew.mirrors.runtimes.docker import Docker
-from strew.mirrors.runtimes.files import Files
+from strew.mirrors.runtimes.files import RuntimeFiles
 from strew.mirrors.runtimes.podman import Podman
 from strew.mirrors.runtimes.runtime import Mirror, Runtime
 from strew.settings.config import Configuration
@@ -111,13 +111,13 @@ def check_images(
 def _uses(root: Path) -> tuple[list[_Use], list[Finding]]:
     """All runtimes, and a finding for each whose files cannot be read."""
     home = Path(os.path.expanduser("~"))
-    kinds: list[Callable[[Files], Runtime]] = [Containerd, Podman, Docker]
+    kinds: list[Callable[[RuntimeFiles], Runtime]] = [Containerd, Podman, Docker]
     if home.is_absolute():
         kinds.insert(2, partial(Podman, home=home))
     uses, unreadable = [], []
     for kind in kinds:
         try:
-            runtime = kind(Files(root))
+            runtime = kind(RuntimeFiles(root))
             uses.append(_Use(runtime, [parse_address(text) for text in sorted(runtime.remove())]))
         except StrewError as error:
             unreadable.append(Finding(CHECK, "warning", error.message, error.hint))

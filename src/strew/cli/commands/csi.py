@@ -11,8 +11,8 @@ from strew.cli.inputs.flags import ConfigFlags, DataFlags, Text, Texts, flag, ow
 from strew.cli.signals import EXIT_BY_SIGNAL, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
-from strew.csi.driver import Driver
-from strew.csi.readiness import Readiness, require_machine
+from strew.csi.driver import CsiDriver
+from strew.csi.readiness import DriverReadiness, require_machine
 from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import ConfigurationError, UsageError, quoted
 from strew.tasks import in_thread, running
@@ -55,7 +55,7 @@ async def csi(
     name, folder = driver or "strew", Path.cwd() / (kubelet or "/var/lib/kubelet")
     if not re.fullmatch(_LABEL, name):
         raise UsageError(f"--driver {quoted(name)}: use up to 63 small letters, digits, . and -")
-    mounter = Driver(found.settings.data_folder, folder, _allowed(allow or []))
+    mounter = CsiDriver(found.settings.data_folder, folder, _allowed(allow or []))
     try:
         from strew.csi.server import Services, serving
     except ModuleNotFoundError as error:
@@ -67,7 +67,7 @@ async def csi(
         ) from None
     await in_thread(require_machine, folder)
     services, path = Services(mounter, name, socket.gethostname()), _socket_in(folder, name)
-    readiness = Readiness(name, folder, path, found.settings.data_folder, services.registered)
+    readiness = DriverReadiness(name, folder, path, found.settings.data_folder, services.registered)
     keepers = {
         "sweep": mounter.keep_sweeping,
         "user namespaces": mounter.keep_user_namespaces,

@@ -19,7 +19,7 @@ from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError, StrewError, UsageError, quoted
 from strew.mirrors.runtimes.containerd import Containerd
 from strew.mirrors.runtimes.docker import Docker
-from strew.mirrors.runtimes.files import Files, locked
+from strew.mirrors.runtimes.files import RuntimeFiles, locked
 from strew.mirrors.runtimes.podman import Podman
 from strew.mirrors.runtimes.runtime import RUNTIMES, Coverage, Mirror, Runtime
 from strew.protocol.addresses import parse_ip
@@ -123,7 +123,7 @@ class _Target:
     ) -> dict[str, list[str]]:
         """Install the mirror, or with None remove it. Reports that, and returns its facts. A change
         that `is_once` is not repaired later."""
-        runtime = self._runtime(Files(self.root))
+        runtime = self._runtime(RuntimeFiles(self.root))
         with locked(self.root):
             runtime.remove()
             coverage = runtime.add(mirror) if mirror else Coverage()
@@ -157,12 +157,12 @@ class _Target:
 
     def is_current(self, mirror: Mirror) -> bool:
         """Whether an installation would change nothing."""
-        runtime = self._runtime(Files(self.root))
+        runtime = self._runtime(RuntimeFiles(self.root))
         runtime.remove()
         runtime.add(mirror)
         return not runtime.files.changes()
 
-    def _runtime(self, files: Files) -> Runtime:
+    def _runtime(self, files: RuntimeFiles) -> Runtime:
         if self.name == Containerd.name:
             return Containerd(files, self._hosts_dir)
         if self.name == Docker.name:

@@ -65,7 +65,7 @@ from strew.fleet_key import FleetKey
 from strew.mirrors.service import Mirrors
 from strew.net.hosts import first_host
 from strew.security.access.links import LINK_S, link_token, session_token
-from strew.security.certificates.holders import Holders
+from strew.security.certificates.holders import CertificateHolders
 from strew.security.key_files import PUBLISHER_FILE, publisher_key
 from strew.settings.config import AUTHORITY_FILE
 from strew.settings.settings import Settings
@@ -271,7 +271,7 @@ def _custody(settings: Settings, database: Database | None) -> Custody:
     """The authority of this tracker. Raises ConfigurationError or DiskError."""
     folder = settings.data_folder
     if database is None:
-        return Custody(settings, peer_id_in(folder), Holders(folder))
+        return Custody(settings, peer_id_in(folder), CertificateHolders(folder))
     from strew.tracker.postgres.shared_files import SharedHolders, agree_on_authority
 
     agree = partial(agree_on_authority, database, folder)

@@ -59,7 +59,7 @@ from strew.store.inspection import Damage, inspect
 from strew.store.merge.rules import MergeRules
 from strew.store.merge.target_paths import TargetPaths
 from strew.store.system.posix import inode_at
-from strew.store.target.mark import Record
+from strew.store.target.mark import MarkedArtifact
 
 app = command_app(
     "verify",
@@ -220,7 +220,7 @@ async def _recorded_at(found: Configuration, path: Path) -> _Subject | None:
     return None
 
 
-def _record_at(path: Path) -> Record:
+def _record_at(path: Path) -> MarkedArtifact:
     return TargetPaths.of(path.resolve(), is_tree=path.is_dir()).read_mark().record
 
 

@@ -17,8 +17,8 @@ from strew.logs import Logger
 from strew.security.access.joining import Cursor, Welcome
 from strew.security.certificates.authority import new_key, request_of
 from strew.security.certificates.files import is_there, write_private
-from strew.security.certificates.holders import Holders
-from strew.security.certificates.holding import Holding
+from strew.security.certificates.holders import CertificateHolders
+from strew.security.certificates.holding import HeldCertificate
 from strew.security.fleet_state import state_in
 from strew.security.key_files import PUBLISHER_FILE
 from strew.security.vault import Vault
@@ -35,7 +35,7 @@ async def enrolled(
     """Get a certificate for a join token, and keep it with the node id in it. With `anew` it is for
     a new key. Raises the error of the tracker that made the token, if that can be told."""
     folder = settings.data_folder
-    holding, node = Holding(folder), peer_id_in(folder)
+    holding, node = HeldCertificate(folder), peer_id_in(folder)
     key = new_key() if anew else await in_thread(holding.key)
     request = request_of(key, socket.gethostname(), is_tracker=as_tracker)
     errors: list[StrewError] = []
@@ -57,7 +57,7 @@ async def renewed(settings: Settings, token: str | None) -> Welcome | None:
     """Renew a certificate that is not valid now. With a join token, also ask whether the machine
     was evicted or has changed its zone or id, and then enrol again. Raises DeniedError if it was
     evicted and the token does not let it in."""
-    holding = Holding(settings.data_folder)
+    holding = HeldCertificate(settings.data_folder)
     if not holding.has_key:
         return await _without_key(settings, holding, token)
     if token is not None or not holding.is_valid():
@@ -85,7 +85,7 @@ async def renewed(settings: Settings, token: str | None) -> Welcome | None:
     return None
 
 
-def _needs_token(settings: Settings, holding: Holding) -> bool:
+def _needs_token(settings: Settings, holding: HeldCertificate) -> bool:
     """Whether a machine that no tracker knows must join by token. One that came with a token does
     so in an unlocked fleet too, because only a token brings the tracker's new signing key."""
     enrolment = holding.certified.enrolment if holding.certified is not None else None
@@ -96,13 +96,15 @@ def restore_id(settings: Settings) -> None:
     """Restore the node id from the certificate if the data folder of a locked fleet has another
     one. Only that id works there. Raises DiskError."""
     folder = settings.data_folder
-    own = Holding(folder).certified if state_in(folder) == "locked" else None
+    own = HeldCertificate(folder).certified if state_in(folder) == "locked" else None
     if own is not None and own.is_node and own.digits != peer_id_in(folder):
         _log.warning("taking the id of this machine from its certificate", node=own.digits)
         keep_peer_id(folder, own.digits)
 
 
-async def _without_key(settings: Settings, holding: Holding, token: str | None) -> Welcome | None:
+async def _without_key(
+    settings: Settings, holding: HeldCertificate, token: str | None
+) -> Welcome | None:
     """In a locked fleet, enrol again by join token if the certificate's key or authority is lost.
     Raises ConfigurationError, which names the file, if that does not let it in."""
     if state_in(settings.data_folder) != "locked":
@@ -122,7 +124,7 @@ async def _without_key(settings: Settings, holding: Holding, token: str | None) 
     )
 
 
-async def _error_of_renewal(settings: Settings, holding: Holding) -> StrewError | None:
+async def _error_of_renewal(settings: Settings, holding: HeldCertificate) -> StrewError | None:
     errors: list[StrewError] = []
     for address in settings.join:
         try:
@@ -141,7 +143,7 @@ async def copy_secrets(settings: Settings) -> None:
     """Get what an enrolled tracker lacks from the first of --join that gives it, and save it.
     Raises StrewError."""
     folder = settings.data_folder
-    holding, node = Holding(folder), peer_id_in(folder)
+    holding, node = HeldCertificate(folder), peer_id_in(folder)
     errors: list[StrewError] = []
     for address in settings.join:
         try:
@@ -163,6 +165,6 @@ async def copy_secrets(settings: Settings) -> None:
             write_private(folder / PUBLISHER_FILE, copy.signing_key)
         Vault(folder).merge(copy.tokens, {})
         write_private(folder / AUTHORITY_FILE, copy.authority)
-        Holders(folder).merge(holders)
+        CertificateHolders(folder).merge(holders)
         return
     raise telling(errors)

@@ -33,7 +33,7 @@ from strew.errors import (
     StrewError,
     UnavailableError,
 )
-from strew.mirrors.runtimes.files import Files
+from strew.mirrors.runtimes.files import RuntimeFiles
 from strew.mirrors.runtimes.runtime import Certificates, Mirror
 from strew.security.certificates.refusals import refusal
 from strew.settings.config import Configuration, Precedence
@@ -154,7 +154,7 @@ def _report_in(body: bytes) -> ImageMirror:
 def node_configuration(root: Path, file: ConfigFlags, *groups: FlagGroup) -> Configuration:
     """The settings of a node. Without a file of this user, that of the systemd unit counts."""
     found = own_configuration("node", file, *groups)
-    of_unit = Files(root).real(systemd.UNITS["node"].settings)
+    of_unit = RuntimeFiles(root).real(systemd.UNITS["node"].settings)
     if found.file is None and os.access(of_unit, os.R_OK):
         return own_configuration("node", ConfigFlags(config=str(of_unit)), *groups)
     return found

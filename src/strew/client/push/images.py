@@ -10,7 +10,7 @@ from strew.client.naming import own_signatory, withdraw
 from strew.client.output.listener import Listener
 from strew.client.release.waves import WaveRule
 from strew.content.image import Image
-from strew.content.pattern import any_matches
+from strew.content.name_patterns import any_matches
 from strew.content.reference import Name
 from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import DeniedError, NotFoundError, UsageError

@@ -1,9 +1,9 @@
-"""Patterns with which nodes follow names (`app:*`); see strew.content.pattern."""
+"""Patterns with which nodes follow names (`app:*`); see strew.content.name_patterns."""
 
 import re
 from collections.abc import Callable, Iterable
 
-from strew.content.pattern import matches, whole_pattern
+from strew.content.name_patterns import matches, whole_pattern
 from strew.errors import UsageError, quoted
 from strew.protocol.prefetches import is_image_name, is_meant, is_mirror_pattern
 from strew.protocol.publication import PATTERN_CHARS_MAX

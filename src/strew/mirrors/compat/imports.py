@@ -14,7 +14,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import READER_KEY_BYTES, Manifest
 from strew.errors import StrewError
 from strew.mirrors.engine.stored import is_undamaged, look_up
-from strew.mirrors.host import Hold, Host
+from strew.mirrors.host import ContentHold, Host
 from strew.store.disk import DiskStore
 from strew.store.values import CacheEntry, StoredArtifact
 
@@ -41,7 +41,7 @@ def take_over(store: DiskStore, data_folder: Path) -> None:
         folder.rmdir()
 
 
-async def find(host: Host, address: str, remote: Remote, hf_cache: bool) -> Hold | None:
+async def find(host: Host, address: str, remote: Remote, hf_cache: bool) -> ContentHold | None:
     """Hold the complete artifact that an earlier release made of this content. The caller releases
     it. Raises DiskError if the store cannot be read."""
     if not remote.released_mark:

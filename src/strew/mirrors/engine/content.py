@@ -28,7 +28,7 @@ from strew.api.formats.mirror_values import SourceRecord
 from strew.content.digest import ArtifactId
 from strew.errors import InputChangedError, IntegrityError, NotFoundError, StrewError
 from strew.mirrors.engine.originals import Original, description_of
-from strew.mirrors.host import PIECE_BYTES, Download, Hold
+from strew.mirrors.host import PIECE_BYTES, ContentHold, Download
 from strew.mirrors.sources.prefetch import Pieces
 from strew.store.cache.spool import Spool
 from strew.tasks import in_thread
@@ -63,7 +63,7 @@ _NEXT: Final[dict[ContentStage, set[ContentStage]]] = {
     ContentStage.REUSED: set(),
 }
 
-Copy = Hold | Spool
+Copy = ContentHold | Spool
 """Where programs read the bytes of a content."""
 
 
@@ -202,7 +202,7 @@ class Content:
     async def stored(self) -> ArtifactId:
         """The final artifact, when all of it is on disk. It is held while the content has users."""
         await self.until(lambda: self.is_stored)
-        assert isinstance(self.copy, Hold)
+        assert isinstance(self.copy, ContentHold)
         return self.copy.artifact
 
     async def read(self, offset: int = 0, end: int | None = None) -> Pieces:

@@ -26,7 +26,7 @@ from strew.mirrors.engine.fetch import Fetch
 from strew.mirrors.engine.intake import SPOOLED_BYTES_MAX, Intake, TooLargeError
 from strew.mirrors.engine.originals import Original
 from strew.mirrors.engine.reading import Reading
-from strew.mirrors.engine.reports import Reports
+from strew.mirrors.engine.reports import ContentReports
 from strew.mirrors.engine.stored import StoredContents
 from strew.mirrors.host import Host
 from strew.mirrors.sources.caching import UnsharedError
@@ -60,7 +60,7 @@ class Contents:
     `before_lookup` is awaited with each key before the store is asked for it."""
 
     def __init__(
-        self, host: Host, reports: Reports, before_lookup: Callable[[str], Awaitable[None]]
+        self, host: Host, reports: ContentReports, before_lookup: Callable[[str], Awaitable[None]]
     ) -> None:
         self.coordinator = reports.coordinator
         self.silent_hosts = host.silent_hosts

@@ -22,7 +22,7 @@ BATCH_S = 0.05
 """Contents that are stored within this time are reported together."""
 
 
-class Reports:
+class ContentReports:
     """Reports each new content, and all contents when `coordinator` reaches a new table."""
 
     def __init__(self, host: Host, leases: Leases) -> None:

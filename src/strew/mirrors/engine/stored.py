@@ -9,7 +9,7 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from strew.api.formats.mirror_values import CompleteContent, SourceRecord
-from strew.mirrors.host import Hold, Host
+from strew.mirrors.host import ContentHold, Host
 from strew.store.values import CacheEntry, StoredArtifact
 from strew.tasks import in_thread
 
@@ -21,7 +21,7 @@ _T = TypeVar("_T")
 
 async def look_up(
     host: Host, key: str, accept: Callable[[CacheEntry, StoredArtifact], _T | None]
-) -> tuple[Hold, _T] | None:
+) -> tuple[ContentHold, _T] | None:
     """Hold the artifact that a key names, and then check that it is complete in the store.
 
     `accept` is called in a thread, and returns what the caller needs, or None to refuse the
@@ -52,7 +52,7 @@ class StoredContent(NamedTuple):
     """A content that stays in the store until `hold` is released. `checked` is the
     `Original.digest` that this node has verified it with; None if it has not verified it."""
 
-    hold: Hold
+    hold: ContentHold
     content: CompleteContent
     checked: str | None
 

@@ -36,7 +36,7 @@ from strew.logs import Logger
 from strew.mirrors.engine.content import Content, ContentStage
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import OUTAGE_S, AtRemote
-from strew.mirrors.host import Hold, Host
+from strew.mirrors.host import ContentHold, Host
 from strew.mirrors.imports.stored_files import remember_files
 from strew.mirrors.oci.prefetch import Prefetcher
 from strew.mirrors.sources.addresses import Sources, lasting_part
@@ -57,7 +57,7 @@ JOBS_MAX = 256
 
 CALLERS_MAX = 10_000
 
-FindImported = Callable[[str, Remote, bool], Awaitable[Hold | None]]
+FindImported = Callable[[str, Remote, bool], Awaitable[ContentHold | None]]
 """Holds the artifact that an address has given before, with or without the layout of a hub's cache,
 if the engine does not know of it."""
 
@@ -251,7 +251,7 @@ class Imports:
             await in_thread(remember_files, store, artifact, remote)
         return artifact, is_new
 
-    async def _read(self, job: _Job, remote: Remote) -> tuple[Hold, bool]:
+    async def _read(self, job: _Job, remote: Remote) -> tuple[ContentHold, bool]:
         reference = job.what.reference
         key = hashlib.sha256(f"{remote.name}/{remote.mark}".encode()).hexdigest()
         part_of = "" if reference else job.what.address[:PART_OF_MAX]
@@ -263,7 +263,7 @@ class Imports:
                 raise
         return await self._bring(job, original)  # other nodes have failed: this one reads it itself
 
-    async def _bring(self, job: _Job, original: AtRemote) -> tuple[Hold, bool]:
+    async def _bring(self, job: _Job, original: AtRemote) -> tuple[ContentHold, bool]:
         reference = job.what.reference
         earlier = await self._host.latest_version(reference) if reference else None
         with self._contents.open(original, publishes=bool(reference), earlier=earlier) as content:

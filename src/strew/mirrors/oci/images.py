@@ -50,7 +50,7 @@ from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources.description import Expected
 from strew.mirrors.sources.logins import REFRESH_USER, Login, login_of_machine
 from strew.mirrors.sources.recent import Recent
-from strew.mirrors.sources.registries import ANY_MANIFEST, Kind, Registries, Session
+from strew.mirrors.sources.registries import ANY_MANIFEST, Kind, Registries, RegistrySession
 from strew.mirrors.sources.retries import HIDDEN, ONCE, Patience, SourceRefused, is_outage, retried
 from strew.mirrors.sources.web import Location
 from strew.settings.settings import Settings
@@ -111,7 +111,7 @@ class ImagePart:
     downloads; without it, it is not counted there. The permission ends at `until_s`, also for all
     that a manifest names."""
 
-    session: Session
+    session: RegistrySession
     rights: Rights
     kind: Kind
     descriptor: Descriptor
@@ -345,7 +345,7 @@ class Images:
 
     async def _describe(
         self,
-        session: Session,
+        session: RegistrySession,
         rights: Rights,
         kind: Kind,
         reference: str,
@@ -379,7 +379,7 @@ class Images:
         return await self._answers.get(key, correct_fleet, fresh_s)
 
     async def _request(
-        self, session: Session, kind: Kind, reference: str, accept: str
+        self, session: RegistrySession, kind: Kind, reference: str, accept: str
     ) -> Descriptor:
         """This node's own question to the registry."""
         registry = session.repository.registry

@@ -11,7 +11,7 @@ from yarl import URL
 
 from strew.mirrors.oci.presence import Presence
 from strew.mirrors.sources.recent import Recent
-from strew.mirrors.sources.registries import Session
+from strew.mirrors.sources.registries import RegistrySession
 from strew.mirrors.sources.retries import SourceRefused
 from strew.mirrors.sources.upstream import read_body
 from strew.mirrors.sources.web import headers_in, pieces_of, refusal_in
@@ -46,7 +46,7 @@ class Lists:
         """End the requests that are under way."""
         await self._last.close()
 
-    async def get(self, session: Session, url: URL, *, outlasts_outage: bool) -> Listing:
+    async def get(self, session: RegistrySession, url: URL, *, outlasts_outage: bool) -> Listing:
         """The page at a URL. Raises SourceRefused if the registry refuses it, or another StrewError
         if it cannot be read."""
         key = (url, session.login and session.login.digest)
@@ -56,7 +56,7 @@ class Lists:
             raise SourceRefused(404, f"{session.repository.registry} answered 404")
         return found
 
-    async def _request(self, session: Session, url: URL) -> Listing | None:
+    async def _request(self, session: RegistrySession, url: URL) -> Listing | None:
         """Request one page of a list. None for 404, which is kept too: after it clients look for
         referrers under a tag."""
         registry = session.repository.registry

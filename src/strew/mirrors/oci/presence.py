@@ -17,7 +17,7 @@ from aiohttp import hdrs
 from strew.content.image import MANIFEST_TYPES, Descriptor
 from strew.errors import DeniedError, UnavailableError
 from strew.mirrors.sources.recent import Recent
-from strew.mirrors.sources.registries import Kind, Session
+from strew.mirrors.sources.registries import Kind, RegistrySession
 from strew.mirrors.sources.retries import SourceRefused
 from strew.mirrors.sources.silence import SilentHosts
 from strew.tasks import Tasks
@@ -41,17 +41,17 @@ class Presence:
         """End the checks that are under way."""
         await self._checks.close()
 
-    def is_away(self, session: Session) -> bool:
+    def is_away(self, session: RegistrySession) -> bool:
         """Whether the registry has just been silent to a request and to `/v2/`. It gets no request
         then, or a runtime that reaches it by another way would wait for each layer."""
         return session.base in self._silent
 
     async def describe(
-        self, session: Session, kind: Kind, reference: str, accept: str
+        self, session: RegistrySession, kind: Kind, reference: str, accept: str
     ) -> Descriptor:
-        """Find what a tag or a digest stands for, like `Session.describe`. Raises SourceRefused
-        only with a refusal of the registry itself or with a status that means an outage, and
-        UnavailableError if no registry answers."""
+        """Find what a tag or a digest stands for, like `RegistrySession.describe`. Raises
+        SourceRefused only with a refusal of the registry itself or with a status that means an
+        outage, and UnavailableError if no registry answers."""
         async with Tasks() as tasks:
             asking = tasks.submit(session.describe(kind, reference, accept))
             await asyncio.wait([asking], timeout=SLOW_S)
@@ -70,24 +70,24 @@ class Presence:
             await self.require_registry(session, f"{session.repository.registry} sent no manifest")
         return found
 
-    async def require_own(self, session: Session, refused: SourceRefused) -> None:
+    async def require_own(self, session: RegistrySession, refused: SourceRefused) -> None:
         """Raise UnavailableError if a refusal seems final, but no registry is there to give it."""
         if refused.status != 401 and not refused.is_outage:
             await self.require_registry(session, refused.message)
 
-    async def require_registry(self, session: Session, reason: str) -> None:
+    async def require_registry(self, session: RegistrySession, reason: str) -> None:
         """Raise UnavailableError, with this reason for the doubt, unless a registry answers."""
         if not await self._check(session):
             raise UnavailableError(
                 f"{reason}, and no registry answers at its /v2/", hint="try again later"
             )
 
-    async def _check(self, session: Session) -> bool | None:
+    async def _check(self, session: RegistrySession) -> bool | None:
         """Whether a registry answers; None if nothing does in time."""
         return await self._checks.get(session.base, partial(_is_registry, session), 0.0)
 
 
-async def _is_registry(session: Session) -> bool | None:
+async def _is_registry(session: RegistrySession) -> bool | None:
     url = session.url("")
     url = url.with_path(f"{url.raw_path.partition('/v2/')[0]}/v2/", encoded=True)
     try:

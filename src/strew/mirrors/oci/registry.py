@@ -48,7 +48,12 @@ from strew.mirrors.oci.images import ImagePart, Images, Rights
 from strew.mirrors.serving.sending import INERT, Sender, cut, response_to
 from strew.mirrors.sources.description import VERSION_CHARS
 from strew.mirrors.sources.logins import login_in
-from strew.mirrors.sources.registries import ANY_MANIFEST, CONTENT_DIGEST, Session, same_origin
+from strew.mirrors.sources.registries import (
+    ANY_MANIFEST,
+    CONTENT_DIGEST,
+    RegistrySession,
+    same_origin,
+)
 from strew.mirrors.sources.retries import HIDDEN, ONCE, Patience, SourceRefused, retried
 from strew.mirrors.sources.web import headers_in, next_query_in, pieces_of, redirect_in, refusal_in
 
@@ -357,7 +362,7 @@ class RegistryHandlers:
         return await _pass_through(pull, kind, sessions[-1])
 
 
-async def _pass_through(pull: _Pull, kind: str, session: Session) -> web.StreamResponse:
+async def _pass_through(pull: _Pull, kind: str, session: RegistrySession) -> web.StreamResponse:
     """Pass on the registry's own answer. The client follows redirects to other hosts itself."""
     request, response = pull.request, web.StreamResponse(headers=pull.headers)
     url = session.url(f"{kind}/{pull.image.reference}")

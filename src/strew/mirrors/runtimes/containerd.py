@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from strew.errors import ConfigurationError
 from strew.mirrors.runtimes import marked
-from strew.mirrors.runtimes.files import Files
+from strew.mirrors.runtimes.files import RuntimeFiles
 from strew.mirrors.runtimes.marked import Table, table_at
 from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime, left_out
 
@@ -74,7 +74,7 @@ class Containerd(Runtime):
 
     name = "containerd"
 
-    def __init__(self, files: Files, hosts_dir: Path | None = None) -> None:
+    def __init__(self, files: RuntimeFiles, hosts_dir: Path | None = None) -> None:
         super().__init__(files)
         self._only = hosts_dir
         found = (one for one in _INSTALLATIONS if files.matching(one.config))
@@ -253,7 +253,7 @@ class Containerd(Runtime):
 class _Config:
     """config.toml and the files that it imports, in the order in which containerd reads them."""
 
-    def __init__(self, files: Files, main: Path) -> None:
+    def __init__(self, files: RuntimeFiles, main: Path) -> None:
         self.parts: dict[Path, dict[str, Any]] = {}
         paths = [main]
         for path in paths:

@@ -15,7 +15,7 @@ import msgspec
 
 from strew.content.image import DOCKER_HUB, PUBLIC_REGISTRIES
 from strew.errors import ConfigurationError
-from strew.mirrors.runtimes.files import Files
+from strew.mirrors.runtimes.files import RuntimeFiles
 from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime, left_out
 
 EDITS_MAX = 8
@@ -58,7 +58,7 @@ class _Item(NamedTuple):
 class Docker(Runtime):
     name = "docker"
 
-    def __init__(self, files: Files) -> None:
+    def __init__(self, files: RuntimeFiles) -> None:
         super().__init__(files)
         self._flags = _flags_of_dockerd(files)
         named = re.findall(r"--config-file[= ]+[\"']?(/[^\s\"']+)", " ".join(self._flags.values()))
@@ -168,7 +168,7 @@ class Docker(Runtime):
         return values
 
 
-def _flags_of_dockerd(files: Files) -> dict[str, str]:
+def _flags_of_dockerd(files: RuntimeFiles) -> dict[str, str]:
     """Texts that have the command line of dockerd, by where they are from."""
     found: dict[str, str] = {}
     for path in (path for pattern in _STARTERS for path in files.matching(Path(pattern))):

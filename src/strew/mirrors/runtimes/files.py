@@ -40,7 +40,7 @@ _TEMPORARY = ".strew-new"
 _TOP = Path("/")
 
 
-class Files:
+class RuntimeFiles:
     """The files below a root folder, with the changes that were made so far. Paths are absolute, as
     a program sees them that has this folder as its root; so are the targets of links."""
 

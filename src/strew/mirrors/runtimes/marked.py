@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from strew.errors import ConfigurationError
-from strew.mirrors.runtimes.files import Files
+from strew.mirrors.runtimes.files import RuntimeFiles
 
 MARK = "by strew mirror install"
 
@@ -47,7 +47,7 @@ class Statement(NamedTuple):
         return self.is_header or bool(self.key)
 
 
-def parsed(files: Files, path: Path, text: str | None = None) -> dict[str, Any]:
+def parsed(files: RuntimeFiles, path: Path, text: str | None = None) -> dict[str, Any]:
     """The values in a file, or in a text for it; none if it is missing. Raises
     ConfigurationError if it is not TOML."""
     try:
@@ -90,7 +90,7 @@ def header(table: Table) -> str:
     return f"[{'.'.join(map(_key, table))}]"
 
 
-def prepend(files: Files, path: Path, added: list[str]) -> None:
+def prepend(files: RuntimeFiles, path: Path, added: list[str]) -> None:
     """Add keys and tables before the first table of a file."""
     old = _statements(files, path)
     at = next((number for number, statement in enumerate(old) if statement.is_header), len(old))
@@ -98,13 +98,13 @@ def prepend(files: Files, path: Path, added: list[str]) -> None:
     _insert(files, path, old, at, added)
 
 
-def append(files: Files, path: Path, added: list[str]) -> None:
+def append(files: RuntimeFiles, path: Path, added: list[str]) -> None:
     """Add tables at the end of a file."""
     old = _statements(files, path)
     _insert(files, path, old, len(old), added)
 
 
-def assign(files: Files, path: Path, table: Table, key: str, value: str) -> None:
+def assign(files: RuntimeFiles, path: Path, table: Table, key: str, value: str) -> None:
     """Set a key of a table. A value that it has is kept in a comment."""
     old = _statements(files, path)
     inside = [number for number, statement in enumerate(old) if statement.table == table]
@@ -117,7 +117,9 @@ def assign(files: Files, path: Path, table: Table, key: str, value: str) -> None
     _insert(files, path, old, at + 1, lines("", {key: value}))
 
 
-def _insert(files: Files, path: Path, old: list[Statement], at: int, added: list[str]) -> None:
+def _insert(
+    files: RuntimeFiles, path: Path, old: list[Statement], at: int, added: list[str]
+) -> None:
     before, after = _text(old[:at]), _text(old[at:])
     end = "\r\n" if "\r\n" in before + after else "\n"
     if files.text(path) is None:
@@ -136,7 +138,7 @@ def _insert(files: Files, path: Path, old: list[Statement], at: int, added: list
     files.put(path, text)
 
 
-def take_out(files: Files, path: Path) -> set[str]:
+def take_out(files: RuntimeFiles, path: Path) -> set[str]:
     """Remove the marked lines, and the file if it was created for them. Returns the HOST:PORT of
     the mirrors in them."""
     if not files.has(path, MARK) or MARK not in (files.text(path) or ""):  # or by another link
@@ -206,7 +208,7 @@ def _restored(text: str) -> str:
     return restored
 
 
-def _statements(files: Files, path: Path) -> list[Statement]:
+def _statements(files: RuntimeFiles, path: Path) -> list[Statement]:
     """Split a file into statements. A statement ends at the first line end up to which it is valid
     TOML."""
     parsed(files, path)

@@ -14,7 +14,7 @@ from typing import Any
 from strew.content.image import PUBLIC_REGISTRIES, as_path, parse_registry, repository_at
 from strew.errors import ConfigurationError, UsageError
 from strew.mirrors.runtimes import marked
-from strew.mirrors.runtimes.files import Files
+from strew.mirrors.runtimes.files import RuntimeFiles
 from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime, left_out
 
 _SYSTEM = Path("/etc/containers")
@@ -42,7 +42,7 @@ class Podman(Runtime):
 
     name = "podman"
 
-    def __init__(self, files: Files, home: Path | None = None) -> None:
+    def __init__(self, files: RuntimeFiles, home: Path | None = None) -> None:
         super().__init__(files)
         self._folder = home / ".config/containers" if home else _SYSTEM
         self._path = self._folder / _DROP_INS / "strew.conf"

@@ -14,7 +14,7 @@ from typing import ClassVar, NamedTuple
 from strew.content.image import parse_registry, parse_source
 from strew.content.reference import Address
 from strew.errors import StrewError, UsageError
-from strew.mirrors.runtimes.files import Files
+from strew.mirrors.runtimes.files import RuntimeFiles
 
 RUNTIMES = {
     "containerd": "containerd",
@@ -96,7 +96,7 @@ class Runtime(ABC):
 
     name: ClassVar[str]
 
-    def __init__(self, files: Files) -> None:
+    def __init__(self, files: RuntimeFiles) -> None:
         self.files = files
 
     @abstractmethod

@@ -22,7 +22,14 @@ from botocore.session import Session
 from yarl import URL
 
 from strew.errors import ConfigurationError
-from strew.mirrors.sources.cloud import ANONYMOUS, Access, Signer, endpoint_from, fixed, is_on
+from strew.mirrors.sources.cloud import (
+    ANONYMOUS,
+    BucketAccess,
+    RequestSigner,
+    endpoint_from,
+    fixed,
+    is_on,
+)
 from strew.mirrors.sources.store_client import StoreClient
 from strew.tasks import in_detached_thread
 
@@ -44,7 +51,7 @@ class _Intercepted(Exception):
     """Stops a request before it is signed. It has the URL, the region and the kind of signature."""
 
 
-def access_to(bucket: str, region: str = "") -> Access:
+def access_to(bucket: str, region: str = "") -> BucketAccess:
     """Read this machine's settings for an S3 bucket. Call it in a thread. Raises ConfigurationError
     if the settings cannot be used."""
     session = Session()
@@ -77,7 +84,7 @@ def access_to(bucket: str, region: str = "") -> Access:
     if not is_unsigned and not os.environ.get("AWS_ACCESS_KEY_ID"):
         _leave_logins_to_the_command(session)
     at_aws = (AWS_HOST, f"{bucket}.{AWS_HOST}") if service == AWS_HOST else ()
-    return Access(
+    return BucketAccess(
         scheme="s3",
         bucket=bucket,
         endpoint=endpoint,
@@ -120,7 +127,7 @@ def _intercepted_request(client: Any, bucket: str) -> tuple[str, str, str]:
     raise AssertionError("botocore has sent a request without signing it")
 
 
-def _relocated(session: Session, bucket: str, tried: str) -> Access | None:
+def _relocated(session: Session, bucket: str, tried: str) -> BucketAccess | None:
     """The settings for a bucket's region, if S3 names another than the one `tried`. S3 names the
     region of a bucket to everybody, even as it refuses the request."""
     once = {"total_max_attempts": 1}
@@ -169,7 +176,9 @@ def _leave_logins_to_the_command(session: Session) -> None:
     session.get_component("credential_provider").insert_after("env", provider)
 
 
-async def _log_in(session: Session, region: str, directory: str, _http: StoreClient) -> Signer:
+async def _log_in(
+    session: Session, region: str, directory: str, _http: StoreClient
+) -> RequestSigner:
     """Get the credentials that sign requests to S3. `directory` names the bucket if it is one of S3
     Express, which wants a session."""
     credentials = await in_detached_thread(_credentials, session)
@@ -186,7 +195,7 @@ async def _log_in(session: Session, region: str, directory: str, _http: StoreCli
         headers.update(request.headers.items())
         return url
 
-    return Signer(sign, CREDENTIALS_LAST_S)
+    return RequestSigner(sign, CREDENTIALS_LAST_S)
 
 
 def _directory_session(session: Session, bucket: str) -> Any:

@@ -23,9 +23,9 @@ from strew import clocks
 from strew.errors import ConfigurationError
 from strew.mirrors.sources.cloud import (
     ANONYMOUS,
-    Access,
+    BucketAccess,
     LogIn,
-    Signer,
+    RequestSigner,
     endpoint_from,
     first_of,
     fixed,
@@ -66,7 +66,7 @@ class _Printed(msgspec.Struct, rename="camel"):
     access_token: str
 
 
-def access_to(container: str) -> Access:
+def access_to(container: str) -> BucketAccess:
     """Read this machine's settings for an Azure container. Call it in a thread. Raises
     ConfigurationError if the settings cannot be used."""
     text = os.environ.get(CONNECTION_STRING)
@@ -82,7 +82,7 @@ def access_to(container: str) -> Access:
     elif account.signature:
         log_in = fixed(_with_signature(account.signature))
     own = f"{container.removeprefix('$')}.{host}"
-    return Access(
+    return BucketAccess(
         scheme="az",
         bucket=container,
         endpoint=endpoint,
@@ -147,7 +147,7 @@ def _identity() -> LogIn:
     return partial(_of_machine, client)
 
 
-def _with_key(account: str, key: str) -> Signer:
+def _with_key(account: str, key: str) -> RequestSigner:
     """Azure's scheme Shared Key, for requests without a body and without conditions."""
     try:
         secret = base64.b64decode(key.strip(), validate=True)
@@ -167,10 +167,10 @@ def _with_key(account: str, key: str) -> Signer:
         headers[hdrs.AUTHORIZATION] = f"SharedKey {account}:{base64.b64encode(digest).decode()}"
         return url
 
-    return Signer(sign)
+    return RequestSigner(sign)
 
 
-def _with_signature(signature: str) -> Signer:
+def _with_signature(signature: str) -> RequestSigner:
     """A signer that adds a shared access signature to URLs. Tools print one with or without a
     question mark and quoting."""
     pairs = (part.partition("=") for part in signature.strip().lstrip("?").split("&") if part)
@@ -179,12 +179,12 @@ def _with_signature(signature: str) -> Signer:
     def sign(_method: str, url: URL, _headers: dict[str, str]) -> URL:
         return URL(f"{url}{'&' if url.raw_query_string else '?'}{query}", encoded=True)
 
-    return Signer(sign)
+    return RequestSigner(sign)
 
 
 async def _of_application(
     tenant: str, client: str, secret: str, token_file: str, http: StoreClient
-) -> Signer:
+) -> RequestSigner:
     """The token of a workload identity, whose file Kubernetes renews, or of a service principal."""
     form = {"grant_type": "client_credentials", "client_id": client, "scope": _SCOPE}
     if token_file:
@@ -206,7 +206,7 @@ def _federated_token(path: str) -> str:
         ) from None
 
 
-async def _of_machine(client: str, http: StoreClient) -> Signer:
+async def _of_machine(client: str, http: StoreClient) -> RequestSigner:
     """The token of a managed identity. App Service names its own server, and a secret for it."""
     server = _value("AZURE_MSI_ENDPOINT", "AZURE_IDENTITY_ENDPOINT", "IDENTITY_ENDPOINT")
     server = server or "http://169.254.169.254/metadata/identity/oauth2/token"
@@ -224,7 +224,7 @@ async def _of_machine(client: str, http: StoreClient) -> Signer:
     return await granted(http, url, headers)
 
 
-async def _of_command(_http: StoreClient) -> Signer:
+async def _of_command(_http: StoreClient) -> RequestSigner:
     return with_token(await in_detached_thread(_printed_token), COMMAND_TOKEN_S)
 
 

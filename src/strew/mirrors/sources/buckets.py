@@ -16,7 +16,7 @@ from strew.content.paths import hides_something
 from strew.content.selection import EVERYTHING, Selection, Unmatched
 from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewError, UsageError
 from strew.mirrors.sources import azure, gcs
-from strew.mirrors.sources.cloud import Access
+from strew.mirrors.sources.cloud import BucketAccess
 from strew.mirrors.sources.description import Description, Expected
 from strew.mirrors.sources.object_stores import Listed, ObjectStore
 from strew.mirrors.sources.remote import (
@@ -57,7 +57,7 @@ def split(address: str) -> tuple[str, str, str]:
     return scheme.lower(), bucket, key
 
 
-def access_to(address: str) -> Access:
+def access_to(address: str) -> BucketAccess:
     """How this machine reaches the bucket of an address. To be called in a thread. Raises
     UsageError or ConfigurationError."""
     scheme, bucket, _ = split(address)

@@ -27,21 +27,21 @@ Sign = Callable[[str, URL, dict[str, str]], URL]
 """Adds credentials to the headers of a request with this method, and gives the URL for it."""
 
 
-class Signer(NamedTuple):
+class RequestSigner(NamedTuple):
     """Credentials, which are to be renewed after `lasts_s`."""
 
     sign: Sign
     lasts_s: float = FOREVER_S
 
 
-LogIn = Callable[[StoreClient], Awaitable[Signer]]
+LogIn = Callable[[StoreClient], Awaitable[RequestSigner]]
 """Gets credentials. Raises UnavailableError if another try may help, else another StrewError."""
 
-ANONYMOUS = Signer(lambda _method, url, _headers: url)
+ANONYMOUS = RequestSigner(lambda _method, url, _headers: url)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Access:
+class BucketAccess:
     """The settings for one bucket. Only `log_in` and `relocated` make requests or run programs."""
 
     scheme: Literal["s3", "gs", "az"]
@@ -59,7 +59,7 @@ class Access:
     """Certificates that are trusted besides those of the system."""
     log_in: LogIn = field(repr=False)
     credentials_hint: str
-    relocated: Callable[[], Access | None] = lambda: None
+    relocated: Callable[[], BucketAccess | None] = lambda: None
     """Gives the settings for the bucket's region, if the store names another."""
     warnings: tuple[str, ...] = ()
     """Warnings that name the settings that are left out."""
@@ -75,23 +75,23 @@ class Access:
         allowed.check_host(recommended)
 
 
-def fixed(signer: Signer) -> LogIn:
+def fixed(signer: RequestSigner) -> LogIn:
     """A `LogIn` for credentials that are known already."""
 
-    async def log_in(_http: StoreClient) -> Signer:
+    async def log_in(_http: StoreClient) -> RequestSigner:
         return signer
 
     return log_in
 
 
-def with_token(token: str, lasts_s: float = FOREVER_S) -> Signer:
+def with_token(token: str, lasts_s: float = FOREVER_S) -> RequestSigner:
     """Sends an access token of OAuth."""
 
     def sign(_method: str, url: URL, headers: dict[str, str]) -> URL:
         headers.update(bearer(token.strip()))
         return url
 
-    return Signer(sign, lasts_s)
+    return RequestSigner(sign, lasts_s)
 
 
 class _Grant(msgspec.Struct):
@@ -107,7 +107,7 @@ class _Grant(msgspec.Struct):
 
 async def granted(
     http: StoreClient, url: URL, headers: Mapping[str, str], form: Mapping[str, str] | None = None
-) -> Signer:
+) -> RequestSigner:
     """The access token that a server gives for a GET, or for a POST of `form`. Raises DeniedError
     if it refuses, or UnavailableError."""
     method, body = hdrs.METH_GET, None

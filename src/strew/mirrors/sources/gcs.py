@@ -16,9 +16,9 @@ from strew import clocks
 from strew.errors import ConfigurationError, UnavailableError
 from strew.mirrors.sources.cloud import (
     ANONYMOUS,
-    Access,
+    BucketAccess,
     LogIn,
-    Signer,
+    RequestSigner,
     endpoint_from,
     first_of,
     fixed,
@@ -52,7 +52,7 @@ class _Credentials(msgspec.Struct):
     token_uri: str = "https://oauth2.googleapis.com/token"
 
 
-def access_to(bucket: str) -> Access:
+def access_to(bucket: str) -> BucketAccess:
     """Read this machine's settings for a bucket at Google. Call it in a thread. Raises
     ConfigurationError if the settings cannot be used."""
     log_in, credentials = fixed(ANONYMOUS), _Credentials()
@@ -65,7 +65,7 @@ def access_to(bucket: str) -> Access:
     url = url.rstrip("/").removesuffix("/storage/v1") or f"https://storage.{universe}"
     endpoint = endpoint_from(url, "Google Cloud Storage")
     host = endpoint.host or ""
-    return Access(
+    return BucketAccess(
         scheme="gs",
         bucket=bucket,
         endpoint=endpoint,
@@ -126,7 +126,7 @@ def _unusable(name: str, reason: str | None) -> ConfigurationError:
 
 async def _of_service_account(
     account: _Credentials, key: rsa.RSAPrivateKey, _http: StoreClient
-) -> Signer:
+) -> RequestSigner:
     """A self-signed JSON Web Token (RFC 7519), which needs no request."""
 
     def encoded(part: bytes) -> bytes:
@@ -140,16 +140,16 @@ async def _of_service_account(
     return with_token(f"{signed.decode()}.{signature.decode()}", OWN_TOKEN_S / 2)
 
 
-async def _of_user(user: _Credentials, http: StoreClient) -> Signer:
+async def _of_user(user: _Credentials, http: StoreClient) -> RequestSigner:
     form = {"grant_type": "refresh_token", "refresh_token": user.refresh_token}
     form |= {"client_id": user.client_id, "client_secret": user.client_secret}
     return await granted(http, endpoint_from(user.token_uri, "Google's tokens"), {}, form)
 
 
-async def _of_machine(http: StoreClient) -> Signer:
+async def _of_machine(http: StoreClient) -> RequestSigner:
     """The token of the machine or the pod. Its server has a name and, in case DNS fails, an IP."""
 
-    async def ask(variable: str, default: str) -> Signer:
+    async def ask(variable: str, default: str) -> RequestSigner:
         server = endpoint_from(f"http://{os.environ.get(variable) or default}", variable)
         return await granted(http, server / _METADATA_PATH, {"Metadata-Flavor": "Google"})
 

@@ -23,7 +23,7 @@ _WORD = re.compile(rb'"((?:[^"\\]|\\.)*+)"|\S+')
 _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t"}
 
 
-class Login(NamedTuple):
+class WebLogin(NamedTuple):
     """The value of Authorization, empty if none is to be sent. `hint` is for a source that refuses
     the request, and `warning` says why the file that the user has named was not used."""
 
@@ -40,7 +40,7 @@ class _Entry:
     values: dict[bytes, bytes] = field(default_factory=dict, repr=False)
 
 
-def login_for(url: URL, allowed: Allowed) -> Login:
+def login_for(url: URL, allowed: Allowed) -> WebLogin:
     """The login of this process for a URL. Whoever chooses the URL must not get the password: it is
     sent without TLS only where that is `allowed`, and `default` counts only for a host that is
     listed by itself. This blocks."""
@@ -52,21 +52,21 @@ def login_for(url: URL, allowed: Allowed) -> Login:
             text = file.read(FILE_BYTES_MAX)
     except OSError as error:
         if isinstance(error, FileNotFoundError) and not named:
-            return Login("", missing)
+            return WebLogin("", missing)
         # most sources need no login, and a service may be locked out of its home folder
         reason = f"no login was sent, as {path} cannot be read: {error.strerror}"
-        return Login("", reason, reason if named else "")
+        return WebLogin("", reason, reason if named else "")
     machines = (host.lower().encode(), *([None] if allowed.names(host) else []))
     entry = next((entry for entry in _entries(text) if entry.machine in machines), None)
     if entry is None or not entry.values:
-        return Login("", missing)
+        return WebLogin("", missing)
     if url.scheme != "https" and not allowed.is_trusted_without_tls(url):
         listed = f"http://{url.host_port_subcomponent}"
         reason = f"the login in {path} is sent without TLS only with --mirror-upstream {listed}"
-        return Login("", reason)
+        return WebLogin("", reason)
     pair = b":".join(entry.values.get(name, b"") for name in (b"login", b"password"))
     hint = f"the login was that in {path}; it follows no redirect to another host or port"
-    return Login(f"Basic {base64.b64encode(pair).decode()}", hint)
+    return WebLogin(f"Basic {base64.b64encode(pair).decode()}", hint)
 
 
 def _entries(text: bytes) -> list[_Entry]:

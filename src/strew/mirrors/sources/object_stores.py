@@ -30,7 +30,7 @@ from strew.errors import (
     UnavailableError,
     UsageError,
 )
-from strew.mirrors.sources.cloud import ANONYMOUS, Access, Signer, in_brackets
+from strew.mirrors.sources.cloud import ANONYMOUS, BucketAccess, RequestSigner, in_brackets
 from strew.mirrors.sources.description import Description, unix_s
 from strew.mirrors.sources.retries import BUSY, LONG, Patience, SourceRefused, retried
 from strew.mirrors.sources.source import SourceAnswer
@@ -83,7 +83,7 @@ class ObjectStore:
     """One bucket. `head` and `pages` retry while the store is busy. All methods raise DeniedError,
     NotFoundError, SourceRefused or another StrewError."""
 
-    def __init__(self, access: Access, client: StoreClient, allowed: Allowed) -> None:
+    def __init__(self, access: BucketAccess, client: StoreClient, allowed: Allowed) -> None:
         access.check(allowed)
         self.access = access
         self._client = client
@@ -232,14 +232,14 @@ class ObjectStore:
         self.access, self._signer_until_s = access, float("-inf")
         return True
 
-    async def _current_signer(self) -> Signer:
+    async def _current_signer(self) -> RequestSigner:
         async with self._logging_in:
             if (now_s := clocks.monotonic_s()) >= self._signer_until_s:
                 self._signer = await self._new_signer()
                 self._signer_until_s = now_s + self._signer.lasts_s
             return self._signer
 
-    async def _new_signer(self) -> Signer:
+    async def _new_signer(self) -> RequestSigner:
         hint = self.access.credentials_hint
         try:
             async with asyncio.timeout(CREDENTIALS_WITHIN_S):

@@ -123,7 +123,7 @@ class Registries:
         self.upstream = Upstream(allowed, on_bytes)
         self._once = once
         self._challenges: BoundedMap[tuple[object, ...], _Challenge] = BoundedMap(REMEMBERED_MAX)
-        """The last challenge of each repository, by `Session.key`."""
+        """The last challenge of each repository, by `RegistrySession.key`."""
         self._tokens: Recent[tuple[str, float]] = Recent(REMEMBERED_MAX)
 
     async def close(self) -> None:
@@ -173,12 +173,14 @@ class Registries:
         name = f"{path}/{repository.name}".partition("v2/")[2]
         return Repository(parse_registry(host), name)
 
-    def session(self, repository: Repository, login: Login | None) -> Session:
+    def session(self, repository: Repository, login: Login | None) -> RegistrySession:
         """Requests to a repository, anonymous without a login. Raises DeniedError if its registry
         may not be read."""
-        return Session(self, self.url_of(repository.registry), repository, login)
+        return RegistrySession(self, self.url_of(repository.registry), repository, login)
 
-    async def authorization(self, session: Session, *, rejected: bool = False) -> dict[str, str]:
+    async def authorization(
+        self, session: RegistrySession, *, rejected: bool = False
+    ) -> dict[str, str]:
         """The header for the next request; none before the repository has asked for one. If the
         last one was `rejected`, this node requests a token itself. Raises StrewError if the
         token server gives none."""
@@ -196,7 +198,7 @@ class Registries:
             raise
         return {hdrs.AUTHORIZATION: f"Bearer {token}"}
 
-    def challenged(self, session: Session, response: aiohttp.ClientResponse) -> None:
+    def challenged(self, session: RegistrySession, response: aiohttp.ClientResponse) -> None:
         """Note how a repository wants to be asked (RFC 6750, section 3)."""
         challenge = _Challenge()
         named = _NAME_IN_PATH.search(response.url.path)
@@ -209,12 +211,12 @@ class Registries:
                 challenge = _Challenge(values.get("realm", ""), values.get("service", ""), scope)
         self._challenges[session.key] = challenge
 
-    def forget_challenge(self, session: Session) -> None:
+    def forget_challenge(self, session: RegistrySession) -> None:
         """Ask without credentials next time: the registry may have another token server by now."""
         self._challenges.pop(session.key, None)
 
     async def _token(
-        self, session: Session, challenge: _Challenge, *, is_own: bool
+        self, session: RegistrySession, challenge: _Challenge, *, is_own: bool
     ) -> tuple[str, float]:
         """A token, and for how long it may be used."""
         if self._once is None or session.login is not None or is_own:
@@ -230,7 +232,7 @@ class Registries:
         token = _token_in((await self._once(key, request)).encode())
         return token.text, token.life_s * TOKEN_KEPT
 
-    async def _request_token(self, session: Session, challenge: _Challenge) -> _Token:
+    async def _request_token(self, session: RegistrySession, challenge: _Challenge) -> _Token:
         login = session.login
         try:
             url = url_from(challenge.realm)
@@ -263,7 +265,7 @@ class Registries:
 
 
 @dataclass(frozen=True, slots=True)
-class Session:
+class RegistrySession:
     """Requests to one repository with one login; a web.Opener. One that `is_away` makes none.
     Methods raise SourceRefused with the registry's answer, or another StrewError."""
 

@@ -81,7 +81,7 @@ _RECURSIVE = "recursive=true&expand=false"
 T = TypeVar("T")
 
 
-class Page(NamedTuple):
+class HubPage(NamedTuple):
     """An answer of the hub's API, and its header Link."""
 
     body: bytes
@@ -101,7 +101,7 @@ class Page(NamedTuple):
             raise ProtocolError(f"the hub's answer is not as expected: {error}") from None
 
 
-ReadPage = Callable[[Location], Awaitable[Page]]
+ReadPage = Callable[[Location], Awaitable[HubPage]]
 """Reads what everybody may read, up to PAGE_BYTES_MAX. Raises SourceRefused if the hub refuses,
 or another StrewError if it cannot be read."""
 
@@ -220,7 +220,9 @@ class Repositories:
         host = URL(base).host or ""
         self.upstream = Upstream(Allowed((host, *HUB_HOSTS, *hosts), (host,)), on_bytes)
         self._read_page = read_page or self.own_page
-        self._pages: Recent[Page] = Recent(PAGES_KEPT_BYTES_MAX, lambda page: len(page.body) + 4096)
+        self._pages: Recent[HubPage] = Recent(
+            PAGES_KEPT_BYTES_MAX, lambda page: len(page.body) + 4096
+        )
         self._infos: Recent[_Info] = Recent(REMEMBERED_MAX)
         self._accesses: Recent[_Access] = Recent(REMEMBERED_MAX)
         self.trees: Recent[_Tree] = Recent(TREES_MAX)
@@ -255,7 +257,7 @@ class Repositories:
 
     async def pages(
         self, repository: HubRepository, parts: Sequence[str], query: str, token: str
-    ) -> AsyncGenerator[Page, None]:
+    ) -> AsyncGenerator[HubPage, None]:
         """The pages of /api/KIND/ID/PARTS, from that of this query on."""
         fixed = len(parts) > 1 and COMMIT.fullmatch(parts[1]) is not None
         for _ in range(PAGES_MAX):
@@ -277,7 +279,7 @@ class Repositories:
         below = "".join(f"/{quote(checked_path(part), safe='')}" for part in parts)
         return url_from(f"{self.base}/api/{repository.kind}/{repository.id}{below}?{query}")
 
-    async def own_page(self, location: Location) -> Page:
+    async def own_page(self, location: Location) -> HubPage:
         """A page that this node reads itself. One for everybody is kept while the hub is away."""
         if self._always_asks and not location.fixed:
             return await _page_at(location)
@@ -462,7 +464,7 @@ class CommitView:
         async with self._hub.upstream.open(url, headers, method="POST", body=body) as response:
             if response.status != 200:
                 raise refusal_in(response, url.host or "")
-            page = Page(await read_body(pieces_of(response), PAGE_BYTES_MAX))
+            page = HubPage(await read_body(pieces_of(response), PAGE_BYTES_MAX))
         return page.decoded(list[TreeEntry])
 
     async def _head(self, path: str) -> HubFile | None:
@@ -532,10 +534,10 @@ def _digest(token: str) -> bytes:
     return hashlib.sha256(token.encode(errors="surrogateescape")).digest()
 
 
-async def _page_at(location: Location) -> Page:
+async def _page_at(location: Location) -> HubPage:
     async with aclosing(location.source()) as source:
         description = await source.describe(patience=BRIEF)
         async with aclosing(source.read()) as pieces:
-            return Page(
+            return HubPage(
                 await read_body(pieces, PAGE_BYTES_MAX), description.headers.get(hdrs.LINK, "")
             )

@@ -23,7 +23,7 @@ from strew.content.paths import broken_name_rule
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.sources.caching import fresh_for_s
 from strew.mirrors.sources.description import Description, Expected
-from strew.mirrors.sources.netrc import Login, login_for
+from strew.mirrors.sources.netrc import WebLogin, login_for
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.remote import Remote, RemoteFile
 from strew.mirrors.sources.retries import SourceRefused
@@ -87,7 +87,7 @@ class Urls:
         if without_signature(url) is url:
             login = await in_thread(login_for, url, self._upstream.allowed)
         else:  # S3 refuses a request that has both
-            login = Login("", "the signed URL may have expired")
+            login = WebLogin("", "the signed URL may have expired")
         left_s = valid_for_s(url, clocks.unix_s()) - LAST_RANGE_S
         one_request = OneRequest(clocks.monotonic_s() + left_s)
         location = Location(self._upstream, url, expected=Expected(sha256=sha256))
@@ -112,7 +112,7 @@ class Urls:
             raise
 
 
-async def _described(source: Source, earlier: Description | None, login: Login) -> Description:
+async def _described(source: Source, earlier: Description | None, login: WebLogin) -> Description:
     try:
         try:
             return await source.describe(earlier, first_bytes=FIRST_RANGE_BYTES)

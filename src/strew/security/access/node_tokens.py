@@ -16,7 +16,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from strew.content.pattern import matches
+from strew.content.name_patterns import matches
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.protocol.publication import Publication
 from strew.security.access.reading import Limit
@@ -56,7 +56,7 @@ class SharedKey(msgspec.Struct, frozen=True):
         return salt_of(FleetKey(self.secret))
 
 
-class Readers(msgspec.Struct, frozen=True, omit_defaults=True):
+class ReadTokens(msgspec.Struct, frozen=True, omit_defaults=True):
     """The valid read tokens with a scope of one tracker. Trackers that share a database have the
     same `issuer`. `version` changes with the tokens, and with the `shared` key that they are
     derived with, and is empty if there is neither."""
@@ -66,7 +66,7 @@ class Readers(msgspec.Struct, frozen=True, omit_defaults=True):
     tokens: Annotated[tuple[Record, ...], msgspec.Meta(max_length=TOKENS_MAX)] = ()
     shared: SharedKey | None = None
 
-    def within(self, limit: Limit) -> Readers:
+    def within(self, limit: Limit) -> ReadTokens:
         """This list without the patterns of other names, for a node whose certificate is
         limited."""
         own = [pattern for patterns in limit.patterns for pattern in patterns]
@@ -94,7 +94,7 @@ def derive(verifier: bytes, salt: str) -> bytes:
 
 def readers_of(
     records: Iterable[Record], issuer: str, salt: str, now: float, shared: SharedKey | None = None
-) -> Readers:
+) -> ReadTokens:
     """What nodes get of a tracker's records. `salt` is that of the fleet key."""
     salt = shared.salt if shared is not None else salt
     tokens = tuple(
@@ -112,4 +112,4 @@ def readers_of(
     digest = hashlib.sha256(
         msgspec.json.encode((issuer, tokens, *[salt] * bool(shared)))
     ).hexdigest()
-    return Readers(issuer, digest[:16] if tokens or shared else "", tokens, shared)
+    return ReadTokens(issuer, digest[:16] if tokens or shared else "", tokens, shared)

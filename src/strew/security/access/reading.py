@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from strew.content.digest import ArtifactId
-from strew.content.pattern import any_matches
+from strew.content.name_patterns import any_matches
 from strew.errors import DeniedError
 from strew.protocol.name_index import NameIndex
 from strew.protocol.releases import CURRENT

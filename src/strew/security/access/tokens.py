@@ -23,7 +23,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from strew.content.pattern import any_matches
+from strew.content.name_patterns import any_matches
 from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import DeniedError, NotFoundError, UsageError, quoted
 from strew.fleet_key import Role

@@ -70,7 +70,7 @@ class Holder(msgspec.Struct, frozen=True, omit_defaults=True):
 holder_decoder = msgspec.json.Decoder(Holder)
 
 
-class Holders:
+class CertificateHolders:
     """The list of enrolled machines in a data folder. Its methods block. A change that the disk
     refuses is kept in memory, until `save` succeeds."""
 
@@ -110,7 +110,7 @@ class Holders:
 
     def beside(self, node: str) -> list[str]:
         """The other ids that were last seen at the address of this one, the newest first."""
-        holders = Holders.all(self)  # those that this tracker has seen
+        holders = CertificateHolders.all(self)  # those that this tracker has seen
         source = next((holder.source for holder in holders if holder.node == node), "")
         there = (holder.node for holder in reversed(holders) if source and holder.source == source)
         return [other for other in there if other != node]

@@ -30,7 +30,7 @@ from strew.store.system.posix import as_disk_errors, write_whole
 from strew.store.system.private import make_private, make_private_folder
 
 
-class Holding:
+class HeldCertificate:
     """The key, the certificate and the authority in one data folder. Each part is None or empty if
     its file is missing or damaged. `certificate` is also None if it does not fit the key or the
     authority."""

@@ -34,8 +34,8 @@ from strew.security.certificates.authority import (
     request_of,
 )
 from strew.security.certificates.eviction import Evictions
-from strew.security.certificates.holders import Holder, Holders
-from strew.security.certificates.holding import Holding
+from strew.security.certificates.holders import CertificateHolders, Holder
+from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.identity import (
     NODE_HOST,
     TRACKER_HOST,
@@ -52,7 +52,7 @@ _AGAIN = "a new join token lets it in again: strew token new --role join"
 class Issuer:
     """An authority, which its successor may replace, and the machines that it has enrolled."""
 
-    def __init__(self, authority: Authority, holders: Holders) -> None:
+    def __init__(self, authority: Authority, holders: CertificateHolders) -> None:
         self.authority = authority
         self.holders = holders
         self.evictions = Evictions()
@@ -75,7 +75,7 @@ class Issuer:
     # --- certificates ----------------------------------------------------------------------------
 
     def for_itself(
-        self, holding: Holding, node: str, zone: str, name: str, hosts: Iterable[str]
+        self, holding: HeldCertificate, node: str, zone: str, name: str, hosts: Iterable[str]
     ) -> None:
         """Give this tracker a new certificate, in memory. Raises DeniedError if it was evicted, and
         DiskError if it has no key yet and cannot save one."""
@@ -250,7 +250,7 @@ class Issuer:
         try:
             holders = self.holders.all()
         except DatabaseAwayError:  # a lock must not wait for it
-            holders = Holders.all(self.holders)
+            holders = CertificateHolders.all(self.holders)
         times_ms = (holder.at_ms for holder in holders if holder.token == token)
         return max(clocks.unix_s(), max(times_ms, default=0) / 1000)
 

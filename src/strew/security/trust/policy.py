@@ -21,7 +21,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from strew.content.digest import ArtifactId
-from strew.content.pattern import matches
+from strew.content.name_patterns import matches
 from strew.content.reference import RECORD_NAMES
 from strew.limits.bounded import BoundedMap
 from strew.protocol.name_index import rank

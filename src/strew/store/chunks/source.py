@@ -16,7 +16,7 @@ from strew.store.chunks.states import CopyState
 from strew.store.system.posix import disk_error
 
 
-class Source(ReadableCopy):
+class PublishedSource(ReadableCopy):
     """A publisher's own file or folder."""
 
     def __init__(
@@ -65,7 +65,7 @@ class Source(ReadableCopy):
         return changed(path)
 
 
-class UnhashedFile(Source):
+class UnhashedFile(PublishedSource):
     """A publisher's file as a provisional artifact. Each chunk is sealed when it is sent."""
 
     def __init__(self, manifest: Manifest, files: Files, sealer: Sealer) -> None:

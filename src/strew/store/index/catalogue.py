@@ -27,7 +27,7 @@ from strew.store.chunks.copy import LocalCopy, OldVersion, ReadableCopy
 from strew.store.chunks.loans import Loans
 from strew.store.chunks.placement import SIGNATURE_WORDS, Files, Placement
 from strew.store.chunks.provisional import ProvisionalCopy
-from strew.store.chunks.source import Source
+from strew.store.chunks.source import PublishedSource
 from strew.store.chunks.states import CopyState
 from strew.store.index import collection
 from strew.store.index.database import (
@@ -138,9 +138,11 @@ class Catalogue:
         copy.set_signatures(signatures)
         return copy
 
-    def open_source(self, manifest: Manifest, files: Files, signatures: "array[int]") -> Source:
+    def open_source(
+        self, manifest: Manifest, files: Files, signatures: "array[int]"
+    ) -> PublishedSource:
         """A publisher's files; they are not recorded yet."""
-        source = Source(manifest, files, self.manifest_files.get, self._save_loss)
+        source = PublishedSource(manifest, files, self.manifest_files.get, self._save_loss)
         source.set_signatures(signatures)
         return source
 

@@ -26,7 +26,7 @@ from strew.store.chunks.placement import is_signed, signature_of
 from strew.store.ingest.own_folders import OwnFolders
 from strew.store.merge.aside import Tally
 from strew.store.merge.rules import Action, Merged, MergeRules
-from strew.store.merge.survey import Content, Survey
+from strew.store.merge.survey import ContentMatch, Survey
 from strew.store.system import mounts
 from strew.store.system.folders import folder_of, join, kind_at, opened_folder
 from strew.store.system.usage import is_working_folder
@@ -43,7 +43,7 @@ _KEEPING: tuple[Action, ...] = ("keep aside", "replace and keep")
 _FORMATS = {"file": stat.S_IFREG, "hard": stat.S_IFREG, "dir": stat.S_IFDIR, "link": stat.S_IFLNK}
 
 
-class Leaving(NamedTuple):
+class LeavingPath(NamedTuple):
     """A path that the artifact does not have, and that goes from the target."""
 
     path: str
@@ -63,7 +63,7 @@ class ChangeSet:
         self._manifest = manifest = survey.manifest
         self._mark = mark = survey.mark
         self.actions: dict[int, Action] = {}
-        self.leaving: list[Leaving] = []
+        self.leaving: list[LeavingPath] = []
         self.staying = Mark(needs_inodes=manifest.root.time_ns is not None)
         self.is_own = bytearray(len(manifest.entries))
         """1 for each entry that is strew's afterwards."""
@@ -198,14 +198,16 @@ class ChangeSet:
         if is_folder and entry.kind == "dir" and not is_own:
             self._note_if_opened(entry, entry.path, status)
         content = self._content_of(index, entry, status, link)
-        if content == Content.SAME and (entry.kind != "file" or survey.may_stay(index, status)):
+        if content == ContentMatch.SAME and (
+            entry.kind != "file" or survey.may_stay(index, status)
+        ):
             if entry.kind != "hard":
                 return None if survey.has_metadata(entry, status) else "adjust"
             first = self._manifest.find(entry.target)
             is_linked = self.actions.get(first, "adjust") == "adjust"
             if is_linked and is_signed(survey.signatures, first, status):
                 return None
-        if content == Content.UNDECIDED:
+        if content == ContentMatch.UNDECIDED:
             return "unknown"
         if is_folder and not self._manifest.is_tree and not os.listdir(survey.place.root):
             return "add"
@@ -215,7 +217,7 @@ class ChangeSet:
                 hint="move it away, or have it kept aside with --replace",
             )
         is_same_kind = stat.S_IFMT(status.st_mode) == _FORMATS[entry.kind]
-        is_lost = content != Content.SAME and (
+        is_lost = content != ContentMatch.SAME and (
             not (is_own and is_same_kind) or survey.hides_edit(entry.path)
         )
         return (
@@ -231,19 +233,21 @@ class ChangeSet:
         ):
             self.opened.append(self._shown(path))
 
-    def _content_of(self, index: int, entry: Entry, status: os.stat_result, link: str) -> Content:
+    def _content_of(
+        self, index: int, entry: Entry, status: os.stat_result, link: str
+    ) -> ContentMatch:
         survey = self.survey
         if entry.kind == "file":
             is_surveyed = is_signed(survey.signatures, index, status)
-            return Content(survey.contents[index]) if is_surveyed else Content.DIFFERS
+            return ContentMatch(survey.contents[index]) if is_surveyed else ContentMatch.DIFFERS
         if entry.kind == "hard":
             first = self._manifest.find(entry.target)
-            if survey.contents[first] != Content.SAME or not stat.S_ISREG(status.st_mode):
-                return Content.DIFFERS
+            if survey.contents[first] != ContentMatch.SAME or not stat.S_ISREG(status.st_mode):
+                return ContentMatch.DIFFERS
             is_same = survey.placement.is_same_file(entry.path, entry.target)
         else:
             is_same = stat.S_ISDIR(status.st_mode) if entry.kind == "dir" else link == entry.target
-        return Content.SAME if is_same else Content.DIFFERS
+        return ContentMatch.SAME if is_same else ContentMatch.DIFFERS
 
     def _look_into(self, folder_fd: int, path: str, match: Match) -> bool:
         """Decide on what is in a folder and not in the artifact. Returns whether all in it goes."""
@@ -264,7 +268,7 @@ class ChangeSet:
             elif not kind:
                 goes = self._file_goes(folder_fd, below, inner)
             if goes:
-                self.leaving.append(Leaving(below, is_folder))
+                self.leaving.append(LeavingPath(below, is_folder))
             is_emptied &= goes
         return is_emptied
 

@@ -33,7 +33,7 @@ from strew.store.system.folders import (
 )
 from strew.store.system.linking import copy_range, link_or_copy
 from strew.store.target import hidden, shape, swap
-from strew.store.target.mark import Mark, Record
+from strew.store.target.mark import Mark, MarkedArtifact
 from strew.store.target.user_files import remove_empty
 
 _SPECIAL_BITS = 0o7000
@@ -151,7 +151,7 @@ class Merging:
             mark.add_root(manifest.name)
         keeps_manifest = change_set.rules.keeps_manifest and manifest.is_tree
         raw = manifest.raw if keeps_manifest else b""
-        mark.record = Record.of(manifest.id, raw, has_earlier_files=has_earlier_files)
+        mark.record = MarkedArtifact.of(manifest.id, raw, has_earlier_files=has_earlier_files)
         return mark
 
     def settle_root(self) -> None:
@@ -191,7 +191,7 @@ class Merging:
     def _mark_as_unfinished(self, copy: LocalCopy) -> None:
         old = self._survey.mark
         mark = old.copy() if old else Mark(needs_inodes=self.change_set.staying.needs_inodes)
-        mark.record = Record.of(_UNFINISHED)
+        mark.record = MarkedArtifact.of(_UNFINISHED)
         for index, action in self.change_set.actions.items():
             entry = self._manifest.entries[index]
             if action != "adjust":

@@ -22,10 +22,10 @@ from strew.store.merge import messages
 from strew.store.merge.change_set import ChangeSet
 from strew.store.merge.merging import Merging
 from strew.store.merge.rules import Merged, MergeRules
-from strew.store.merge.survey import Content, Survey
+from strew.store.merge.survey import ContentMatch, Survey
 from strew.store.merge.target_paths import TargetPaths
 from strew.store.reuse.conversion import Conversion
-from strew.store.reuse.copying import Filling, OnContent
+from strew.store.reuse.copying import LocalFilling, OnContent
 from strew.store.system.folders import kind_at
 from strew.store.system.linking import have_same_content
 from strew.store.system.posix import as_disk_errors, inode_at
@@ -74,7 +74,7 @@ class MergingStore(DiskStore):
         copy, survey = self._catalogue.downloads.get(artifact), self._survey
         if copy is None or survey is None or survey.manifest.id != artifact:
             return 0
-        filling, root, former = Filling(copy, on_chunk), self._place.root, survey.former
+        filling, root, former = LocalFilling(copy, on_chunk), self._place.root, survey.former
         filling.from_listed(survey.manifest, survey.placement, survey.chunks)
         if former is None:
             former = filling.from_content(root, survey.is_earlier_content)
@@ -260,7 +260,7 @@ class _SurveyLinker(Linker):
 def _decide(survey: Survey, copy: LocalCopy) -> None:
     """Compare the undecided files of a target with those of its finished download."""
     for index, content in enumerate(survey.contents):
-        if content != Content.UNDECIDED:
+        if content != ContentMatch.UNDECIDED:
             continue
         is_same = copy.placement.is_shared(index)
         if not is_same:
@@ -270,5 +270,5 @@ def _decide(survey: Survey, copy: LocalCopy) -> None:
                 survey.placement.opened(survey.manifest, index) as old_fd,
             ):
                 is_same = have_same_content(new_fd, old_fd)
-        survey.contents[index] = Content.SAME if is_same else Content.DIFFERS
+        survey.contents[index] = ContentMatch.SAME if is_same else ContentMatch.DIFFERS
     copy.placement.close_files()

@@ -34,7 +34,7 @@ _BATCH_BYTES = 64 << 20
 _BLOCK_BYTES = 1 << 20
 
 
-class Content(IntEnum):
+class ContentMatch(IntEnum):
     """How a file at the target compares with its entry."""
 
     DIFFERS = 0
@@ -45,8 +45,9 @@ class Content(IntEnum):
 class Survey:
     """The comparison of one target with an artifact. Its methods raise OSError if the disk fails.
 
-    `contents` has a `Content` for each entry. `signatures` are those of the files before they were
-    compared. `former` is the manifest in the target's mark, and `chunks` are there for sure."""
+    `contents` has a `ContentMatch` for each entry. `signatures` are those of the files before they
+    were compared. `former` is the manifest in the target's mark, and `chunks` are there for
+    sure."""
 
     def __init__(self, place: TargetPaths, manifest: Manifest, mark: Mark, pool: FilePool) -> None:
         self.place, self.manifest, self.mark = place, manifest, mark
@@ -155,7 +156,9 @@ class Survey:
 
     def undecided_chunks(self) -> list[int]:
         """The chunks with which all files could be decided."""
-        undecided = (i for i, content in enumerate(self.contents) if content == Content.UNDECIDED)
+        undecided = (
+            i for i, content in enumerate(self.contents) if content == ContentMatch.UNDECIDED
+        )
         wanted = {chunk for index in undecided for chunk in self.manifest.chunks_of_file(index)}
         return sorted(chunk for chunk in wanted if chunk not in self.chunks)
 
@@ -163,21 +166,21 @@ class Survey:
         """Compare the undecided files with a verified chunk. `conclude` must follow."""
         position = 0
         for index, offset_bytes, length_bytes in self.manifest.spans(chunk):
-            if self.contents[index] == Content.UNDECIDED:
+            if self.contents[index] == ContentMatch.UNDECIDED:
                 with self.placement.opened(self.manifest, index) as fd:
                     found = os.pread(fd, length_bytes, offset_bytes)
                 if found != data[position : position + length_bytes]:
-                    self.contents[index] = Content.DIFFERS
+                    self.contents[index] = ContentMatch.DIFFERS
             position += length_bytes
 
     def conclude(self, compared: frozenset[int] = frozenset()) -> None:
         """Decide the files whose chunks are all there, or were `compared`."""
         for index, content in enumerate(self.contents):
-            if content == Content.UNDECIDED and all(
+            if content == ContentMatch.UNDECIDED and all(
                 chunk in self.chunks or chunk in compared
                 for chunk in self.manifest.chunks_of_file(index)
             ):
-                self.contents[index] = Content.SAME
+                self.contents[index] = ContentMatch.SAME
 
     def _look(self, *, reads_all: bool) -> bytearray:
         """Find the files of the right length. Returns 1 for each that is as strew left it."""
@@ -192,7 +195,7 @@ class Survey:
             if not is_known[index] and not self._has_holes(index, entry):
                 continue
             sign(self.signatures, index, status)
-            self.contents[index] = Content.UNDECIDED
+            self.contents[index] = ContentMatch.UNDECIDED
             if not self.has_metadata(entry, status):  # other names of the file would change too
                 self._is_fixed[index] = status.st_nlink > 1 or status.st_uid != os.geteuid()
         return is_known
@@ -233,7 +236,7 @@ class Survey:
                 if is_there:
                     self.chunks.add(chunk)
                 elif len(files := {span.entry_index for span in self.manifest.spans(chunk)}) == 1:
-                    self.contents[files.pop()] = Content.DIFFERS
+                    self.contents[files.pop()] = ContentMatch.DIFFERS
 
     def _batch_of(self, chunks: Iterator[int]) -> list[int]:
         batch, size_bytes = [], 0

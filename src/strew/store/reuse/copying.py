@@ -66,7 +66,7 @@ def reuse(
     elif unsure := list(copy.unsure):
         hashed = iter(unsure)
         copy.recheck_all(unsure, lambda length_bytes: on_chunk(next(hashed)))
-    filling = Filling(copy, on_chunk)
+    filling = LocalFilling(copy, on_chunk)
     if not copy.have.complete:
         filling.from_index(
             index, donors.open, Borrower(copy) if borrows and can_borrow(copy) else None
@@ -81,7 +81,7 @@ def reuse(
     return filling.filled_bytes
 
 
-class Filling:
+class LocalFilling:
     """Finds and copies the missing chunks of one download, which it looks up by digest."""
 
     def __init__(self, copy: LocalCopy, on_chunk: OnChunk) -> None:

@@ -13,7 +13,8 @@ A mark also has hashes of the artifact's id and of the name with which it was pu
 is from a version before 0.2.0.
 
 The mark of a command (strew.store.merge) also has hashes of the files and folders that were there
-already, and ends with a `Record`. Released versions take that for more hashes, which match nothing.
+already, and ends with a `MarkedArtifact`. Released versions take that for more hashes, which match
+nothing.
 
 Copying a file with its times and attributes copies the mark as well, which is correct: the content
 is the same. The inodes are others then, also that of the target, so they are not compared."""
@@ -53,7 +54,7 @@ _RECORD_END = b"\x00strew\x00r"
 _MANIFEST_BYTES_MAX = 16 << 20
 
 
-class Record(msgspec.Struct, frozen=True, array_like=True):
+class MarkedArtifact(msgspec.Struct, frozen=True, array_like=True):
     """The artifact that a target has. Each field is empty if it is not known."""
 
     for_released: str = ""
@@ -81,7 +82,7 @@ class Mark:
         # A set would take eight times as much memory: trees have millions of files.
         self._stamps = array("Q", sorted(array("Q", stamps)))
         self._accepted: set[int] = set()
-        self.record = Record()
+        self.record = MarkedArtifact()
 
     @classmethod
     def from_signatures(
@@ -271,22 +272,22 @@ class Mark:
         return mark
 
 
-def _encoded(record: Record) -> bytes:
+def _encoded(record: MarkedArtifact) -> bytes:
     """The end of a mark with this record, in whole words."""
-    if record == Record():
+    if record == MarkedArtifact():
         return b""
     raw = msgspec.msgpack.encode(record)
     return bytes(-len(raw) % 8) + raw + len(raw).to_bytes(8, "little") + _RECORD_END
 
 
-def _split(content: bytes) -> tuple[bytes, Record]:
+def _split(content: bytes) -> tuple[bytes, MarkedArtifact]:
     """The content of a mark without its record, and that."""
     if content.endswith(_RECORD_END):
         length_bytes = int.from_bytes(content[-16:-8], "little")
         with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
-            record = msgspec.msgpack.decode(content[-16 - length_bytes : -16], type=Record)
+            record = msgspec.msgpack.decode(content[-16 - length_bytes : -16], type=MarkedArtifact)
             return content[: -16 - length_bytes - -length_bytes % 8], record
-    return content, Record()
+    return content, MarkedArtifact()
 
 
 def _set_attribute(folder_fd: int, name: str, status: os.stat_result, content: bytes) -> bool:

@@ -14,7 +14,7 @@ from itertools import islice
 
 from strew.content.bitfield import indexes_of, random_index
 from strew.protocol.messages import Cancel, PeerId, Renew, Request
-from strew.swarm.pull.readers import Readers
+from strew.swarm.pull.readers import ReadPositions
 from strew.swarm.pull.zone_share import ZoneShare
 from strew.swarm.state.incoming import Delivery
 from strew.swarm.state.neighbour import Neighbour, by_joining
@@ -74,7 +74,7 @@ class Pull:
     ) -> None:
         self._state = state
         self._incoming = state.incoming
-        self.readers = Readers(state)
+        self.readers = ReadPositions(state)
         self._zone_share = ZoneShare(state)
         self._stall_max_s = stall_s
         self._credit = credit

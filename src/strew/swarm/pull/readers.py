@@ -27,7 +27,7 @@ JOINING_S = 1.0
 node came."""
 
 
-class Readers:
+class ReadPositions:
     """Where programs read, and which chunks they should not wait for any longer."""
 
     def __init__(self, state: SwarmState) -> None:

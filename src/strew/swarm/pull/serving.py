@@ -31,7 +31,7 @@ def queue_max(requester: Neighbour, *, is_urgent: bool) -> int:
     return PIPELINE_MAX + is_urgent
 
 
-class Serving:
+class RequestServing:
     """Makes offers and answers requests."""
 
     def __init__(self, state: SwarmState, haves: Haves) -> None:

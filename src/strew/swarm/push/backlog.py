@@ -20,7 +20,7 @@ SLOWEST_RATIO = 0.34
 slow links must not delay the origin."""
 
 
-class Passing:
+class Forwarding:
     """A chunk or run that is being passed on, and the receivers that still wait for it."""
 
     __slots__ = ("few", "index", "is_rest", "run", "targets", "upstream")
@@ -46,8 +46,8 @@ class Backlog:
     def __init__(self, state: SwarmState, on_passed: Callable[[PeerId, range], None]) -> None:
         self._state = state
         self._on_passed = on_passed
-        self._waiting: deque[Passing] = deque()
-        self._rests: deque[Passing] = deque()
+        self._waiting: deque[Forwarding] = deque()
+        self._rests: deque[Forwarding] = deque()
         self._free: dict[PeerId, None] | None = None
         """Receivers that became free since the last search found none; None: any may be free."""
 
@@ -62,7 +62,7 @@ class Backlog:
 
     def add(self, run: range, targets: dict[PeerId, Role], upstream: PeerId) -> None:
         """Queue a chunk or a run for these neighbours."""
-        passing = Passing(run, targets, upstream)
+        passing = Forwarding(run, targets, upstream)
         self._waiting.append(passing)
         self._include(passing)
 
@@ -74,7 +74,7 @@ class Backlog:
             self._on_passed(passing.upstream, passing.run)
         return {index for passing in (*waiting, *rests) for index in passing.run}
 
-    def _include(self, passing: Passing) -> None:
+    def _include(self, passing: Forwarding) -> None:
         """Include a chunk in the search for free receivers. Some of its own may be free already."""
         if self._free is not None:
             for peer in passing.targets:
@@ -99,11 +99,11 @@ class Backlog:
         self._free = {}
         return False
 
-    def _front(self) -> list[Passing]:
+    def _front(self) -> list[Forwarding]:
         """The chunks that are searched, in order."""
         return [*islice(self._waiting, LOOKAHEAD_MAX), *self._rests]
 
-    def _send(self, passing: Passing, now: float, depth_max: int) -> bool:
+    def _send(self, passing: Forwarding, now: float, depth_max: int) -> bool:
         """Send the chunk to the first target that can take it."""
         free = self._free
         for peer in [peer for peer in passing.targets if free is None or peer in free]:
@@ -131,7 +131,7 @@ class Backlog:
             return None
         return neighbour
 
-    def _sort(self, passing: Passing) -> None:
+    def _sort(self, passing: Forwarding) -> None:
         """Move a chunk to the rests if only a few targets still wait, and drop it if none does."""
         if not passing.is_rest and len(passing.targets) <= passing.few:
             passing.is_rest = True

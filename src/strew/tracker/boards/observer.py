@@ -40,7 +40,7 @@ from strew.tracker.boards.liveness import probe
 from strew.tracker.boards.new_boards import NewBoards
 from strew.tracker.boards.reporting_nodes import ReportingNodes, machine_view
 from strew.tracker.boards.telemetry_interval import TelemetryInterval
-from strew.tracker.recordings.history import History
+from strew.tracker.recordings.history import TransferHistory
 from strew.tracker.recordings.recordings import Recordings
 from strew.tracker.view.fleet import FleetView, unknown_artifact
 from strew.tracker.view.summaries import board_machine, lacks_on_purpose, report_of_board
@@ -134,7 +134,7 @@ class Observer:
         self._on_change = on_change
         self._followers = fleet.followers
         self._followers.on_replaced = self._on_replaced
-        self._history = History(fleet.recordings)
+        self._history = TransferHistory(fleet.recordings)
         self._kept: dict[ArtifactId, _Kept] = {}
         self._new = NewBoards(clock)
         self._reporting = ReportingNodes()

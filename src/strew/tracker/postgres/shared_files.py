@@ -22,7 +22,12 @@ from strew.security.access.tokens import Record, Tokens
 from strew.security.audit import AuditLog
 from strew.security.certificates.authority import Authority
 from strew.security.certificates.files import is_there
-from strew.security.certificates.holders import HOLDERS_FILE, Holder, Holders, holder_decoder
+from strew.security.certificates.holders import (
+    HOLDERS_FILE,
+    CertificateHolders,
+    Holder,
+    holder_decoder,
+)
 from strew.security.fleet_state import LOCKED_VERSION, STATE_FILE, TOKENS_FILE
 from strew.security.vault import Saved, Vault, parse_saved
 from strew.settings.config import AUTHORITY_FILE
@@ -252,7 +257,7 @@ def _was_revoked(known: dict[str, Record], record: Record) -> bool:
     return before is None or before.revoked_s > 0
 
 
-class SharedHolders(Holders):
+class SharedHolders(CertificateHolders):
     """The enrolled machines of all trackers, one row for each. Raises DatabaseAwayError."""
 
     def __init__(self, folder: Path, database: Database) -> None:

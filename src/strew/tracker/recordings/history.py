@@ -19,7 +19,7 @@ from strew.tracker.recordings.recording_files import Summary
 from strew.tracker.recordings.recordings import Recordings
 
 
-class History:
+class TransferHistory:
     """Recorded transfers and those on boards; without `recordings`, boards alone."""
 
     def __init__(self, recordings: Recordings | None) -> None:

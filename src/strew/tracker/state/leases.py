@@ -35,7 +35,7 @@ class NodeLeases:
 
     def __init__(self) -> None:
         self._records: dict[PeerId, NodeRecord] = {}
-        self._rosters: dict[ArtifactId, Roster] = {}
+        self._rosters: dict[ArtifactId, SwarmRoster] = {}
         self._sites = SiteOrder()
         self._ends: list[tuple[float, PeerId]] = []
         """A heap with an entry for each record, at or before the true end of its lease."""
@@ -145,10 +145,10 @@ class NodeLeases:
             if record is not None and write.artifact not in record.swarms:
                 self._put(replace(record, swarms=record.swarms | {write.artifact}))
 
-    def _roster(self, artifact: ArtifactId) -> Roster:
+    def _roster(self, artifact: ArtifactId) -> SwarmRoster:
         roster = self._rosters.get(artifact)
         if roster is None:
-            roster = self._rosters[artifact] = Roster()
+            roster = self._rosters[artifact] = SwarmRoster()
         return roster
 
     def _leave(self, artifact: ArtifactId, peer: PeerId) -> None:
@@ -201,7 +201,7 @@ class SampledSet:
         return [members[position] for position in positions]
 
 
-class Roster:
+class SwarmRoster:
     """The members of one swarm: by zone, those that have everything, how often each was listed."""
 
     __slots__ = ("_everyone", "_handed", "_holders", "_zone_of", "_zones")
