@@ -55,8 +55,8 @@ from strew.errors import (
     UsageError,
 )
 from strew.fleet_key import FleetKey
-from strew.net.datagram_cipher import DATAGRAM_BYTES_MAX, DatagramCipher, DatagramFault
-from strew.net.handshake import Handshake
+from strew.net.encryption.datagram_cipher import DATAGRAM_BYTES_MAX, DatagramCipher, DatagramFault
+from strew.net.links.handshake import Handshake
 from strew.packing import records
 from strew.protocol import codec
 from strew.protocol.publication import Publication

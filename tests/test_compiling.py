@@ -42,7 +42,7 @@ def test_a_module_with_messages_is_refused() -> None:
 
 def test_buffers_that_threads_would_share_are_refused() -> None:
     with pytest.raises(CompileError, match="the class _Scratch is thread-local"):
-        check_source(ROOT / "src/strew/net/scratch.py")
+        check_source(ROOT / "src/strew/net/encryption/scratch.py")
 
 
 def test_a_call_that_would_be_made_twice_is_refused(tmp_path: Path) -> None:

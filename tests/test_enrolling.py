@@ -16,8 +16,8 @@ import pytest
 from strew.agent.fleet.known_tokens import READERS_FILE, Saved
 from strew.discovery.dht import krpc
 from strew.fleet_key import FleetKey
-from strew.net.datagram import Label
-from strew.net.datagram_cipher import DatagramCipher
+from strew.net.encryption.datagram_cipher import DatagramCipher
+from strew.net.ports.datagram import Label
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.identity import Certified
 from tests.virtual.machines import Site

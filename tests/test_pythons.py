@@ -46,7 +46,7 @@ def names_of_the_system() -> str:
 
 @pytest.mark.parametrize("name", PYTHONS)
 def test_it_has_every_name_of_the_system_that_strew_uses(name: str) -> None:
-    """Others are in strew.store.system.linux and strew.net.linux."""
+    """Others are in strew.store.system.linux and strew.net.sockets.linux."""
     command = [interpreter(name), "-c", LOOK]
     looked = subprocess.run(command, input=names_of_the_system(), capture_output=True, text=True)
     assert (looked.stdout, looked.stderr) == ("\n", "")

@@ -15,8 +15,8 @@ from strew.discovery.dht.contact import NodeId, key_of
 from strew.discovery.gossip import protocol
 from strew.discovery.gossip.protocol import Member, Ping
 from strew.fleet_key import SECRET_BYTES, FleetKey
-from strew.net.datagram import Label
-from strew.net.datagram_cipher import CIPHER_OVERHEAD_BYTES, DatagramCipher
+from strew.net.encryption.datagram_cipher import CIPHER_OVERHEAD_BYTES, DatagramCipher
+from strew.net.ports.datagram import Label
 from strew.protocol.messages import PeerId
 from tests.cli.processes import until
 from tests.members import Members, Process, make_file

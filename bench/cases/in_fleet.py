@@ -17,7 +17,7 @@ from bench.harness.figures import GIB, MIB, Figure
 from bench.harness.processes import Processes
 from bench.harness.scratch import Bench, write_noise
 from strew.content.manifest import Manifest
-from strew.net.payload_loops import threads_for
+from strew.net.payload.payload_loops import threads_for
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import scan
 

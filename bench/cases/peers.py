@@ -23,9 +23,9 @@ from pathlib import Path
 from bench.harness.fleet import KEY
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
-from strew.net.handshake import Handshake
-from strew.net.secured import RECORD_BYTES_MAX
-from strew.net.slice_cipher import TAG_BYTES, Secrets, SliceDecryptor, SliceEncryptor
+from strew.net.encryption.secured import RECORD_BYTES_MAX
+from strew.net.encryption.slice_cipher import TAG_BYTES, Secrets, SliceDecryptor, SliceEncryptor
+from strew.net.links.handshake import Handshake
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     CONTROL_FRAME_BYTES_MAX,

@@ -32,7 +32,7 @@ from bench.tracker import announce
 from strew.api.client.client import NodeClient
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
-from strew.net.payload_loops import threads_for
+from strew.net.payload.payload_loops import threads_for
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     SLICE_BYTES_MAX,

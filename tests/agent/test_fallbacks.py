@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from strew.agent.fallbacks import NO_SENDER, SUBJECTS_MAX, Fallbacks
 from strew.agent.links.watch import EARLIER_PEER, NO_BBR, ONE_SITE
 from strew.agent.rates import UNLIMITED_SOURCE
-from strew.net.pacing import Pacer
+from strew.net.links.pacing import Pacer
 from strew.protocol.pacing import Priority
 from strew.security.access.reading import Limit
 from tests.agent.gossiping_fleet import content, member, publish, until, write

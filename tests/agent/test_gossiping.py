@@ -29,9 +29,9 @@ from strew.discovery.gossip.exchange import Exchange
 from strew.discovery.gossip.protocol import EXCHANGES_MAX, Differences, Entries, Ping, encode
 from strew.errors import NotFoundError, ProtocolError, UnavailableError
 from strew.limits.backoff import Backoff
-from strew.net.datagram import DatagramPort, Label
-from strew.net.datagram_cipher import DatagramCipher
-from strew.net.hosts import own_host
+from strew.net.encryption.datagram_cipher import DatagramCipher
+from strew.net.ports.datagram import DatagramPort, Label
+from strew.net.sockets.hosts import own_host
 from strew.protocol.messages import swarm_key_of
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import until

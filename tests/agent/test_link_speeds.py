@@ -3,7 +3,7 @@
 import pytest
 
 from strew.agent.packs.speed import MEASURED_FOR_S, LinkSpeeds
-from strew.net.limits import ByteRate
+from strew.net.sockets.limits import ByteRate
 from strew.packing.packer import QUICK
 
 pytestmark = pytest.mark.patches

@@ -22,7 +22,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from strew import __version__
 from strew.agent.observe import metrics
 from strew.content.reference import Address
-from strew.net.datagram_cipher import DatagramFault
+from strew.net.encryption.datagram_cipher import DatagramFault
 from strew.security.access.routes import ROUTES
 from strew.store.values import StoredArtifact
 from strew.telemetry import rows

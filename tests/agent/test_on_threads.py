@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from strew.agent import parts
-from strew.net.payload_loops import Threads
+from strew.net.payload.payload_loops import Threads
 from strew.store.disk import DiskStore
 from tests.agent import test_early, test_feeding, test_reloading
 

@@ -17,7 +17,7 @@ from strew.agent.packs.receiving import UnfitRecordError, Unpacking
 from strew.agent.packs.sending import PROBES_MAX, PackedSending
 from strew.agent.packs.speed import SAMPLES
 from strew.errors import NotFoundError
-from strew.net.limits import ByteRate
+from strew.net.sockets.limits import ByteRate
 from strew.packing.bases import Base
 from strew.packing.records import BaseRange, Method, Recipe, compressor_for, encode, recipe_of
 from strew.protocol.messages import ChunkNotSent, Role, SendChunk, swarm_key_of

@@ -8,7 +8,7 @@ import pytest
 
 from strew.agent.packs import packs
 from strew.content.reference import Address
-from strew.net import sending
+from strew.net.payload import sending
 from strew.packing import packer
 from strew.packing.manifests import unpacked
 from strew.packing.records import Recipe, compressor_for, encode, recipe_of

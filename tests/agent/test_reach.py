@@ -9,7 +9,7 @@ from strew.discovery.announce.address import hosts_for
 from strew.discovery.announce.nearby import SiteOrder
 from strew.discovery.announce.protocol import Announce, MachineFacts
 from strew.discovery.announce.registry import record_after
-from strew.net import hosts
+from strew.net.sockets import hosts
 from strew.telemetry.site_map import NOT_SHARING
 from tests.virtual.machines import Site
 

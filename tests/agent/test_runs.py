@@ -13,8 +13,9 @@ from strew.agent.links.runs import pieces_of
 from strew.agent.packs import speed
 from strew.agent.process import Process
 from strew.errors import NotFoundError
-from strew.net import peer, receiving
-from strew.net.payload_loops import Threads
+from strew.net.links import peer
+from strew.net.payload import receiving
+from strew.net.payload.payload_loops import Threads
 from strew.protocol.codec import SLICE_BYTES_MAX, ChunkHeader, unpack_chunk_header
 from strew.protocol.messages import Role
 from strew.store.disk import DiskStore

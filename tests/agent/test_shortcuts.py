@@ -11,7 +11,7 @@ from collections import Counter
 import pytest
 
 from strew.agent.links import zone_check
-from strew.net import hosts, switches
+from strew.net.sockets import hosts, switches
 from strew.telemetry.site_map import STRETCHED_ZONE
 from tests.agent.test_reach import Office
 from tests.virtual.machines import Site

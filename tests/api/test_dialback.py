@@ -13,7 +13,7 @@ from strew.api.formats.values import PADDING_CHARS_MAX, ProbeRequest
 from strew.api.handlers import dialback as probing
 from strew.api.handlers.dialback import PortProber, decode_probe, probe_datagram
 from strew.errors import ProtocolError, UnavailableError
-from strew.net.datagram_cipher import DATAGRAM_BYTES_MAX
+from strew.net.encryption.datagram_cipher import DATAGRAM_BYTES_MAX
 
 HERE = "127.0.0.1"
 

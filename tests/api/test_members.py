@@ -12,7 +12,7 @@ from strew.api.handlers import members
 from strew.api.handlers.members import members_report
 from strew.discovery.gossip.gossip import Gossip
 from strew.discovery.gossip.protocol import Member, Ping
-from strew.net.port import Identity
+from strew.net.ports.port import Identity
 from strew.node import Node
 from strew.protocol.messages import DatagramReceived
 from tests.discovery.gossip.makers import dead, member, suspect

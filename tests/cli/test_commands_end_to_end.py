@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from strew.net.port import Port
+from strew.net.ports.port import Port
 from tests.cli.processes import Done, Running, call, environment, run, until
 from tests.cli.terminals import OnTerminal
 from tests.ports import own_port

@@ -16,7 +16,7 @@ from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import UnavailableError
 from strew.fleet_key import FleetKey
-from strew.net.datagram import DatagramPort
+from strew.net.ports.datagram import DatagramPort
 from strew.settings.config import load
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore

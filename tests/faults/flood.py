@@ -9,8 +9,8 @@ import random
 import socket
 import sys
 
-from strew.net.datagram import Label
-from strew.net.datagram_cipher import DATAGRAM_BYTES_MAX
+from strew.net.encryption.datagram_cipher import DATAGRAM_BYTES_MAX
+from strew.net.ports.datagram import Label
 
 SOCKETS = 64
 """As many source ports: a flood comes from anywhere."""

@@ -17,7 +17,7 @@ import pytest
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.fleet_key import SECRET_BYTES, FleetKey
-from strew.net.port import PEER_CONNECTIONS_MAX
+from strew.net.ports.port import PEER_CONNECTIONS_MAX
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     CONTROL_FRAME_BYTES_MAX,

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.net.web import HEAD_WITHIN_S
+from strew.net.ports.web import HEAD_WITHIN_S
 from tests.cli.processes import until
 from tests.members import Members
 

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 
 from strew.errors import StrewError
 from strew.fleet_key import FleetKey
-from strew.net.handshake import Handshake
+from strew.net.links.handshake import Handshake
 from strew.protocol.codec import (
     CONTROL_FRAME_BYTES_MAX,
     TYPE_CHUNK,

@@ -14,13 +14,13 @@ from typing import IO
 import pytest
 
 from strew.fleet_key import FleetKey
-from strew.net import handshaking
-from strew.net import port as port_module
-from strew.net.limits import RateBuckets
-from strew.net.payload_loops import Threads
-from strew.net.peer import PeerLink
-from strew.net.port import Identity, Port
-from strew.net.receiving import SliceBuffer
+from strew.net.links import handshaking
+from strew.net.links.peer import PeerLink
+from strew.net.payload.payload_loops import Threads
+from strew.net.payload.receiving import SliceBuffer
+from strew.net.ports import port as port_module
+from strew.net.ports.port import Identity, Port
+from strew.net.sockets.limits import RateBuckets
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import PeerFault, PeerId, Wire
 from strew.security.certificates.credentials import TlsCredentials

@@ -17,9 +17,9 @@ import structlog
 from structlog.testing import capture_logs
 
 from strew.logs import write_with
-from strew.net import accepting
-from strew.net.accepting import Acceptor
-from strew.net.listening import stream_sockets
+from strew.net.ports import accepting
+from strew.net.ports.accepting import Acceptor
+from strew.net.sockets.listening import stream_sockets
 from strew.tasks import Tasks
 from tests.net.ends import LOW, Station, loop_turns, until
 

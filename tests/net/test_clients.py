@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from strew.net.clients import CLIENTS_MAX, SWEEP_MIN, ClientConnections
+from strew.net.ports.clients import CLIENTS_MAX, SWEEP_MIN, ClientConnections
 
 
 class Connection(asyncio.Transport):

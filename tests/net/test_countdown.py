@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from strew.net.countdown import Countdown
+from strew.net.sockets.countdown import Countdown
 
 pytestmark = pytest.mark.virtual
 

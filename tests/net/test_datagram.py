@@ -16,8 +16,15 @@ from hypothesis import strategies as st
 
 from strew.errors import ProtocolError, UnavailableError
 from strew.fleet_key import FleetKey
-from strew.net import datagram as datagram_module
-from strew.net.datagram import (
+from strew.net.encryption.datagram_cipher import (
+    CIPHER_OVERHEAD_BYTES,
+    DATAGRAM_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    DatagramCipher,
+    DatagramFault,
+)
+from strew.net.ports import datagram as datagram_module
+from strew.net.ports.datagram import (
     AT_ONCE_MAX,
     IP_PKTINFO,
     SILENCE_S,
@@ -26,13 +33,6 @@ from strew.net.datagram import (
     Kind,
     Label,
     UnprovenHosts,
-)
-from strew.net.datagram_cipher import (
-    CIPHER_OVERHEAD_BYTES,
-    DATAGRAM_BYTES_MAX,
-    MESSAGE_BYTES_MAX,
-    DatagramCipher,
-    DatagramFault,
 )
 from strew.protocol.messages import Datagram, DatagramReceived
 from tests.net.ends import KEY, OTHER_KEY, loop_turns, no_descriptor_left, until

@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from strew.fleet_key import FleetKey
-from strew.net import datagram_cipher
-from strew.net.datagram_cipher import (
+from strew.net.encryption import datagram_cipher
+from strew.net.encryption.datagram_cipher import (
     CIPHER_OVERHEAD_BYTES,
     DATAGRAM_BYTES_MAX,
     MESSAGE_BYTES_MAX,

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from strew.errors import DeniedError, ProtocolError
 from strew.fleet_key import FleetKey
-from strew.net.handshake import Handshake
+from strew.net.links.handshake import Handshake
 from strew.protocol.codec import (
     HANDSHAKE_FRAME_BYTES_MAX,
     PREFACE,

@@ -4,8 +4,8 @@ import pytest
 
 from strew.cli.views.join_commands import join_by_token_command
 from strew.content.reference import Address
-from strew.net import hosts
-from strew.net.hosts import Interface, announced_hosts, misses_ipv6
+from strew.net.sockets import hosts
+from strew.net.sockets.hosts import Interface, announced_hosts, misses_ipv6
 
 V4, BOTH = Address("0.0.0.0", 7300), Address("::", 7300)
 DOCKER = Interface("docker0", "172.17.0.1")

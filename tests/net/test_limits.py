@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strew.net.limits import (
+from strew.net.sockets.limits import (
     MEASURE_S,
     QUANTUM_BYTES_MAX,
     QUANTUM_BYTES_MIN,

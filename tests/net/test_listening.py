@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from strew.errors import ConfigurationError, StrewError, UnavailableError
-from strew.net import listening
-from strew.net.listening import datagram_socket, stream_sockets
+from strew.net.sockets import listening
+from strew.net.sockets.listening import datagram_socket, stream_sockets
 from tests.net.ends import until
 from tests.net.test_datagram import Endpoint, Note
 

@@ -17,8 +17,8 @@ from strew.api.client.negotiating import Negotiator
 from strew.content.reference import Address
 from strew.errors import DeniedError, StrewError, UnavailableError
 from strew.fleet_key import FleetKey
-from strew.net.port import DIAL_S
-from strew.net.secured import FIRST_BYTE
+from strew.net.encryption.secured import FIRST_BYTE
+from strew.net.ports.port import DIAL_S
 from strew.protocol.messages import PeerId
 from strew.security.certificates import derived
 from strew.security.certificates.authority import pin_of_authority

@@ -8,10 +8,10 @@ from collections.abc import Container
 
 import pytest
 
-from strew.net.limits import CongestionControl
-from strew.net.linux import TCP_CONGESTION
-from strew.net.pacing import FIRST_RATE, Pacer
-from strew.net.sending import ConnectionRates
+from strew.net.links.pacing import FIRST_RATE, Pacer
+from strew.net.payload.sending import ConnectionRates
+from strew.net.sockets.limits import CongestionControl
+from strew.net.sockets.linux import TCP_CONGESTION
 from strew.node.passing import BURST_S, JOIN_S, PASS_S, TIME_RATIO
 from strew.node.yielding import RATE_MIN
 from strew.protocol.codec import decode, encode

@@ -6,8 +6,10 @@ import socket
 
 import pytest
 
-from strew.net import paths, port
-from strew.net.paths import (
+from strew.net.links.peer import PeerLink
+from strew.net.ports import port
+from strew.net.sockets import paths
+from strew.net.sockets.paths import (
     HOSTS_MAX,
     PASSED_BYTES,
     REMEMBERED_S,
@@ -22,7 +24,6 @@ from strew.net.paths import (
     sent_on,
     small_socket,
 )
-from strew.net.peer import PeerLink
 from tests.net.ends import HIGH, closed_port, two_linked, until
 
 STUCK = SendStatistics(RETRIES_MIN, 1500, 200)

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from strew.net import payload_loops
-from strew.net.limits import RateBuckets
-from strew.net.payload_loops import (
+from strew.net.links.peer import PeerLink
+from strew.net.payload import payload_loops
+from strew.net.payload.payload_loops import (
     BUSY_BYTES_PER_S,
     LOAD_OVER_S,
     Calls,
@@ -22,8 +22,8 @@ from strew.net.payload_loops import (
     Threads,
     threads_for,
 )
-from strew.net.peer import PeerLink
-from strew.net.receiving import SliceBuffer
+from strew.net.payload.receiving import SliceBuffer
+from strew.net.sockets.limits import RateBuckets
 from strew.protocol.codec import ChunkHeader
 from strew.protocol.messages import Request
 from tests.net import ends

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.net import peer as peer_module
+from strew.net.links import peer as peer_module
 from strew.protocol.codec import SLICE_BYTES_MAX
 from strew.protocol.messages import Have, Offer, Request
 from tests.net import ends

@@ -13,13 +13,13 @@ import pytest
 from aiohttp import web
 
 from strew.errors import DeniedError, ProtocolError, UnavailableError
-from strew.net import handshaking
-from strew.net import port as port_module
-from strew.net.clients import ClientConnections
-from strew.net.data import DataConnection
-from strew.net.handshake import Handshake
-from strew.net.port import Identity
-from strew.net.web import WebConnection
+from strew.net.links import handshaking
+from strew.net.links.handshake import Handshake
+from strew.net.payload.data import DataConnection
+from strew.net.ports import port as port_module
+from strew.net.ports.clients import ClientConnections
+from strew.net.ports.port import Identity
+from strew.net.ports.web import WebConnection
 from strew.protocol.codec import PREFACE, Hello
 from strew.protocol.messages import PROTOCOL_VERSION, Offer
 from tests.net.ends import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from strew.net.progress import (
+from strew.net.payload.progress import (
     LATE_S,
     PROGRESS_BYTES_MIN,
     Receiver,

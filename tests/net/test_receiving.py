@@ -9,14 +9,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strew.net.limits import MEASURE_S, ByteRate
-from strew.net.receiving import (
+from strew.net.payload.receiving import (
     BUFFERS_MAX,
     KEPT_MAX,
     BufferPool,
     ChunkReceiver,
     SliceBuffer,
 )
+from strew.net.sockets.limits import MEASURE_S, ByteRate
 from strew.protocol.codec import (
     SLICE_BYTES_MAX,
     TYPE_BREAK,

@@ -11,9 +11,9 @@ import pytest
 from aiohttp import ClientError, ClientSession, ClientTimeout, web
 
 from strew.errors import DeniedError, StrewError, UnavailableError
-from strew.net import port as port_module
-from strew.net import secured as secured_module
-from strew.net.secured import SecuredTransport
+from strew.net.encryption import secured as secured_module
+from strew.net.encryption.secured import SecuredTransport
+from strew.net.ports import port as port_module
 from strew.protocol.codec import PREFACE
 from strew.protocol.messages import Join, PeerId
 from strew.security.certificates import credentials as credentials_module

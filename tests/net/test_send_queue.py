@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from strew.net.send_queue import (
+from strew.net.payload.send_queue import (
     BACKGROUND_WEIGHT,
     HEAD_START_BYTES,
     SLICE_BYTES_MIN,
@@ -17,7 +17,7 @@ from strew.net.send_queue import (
     SendQueue,
     Slicing,
 )
-from strew.net.sending import ConnectionRates
+from strew.net.payload.sending import ConnectionRates
 from strew.protocol.codec import INTERLEAVED_MAX, ChunkHeader
 from tests.net.ends import StoredChunk, header, two_linked, until
 

@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 from strew.errors import NotFoundError
-from strew.net.limits import RateBuckets
-from strew.net.secured import SecuredTransport
-from strew.net.secured_sending import SecuredChunkSender
-from strew.net.send_queue import Outgoing, Piece
-from strew.net.sending import UNREADABLE_PAUSE_S, ChunkSender
+from strew.net.encryption.secured import SecuredTransport
+from strew.net.payload.secured_sending import SecuredChunkSender
+from strew.net.payload.send_queue import Outgoing, Piece
+from strew.net.payload.sending import UNREADABLE_PAUSE_S, ChunkSender
+from strew.net.sockets.limits import RateBuckets
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     SLICE_BYTES_MAX,

@@ -11,10 +11,10 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from msgspec import structs
 
-from strew.net import slice_cipher
-from strew.net.port import Identity
-from strew.net.scratch import PIECE_BYTES
-from strew.net.slice_cipher import Secrets, SliceDecryptor, SliceEncryptor
+from strew.net.encryption import slice_cipher
+from strew.net.encryption.scratch import PIECE_BYTES
+from strew.net.encryption.slice_cipher import Secrets, SliceDecryptor, SliceEncryptor
+from strew.net.ports.port import Identity
 from strew.protocol.codec import (
     PAYLOAD_ENCRYPTED,
     PAYLOAD_IN_TLS,

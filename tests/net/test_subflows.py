@@ -11,10 +11,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from strew.net import subflow_policy
-from strew.net.congestion import is_slowed_by_loss
-from strew.net.subflow_policy import SLOWED_CHECKS, SUBFLOWS
-from strew.net.subflows import BLOCK_HEAD, Subflows
+from strew.net.links import subflow_policy
+from strew.net.links.subflow_policy import SLOWED_CHECKS, SUBFLOWS
+from strew.net.payload.subflows import BLOCK_HEAD, Subflows
+from strew.net.sockets.congestion import is_slowed_by_loss
 from strew.protocol.pacing import SubflowOffer
 from tests.net import ends
 from tests.net.ends import Station, StoredChunk, header, no_descriptor_left, two_linked, until
@@ -29,7 +29,7 @@ async def pair(
 ) -> AsyncIterator[Pair]:
     monkeypatch.setattr(ends, "PAYLOAD_LOOPS", 2 if "threads" in request.param else 0)
     monkeypatch.setattr(subflow_policy, "is_slowed_by_loss", lambda sock: True)
-    monkeypatch.setattr("strew.net.subflows.BLOCK_BYTES_MAX", 20_000)
+    monkeypatch.setattr("strew.net.payload.subflows.BLOCK_BYTES_MAX", 20_000)
     async with no_descriptor_left():
         both = await two_linked(Issuer(tmp_path) if "tls" in request.param else None)
         yield both

@@ -2,7 +2,7 @@
 
 import pytest
 
-from strew.net.switches import hosts_on_switch
+from strew.net.sockets.switches import hosts_on_switch
 from strew.protocol.paths import Attachment
 
 RANGE, ROUTER = "192.168.1.0/24", "3c:a6:2f:00:00:01"

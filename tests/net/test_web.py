@@ -12,9 +12,9 @@ import aiohttp
 import pytest
 from aiohttp import web as http
 
-from strew.net import web
-from strew.net.clients import ClientConnections
-from strew.net.web import HEAD_BYTES_MAX, WebConnection
+from strew.net.ports import web
+from strew.net.ports.clients import ClientConnections
+from strew.net.ports.web import HEAD_BYTES_MAX, WebConnection
 from tests.net.ends import LOW, Station, loop_turns, rest_of, until, without_handshake_timeout
 
 ANSWER = b"x" * (8 << 20)

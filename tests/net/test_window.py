@@ -11,9 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strew.net.limits import MEASURE_S, RateBuckets
-from strew.net.receiving import BufferPool
-from strew.net.window import (
+from strew.net.payload.receiving import BufferPool
+from strew.net.payload.window import (
     FAST_BYTES_PER_S,
     FILLING_SENDERS_MAX,
     FILLING_SLACK_S,
@@ -27,6 +26,7 @@ from strew.net.window import (
     minimum_bytes,
     window_bytes,
 )
+from strew.net.sockets.limits import MEASURE_S, RateBuckets
 from tests.net.ends import socket_pair, until
 
 

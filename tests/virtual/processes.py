@@ -24,7 +24,7 @@ from strew.client import access
 from strew.client.read import reading
 from strew.client.versions import finding
 from strew.limits.bounded import BoundedMap
-from strew.net import paths
+from strew.net.sockets import paths
 from strew.store.cache import spool
 from tests.virtual.machines import Machine
 from tests.virtual.scheduler import Condition, Scheduler, Thread

@@ -30,7 +30,7 @@ from prometheus_client import ProcessCollector
 
 import strew
 from strew.cli.main import main
-from strew.net import hosts, switches
+from strew.net.sockets import hosts, switches
 from strew.store.system.cores import available_cores
 from tests.virtual import certificates, chance, clocks, loops, sockets, threads
 from tests.virtual.disks import Disks

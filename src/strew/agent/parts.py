@@ -42,10 +42,10 @@ from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import Nudge
 from strew.fleet_key import FleetKey
-from strew.net.limits import RateBuckets
-from strew.net.pacing import Pacer
-from strew.net.payload_loops import threads_for
-from strew.net.port import Identity
+from strew.net.links.pacing import Pacer
+from strew.net.payload.payload_loops import threads_for
+from strew.net.ports.port import Identity
+from strew.net.sockets.limits import RateBuckets
 from strew.protocol.messages import PeerId
 from strew.security.access.confinement import Confinement
 from strew.settings.settings import Settings

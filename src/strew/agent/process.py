@@ -33,10 +33,10 @@ from strew.api.server.loop_turns import LoopTurns
 from strew.api.server.server import HealthHandlers, application, serving
 from strew.discovery.announce.announcer import SendAnnounce
 from strew.errors import UnavailableError
-from strew.net.accepting import raise_descriptor_limit
-from strew.net.clients import CLIENTS_MAX, CLIENTS_PER_HOST_MAX, ClientConnections
-from strew.net.hosts import ALL_INTERFACES, first_host
-from strew.net.port import HttpFactory
+from strew.net.ports.accepting import raise_descriptor_limit
+from strew.net.ports.clients import CLIENTS_MAX, CLIENTS_PER_HOST_MAX, ClientConnections
+from strew.net.ports.port import HttpFactory
+from strew.net.sockets.hosts import ALL_INTERFACES, first_host
 from strew.node import Obtain, Withdrawn
 from strew.node.node import Node
 from strew.protocol.messages import Dial, Invited, Leaving, Voided

@@ -7,8 +7,8 @@ from strew.agent.fleet.site_reporter import SiteReporter
 from strew.agent.links.watch import LinkWatch
 from strew.api.formats.values import Fallback
 from strew.logs import Logger
-from strew.net.pacing import Pacer
-from strew.net.port import Port
+from strew.net.links.pacing import Pacer
+from strew.net.ports.port import Port
 from strew.settings.quantity import exact_rate
 from strew.settings.settings import Settings
 from strew.settings.timetable import rate_now

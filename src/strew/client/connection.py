@@ -35,7 +35,7 @@ from strew.errors import (
     UsageError,
 )
 from strew.fleet_key import SECRET_BYTES, FleetKey
-from strew.net.paths import small_socket
+from strew.net.sockets.paths import small_socket
 from strew.protocol.publication import Publication
 from strew.security.certificates.keyring import Keyring
 from strew.settings.config import Configuration

@@ -29,7 +29,7 @@ from strew.client.machine.key_lookup import KEY_FILE, read_key
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, NotFoundError, UnavailableError
 from strew.fleet_key import FleetKey
-from strew.net.paths import small_socket
+from strew.net.sockets.paths import small_socket
 from strew.security.access.tokens import id_of, pin_of
 from strew.security.certificates.files import write_private
 from strew.security.certificates.identity import Certified

@@ -47,7 +47,7 @@ from strew.content.manifest import Manifest
 from strew.content.reference import BUCKET_SCHEMES, LOCALHOST, Address
 from strew.errors import UsageError
 from strew.fleet_key import SECRET_BYTES, FleetKey
-from strew.net.listening import ALL_V4, ALL_V6
+from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.security.access.confinement import Confinement
 from strew.security.vault import Vault
 from strew.settings.settings import Settings

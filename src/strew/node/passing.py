@@ -1,8 +1,8 @@
 """When large transfers give way to a small one between sites.
 
-Taking turns on each connection (strew.net.send_queue) is not enough there. A large transfer uses
-many connections of many machines, and fills a queue in which each message of the small one waits.
-So large transfers nearly stop while a small one passes.
+Taking turns on each connection (strew.net.payload.send_queue) is not enough there. A large transfer
+uses many connections of many machines, and fills a queue in which each message of the small one
+waits. So large transfers nearly stop while a small one passes.
 """
 
 from __future__ import annotations

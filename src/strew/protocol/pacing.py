@@ -58,7 +58,7 @@ class Echo(Wire, frozen=True, array_like=True, gc=False):
 
 
 class SubflowOffer(Wire, frozen=True, array_like=True, gc=False):
-    """The sender accepts subflows for this link (strew.net.subflow_policy). It is about no
+    """The sender accepts subflows for this link (strew.net.links.subflow_policy). It is about no
     swarm."""
 
 

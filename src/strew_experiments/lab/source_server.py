@@ -21,7 +21,7 @@ from typing import Any
 
 from aiohttp import hdrs, web
 
-from strew.net.linux import TCP_NOTSENT_LOWAT
+from strew.net.sockets.linux import TCP_NOTSENT_LOWAT
 from strew.tasks import Step, stoppable
 from strew_experiments.demo.source import STEP_BYTES
 from strew_experiments.lab import namespaces

@@ -24,7 +24,7 @@ from strew.discovery.gossip.exchange import (
     ExchangeRequested,
 )
 from strew.discovery.gossip.protocol import ExchangeMessage
-from strew.net.datagram_cipher import CIPHER_OVERHEAD_BYTES
+from strew.net.encryption.datagram_cipher import CIPHER_OVERHEAD_BYTES
 from strew.protocol.messages import Datagram, DatagramReceived, Event, SendDatagram
 from strew_experiments.sim.network import Flow, Host, Network
 from strew_experiments.sim.peers import DIAL_GIVEN_UP_S, FRAME_BYTES_MAX, PROCESS_S

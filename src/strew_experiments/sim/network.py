@@ -26,8 +26,8 @@ SEND_QUEUE_S = 0.002
 SEND_QUEUE_FRAMES_BYTES = 16 << 10
 SEND_QUEUE_BYTES_MIN = 24 << 10
 SEND_QUEUE_BYTES_MAX = 4 << 20
-"""The product's send window of a connection (strew.net.window): rate x (round trip and slack),
-within limits."""
+"""The product's send window of a connection (strew.net.payload.window): rate x (round trip and
+slack), within limits."""
 
 FAST_BYTES_PER_S, FAST_AFTER_S = 64 << 20, 0.25
 FAST_QUEUE_S, FAST_QUEUE_BYTES_MAX, FAST_SHARES = 0.03, 512 << 10, 24

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from strew.net.sending import UNSENT_BYTES_MAX
+from strew.net.payload.sending import UNSENT_BYTES_MAX
 from strew.node import Node
 from strew.node.peers import Address
 from strew.protocol.codec import SLICE_BYTES_MAX

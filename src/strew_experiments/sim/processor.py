@@ -22,7 +22,7 @@ from strew.errors import UsageError
 GIB = 1 << 30
 
 CORES_DEFAULT = 8
-"""The most payload threads that a node starts by itself (strew.net.payload_loops)."""
+"""The most payload threads that a node starts by itself (strew.net.payload.payload_loops)."""
 
 CORES_MAX = 1024
 

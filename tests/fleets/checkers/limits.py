@@ -3,7 +3,7 @@ measured at the sockets."""
 
 from collections.abc import Hashable
 
-from strew.net.scratch import PIECE_BYTES
+from strew.net.encryption.scratch import PIECE_BYTES
 from strew.settings.quantity import parse_size
 from tests.fleets.fleet import SOURCE_HOST, Fleet
 from tests.virtual.network import Endpoint

@@ -16,7 +16,7 @@ from strew import clocks
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.limits.bounded import BoundedMap
-from strew.net.peer import PeerLink
+from strew.net.links.peer import PeerLink
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.pacing import Priority
 from strew.protocol.packing import PackMode

@@ -35,10 +35,10 @@ from strew.errors import ProtocolError, StrewError, UnavailableError
 from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
-from strew.net.datagram import DatagramPort, Kind, Label
-from strew.net.hosts import ALL_INTERFACES, own_host
-from strew.net.paths import is_own_address, min_rtt_s
-from strew.net.port import Port
+from strew.net.ports.datagram import DatagramPort, Kind, Label
+from strew.net.ports.port import Port
+from strew.net.sockets.hosts import ALL_INTERFACES, own_host
+from strew.net.sockets.paths import is_own_address, min_rtt_s
 from strew.node import Moved, SeedsResolved
 from strew.node.resting import FleetWanted
 from strew.protocol.addresses import is_dialable, is_loopback, is_public

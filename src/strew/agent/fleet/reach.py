@@ -20,8 +20,8 @@ from strew.discovery.announce.protocol import ADDRESSES_MAX, Handout, MachineFac
 from strew.errors import StrewError, UnavailableError
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
-from strew.net.hosts import ONLY_IPV4, announced_hosts, misses_ipv6, own_host
-from strew.net.port import Port
+from strew.net.ports.port import Port
+from strew.net.sockets.hosts import ONLY_IPV4, announced_hosts, misses_ipv6, own_host
 from strew.node.dialling import MESH_OTHER_DIALS_S
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import Dial, DialDone, DialFailed, PeerId

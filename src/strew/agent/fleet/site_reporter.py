@@ -12,7 +12,7 @@ from strew.agent.driver import Driver
 from strew.agent.observe.sampling import Sampler
 from strew.discovery.announce.announcer import FIRST_INTERVAL_S, Nudge
 from strew.discovery.announce.protocol import Announce, Holding
-from strew.net.peer import PeerLink
+from strew.net.links.peer import PeerLink
 from strew.protocol.messages import PeerId
 from strew.tasks import next_beat
 from strew.telemetry.site_map import LinkedPeer, SiteLinks, links_to_report

@@ -34,8 +34,8 @@ from strew.discovery.announce.registry import IDLE_INTERVAL_S
 from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
-from strew.net.listening import ALL_V4, ALL_V6
-from strew.net.port import Port
+from strew.net.ports.port import Port
+from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.node import Published, PublishedHere
 from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import PeerId, swarm_key_of

@@ -31,7 +31,7 @@ from strew.errors import StrewError
 from strew.lifecycle.holds import HoldKind
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
-from strew.net.paths import is_own_address
+from strew.net.sockets.paths import is_own_address
 from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import Declined, Invited
 from strew.protocol.publication import Publication

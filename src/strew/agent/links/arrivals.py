@@ -18,9 +18,9 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, IntegrityError, NotFoundError, ProtocolError
 from strew.logs import Logger
-from strew.net.payload_loops import DataLoop
-from strew.net.peer import PeerLink
-from strew.net.receiving import SliceBuffer
+from strew.net.links.peer import PeerLink
+from strew.net.payload.payload_loops import DataLoop
+from strew.net.payload.receiving import SliceBuffer
 from strew.protocol.codec import ChunkHeader
 from strew.protocol.messages import (
     ChunkAborted,

@@ -31,12 +31,12 @@ from strew.content.reference import Address
 from strew.errors import NotFoundError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
-from strew.net.limits import RateBuckets
-from strew.net.pacing import Pacer
-from strew.net.payload_loops import Threads
-from strew.net.peer import PeerLink
-from strew.net.port import Identity, Port
-from strew.net.receiving import SliceBuffer
+from strew.net.links.pacing import Pacer
+from strew.net.links.peer import PeerLink
+from strew.net.payload.payload_loops import Threads
+from strew.net.payload.receiving import SliceBuffer
+from strew.net.ports.port import Identity, Port
+from strew.net.sockets.limits import RateBuckets
 from strew.node.passing import SMALL_BYTES
 from strew.protocol.codec import ChunkHeader
 from strew.protocol.hidden import ManifestPart, ManifestWanted

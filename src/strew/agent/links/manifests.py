@@ -18,7 +18,7 @@ from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.errors import IntegrityError, NotFoundError, StrewError, UnavailableError
 from strew.logs import Logger
-from strew.net.peer import PeerLink
+from strew.net.links.peer import PeerLink
 from strew.packing.compression import HAS_ZSTD
 from strew.packing.manifests import fits, is_packed, unpacked
 from strew.protocol.hidden import PART_BYTES, ManifestPart, ManifestWanted

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from strew.content.manifest import Manifest
-from strew.net.send_queue import Piece
+from strew.net.payload.send_queue import Piece
 from strew.protocol.codec import SLICE_BYTES_MAX
 from strew.store.chunks.copy import SPANS_MAX
 from strew.store.chunks.reader import FileReader

@@ -20,11 +20,11 @@ from strew.content.reference import Address
 from strew.errors import StrewError
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
-from strew.net.hosts import ALL_INTERFACES
-from strew.net.paths import probed_rtt_s
-from strew.net.peer import RTT_SHORT_S, PeerLink
-from strew.net.port import DIAL_ROUND_TRIPS, DIAL_S, Identity, Port
-from strew.net.switches import attachments, hosts_on_switch, is_in
+from strew.net.links.peer import RTT_SHORT_S, PeerLink
+from strew.net.ports.port import DIAL_ROUND_TRIPS, DIAL_S, Identity, Port
+from strew.net.sockets.hosts import ALL_INTERFACES
+from strew.net.sockets.paths import probed_rtt_s
+from strew.net.sockets.switches import attachments, hosts_on_switch, is_in
 from strew.protocol.addresses import is_same_machine, parse_ip
 from strew.protocol.messages import PeerId
 from strew.protocol.paths import Attached, Attachment
@@ -173,7 +173,7 @@ class Shortcuts:
     def _is_due(self, link: PeerLink, path: _Path, hosts: tuple[str, ...]) -> bool:
         """Whether it is time to look for a shortcut for a link. The end that has dialled goes
         first. An early dial of the other end would count as one that has crossed it
-        (strew.net.port)."""
+        (strew.net.ports.port)."""
         now = self._driver.now()
         waits_s = 0.0 if link.dialled else DIAL_S + DIAL_ROUND_TRIPS * link.rtt_s
         if path.is_measuring or not link.port or now < path.since_s + waits_s:

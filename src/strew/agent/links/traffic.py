@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from strew.content.digest import ArtifactId
-from strew.net.peer import PeerLink
+from strew.net.links.peer import PeerLink
 from strew.protocol.messages import PeerId
 from strew.telemetry.protocol import LINKS_MAX, LINKS_OVER_S, LinkTelemetry
 

@@ -4,8 +4,8 @@ from collections.abc import Callable, Mapping
 
 from strew.agent.fallbacks import Fallbacks
 from strew.api.formats.values import Fallback
-from strew.net.pacing import Pacer
-from strew.net.peer import PeerLink
+from strew.net.links.pacing import Pacer
+from strew.net.links.peer import PeerLink
 from strew.protocol.messages import PeerId
 from strew.protocol.sites import NEAR_S
 from strew.protocol.zones import canonical

@@ -24,8 +24,8 @@ from strew.api.formats.values import Fallback
 from strew.discovery.announce.announcer import Nudge
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
-from strew.net.paths import probed_rtt_s
-from strew.net.peer import PeerLink
+from strew.net.links.peer import PeerLink
+from strew.net.sockets.paths import probed_rtt_s
 from strew.protocol.messages import PeerId
 from strew.protocol.paths import Stretched
 from strew.protocol.sites import EVEN_MAX_S

@@ -31,10 +31,10 @@ from strew.discovery.gossip.protocol import Message
 from strew.errors import StrewError
 from strew.lifecycle.messages import Outcome
 from strew.logs import Logger
-from strew.net.datagram import DatagramPort
-from strew.net.datagram_cipher import DatagramFault
-from strew.net.limits import RateBuckets
-from strew.net.port import Port
+from strew.net.encryption.datagram_cipher import DatagramFault
+from strew.net.ports.datagram import DatagramPort
+from strew.net.ports.port import Port
+from strew.net.sockets.limits import RateBuckets
 from strew.protocol.messages import Ban, Banned
 from strew.security.trust.policy import RefusalKind
 from strew.settings.settings import Settings

@@ -20,8 +20,8 @@ from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.logs import Logger
-from strew.net.limits import RateBuckets
-from strew.net.port import Port
+from strew.net.ports.port import Port
+from strew.net.sockets.limits import RateBuckets
 from strew.node import Node
 from strew.node.participation import Participation
 from strew.protocol.messages import PeerId, swarm_key_of

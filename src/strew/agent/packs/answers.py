@@ -10,7 +10,7 @@ from strew.agent.packs.making import RecordMaker
 from strew.agent.packs.speed import effort_at
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.net.limits import ByteRate
+from strew.net.sockets.limits import ByteRate
 from strew.protocol.messages import swarm_key_of
 from strew.store.cache.records import KeptRecord
 

@@ -17,8 +17,8 @@ from strew.content.manifest import Manifest
 from strew.errors import StrewError
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
-from strew.net.limits import ByteRate
-from strew.net.peer import PeerLink
+from strew.net.links.peer import PeerLink
+from strew.net.sockets.limits import ByteRate
 from strew.packing.bases import Base, RecentRanges
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY
 from strew.packing.packer import Earlier, Packer, WideCompressor

@@ -21,8 +21,8 @@ from strew.agent.packs.making import RecordMaker
 from strew.agent.packs.packs import Packs
 from strew.agent.packs.speed import LinkSpeeds
 from strew.content.manifest import Manifest
-from strew.net.limits import ByteRate
-from strew.net.peer import PeerLink
+from strew.net.links.peer import PeerLink
+from strew.net.sockets.limits import ByteRate
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import ChunkNotSent, SendChunk
 from strew.protocol.packing import (

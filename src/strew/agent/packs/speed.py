@@ -11,9 +11,9 @@ import math
 from collections import deque
 from itertools import islice
 
-from strew.net.limits import ByteRate
-from strew.net.paths import is_own_address
-from strew.net.peer import PeerLink
+from strew.net.links.peer import PeerLink
+from strew.net.sockets.limits import ByteRate
+from strew.net.sockets.paths import is_own_address
 from strew.packing.packer import QUICK, Effort, thorough_at
 
 QUICK_BYTES_PER_S, THOROUGH_BYTES_PER_S = 50e6, 16e6

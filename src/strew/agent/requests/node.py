@@ -23,7 +23,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import NEWEST_FORMAT
 from strew.discovery.announce.patterns import follower_of, name_of
 from strew.errors import DeniedError, DiskError, NotFoundError
-from strew.net.port import Identity, Port
+from strew.net.ports.port import Identity, Port
 from strew.protocol.publication import Signature
 from strew.protocol.releases import CURRENT
 from strew.security.trust.keys import KeyId

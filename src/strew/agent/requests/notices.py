@@ -18,7 +18,7 @@ from strew.discovery.announce.naming import misfit, next_version
 from strew.discovery.announce.protocol import Peer
 from strew.discovery.announce.records import ArtifactFacts
 from strew.errors import NotFoundError, UsageError
-from strew.net.paths import is_own_address
+from strew.net.sockets.paths import is_own_address
 from strew.protocol.messages import NOTICE_BYTES_MAX
 from strew.protocol.publication import Publication
 from strew.security.trust.notice import Notice, encode_notice

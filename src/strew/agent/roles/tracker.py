@@ -36,8 +36,8 @@ from strew.api.server.gate import Guard, Handler
 from strew.content.reference import Address
 from strew.discovery.announce.address import address_of
 from strew.fleet_key import FleetKey
-from strew.net.clients import CLIENTS_TRACKER_MAX, ClientConnections
-from strew.net.hosts import first_host
+from strew.net.ports.clients import CLIENTS_TRACKER_MAX, ClientConnections
+from strew.net.sockets.hosts import first_host
 from strew.protocol.messages import PeerId
 from strew.security.certificates.issuing import Issuer
 from strew.security.trust.keys import member_key

@@ -22,7 +22,7 @@ from cryptography import x509
 
 from strew import clocks
 from strew.errors import ConfigurationError, DatabaseAwayError, DiskError, StrewError, UsageError
-from strew.net.hosts import ALL_INTERFACES, local_hosts
+from strew.net.sockets.hosts import ALL_INTERFACES, local_hosts
 from strew.security.certificates.authority import Authority, host_name
 from strew.security.certificates.files import is_there, write_private
 from strew.security.certificates.holders import HOLDERS_FILE, CertificateHolders

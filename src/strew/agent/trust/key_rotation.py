@@ -26,7 +26,7 @@ from strew.agent.trust.protection import Protection
 from strew.api.client.client import NodeClient
 from strew.discovery.announce.protocol import spread_of
 from strew.fleet_key import FleetKey
-from strew.net.datagram_cipher import DatagramCipher
+from strew.net.encryption.datagram_cipher import DatagramCipher
 from strew.node import Remembered
 from strew.protocol.publication import Publication
 from strew.protocol.records import Eviction, Lock

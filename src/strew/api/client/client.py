@@ -110,7 +110,7 @@ from strew.discovery.announce.protocol import (
 from strew.discovery.gossip.protocol import EXCHANGE_BYTES_MAX
 from strew.errors import IntegrityError, NotFoundError, ProtocolError, UnavailableError
 from strew.fleet_key import FleetKey, Role, bearer_of
-from strew.net.paths import small_socket
+from strew.net.sockets.paths import small_socket
 from strew.packing.compression import HAS_ZSTD
 from strew.packing.manifests import is_packed, unpacked
 from strew.protocol.history_changes import NameChange

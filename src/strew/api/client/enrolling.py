@@ -18,7 +18,7 @@ from strew.api.client.client import NodeClient
 from strew.content.reference import Address
 from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, UnavailableError
 from strew.fleet_key import FleetKey
-from strew.net.paths import small_socket
+from strew.net.sockets.paths import small_socket
 from strew.security.access.joining import (
     MEMBER_ID,
     NONCE_BYTES,

@@ -1,8 +1,8 @@
 """Chooses between TLS and plain HTTP for a client without a hand-made certificate.
 
 It is always TLS, unless the other end proves with the fleet key that it is of a release that has
-none (strew.net.introduction). A client that cannot check that proof never falls back, and neither
-does one whose fleet is locked, or whose token pins an authority for that address.
+none (strew.net.links.introduction). A client that cannot check that proof never falls back, and
+neither does one whose fleet is locked, or whose token pins an authority for that address.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ class Negotiator:
         if not keyring.takes_derived or is_refused_here(error) or address in self._pinned:
             raise error
         assert keyring.key is not None
-        from strew.net.introduction import introduced  # the whole peer protocol
+        from strew.net.links.introduction import introduced  # the whole peer protocol
 
         try:
             hello = await introduced(address, keyring.key)

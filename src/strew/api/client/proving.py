@@ -188,7 +188,7 @@ class Prover:
             )
         if self._key is None:
             return
-        from strew.net.introduction import introduced  # the whole peer protocol
+        from strew.net.links.introduction import introduced  # the whole peer protocol
 
         try:
             hello = await introduced(self._address, self._key)

@@ -17,7 +17,7 @@ from strew import __version__, clocks
 from strew.api.formats.values import ProbeReport, ProbeRequest
 from strew.discovery.announce.protocol import decoded
 from strew.errors import UnavailableError
-from strew.net.datagram_cipher import DATAGRAM_BYTES_MAX
+from strew.net.encryption.datagram_cipher import DATAGRAM_BYTES_MAX
 from strew.tasks import Tasks
 
 DIALS_MAX: Final = 8

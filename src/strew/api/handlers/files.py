@@ -47,9 +47,9 @@ from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError, StrewError, UnavailableError, UsageError
 from strew.fleet_key import FleetKey
-from strew.net.limits import ByteRate
-from strew.net.scratch import PIECE_BYTES
-from strew.net.secured import SecuredTransport
+from strew.net.encryption.scratch import PIECE_BYTES
+from strew.net.encryption.secured import SecuredTransport
+from strew.net.sockets.limits import ByteRate
 from strew.protocol.addresses import is_same_machine
 from strew.store.cache.records import KeptRecord
 from strew.store.disk import DiskStore

@@ -13,7 +13,7 @@ import msgspec
 from strew.api.formats.values import MemberReport, MembersReport, MemberStateText
 from strew.discovery.gossip.membership import GONE
 from strew.discovery.gossip.protocol import Member, MemberState
-from strew.net.port import Identity
+from strew.net.ports.port import Identity
 from strew.node import Node
 from strew.protocol.forgotten import is_forgotten
 from strew.protocol.name_index import NameIndex

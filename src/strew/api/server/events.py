@@ -24,7 +24,7 @@ from aiohttp import HttpVersion11, hdrs, web
 from strew.api.formats.values import HEARTBEAT_S
 from strew.content.digest import parse_artifact_id
 from strew.errors import UnavailableError, UsageError
-from strew.net.linux import TCP_USER_TIMEOUT
+from strew.net.sockets.linux import TCP_USER_TIMEOUT
 
 RING_EVENTS_MAX = 1024
 """Events kept for subscribers that return: some minutes of a busy fleet, about 500 kB."""

@@ -40,7 +40,7 @@ from strew.errors import (
 )
 from strew.fleet_key import FleetKey, Role, bearer_of, same_text
 from strew.logs import Logger
-from strew.net.web import WebConnection
+from strew.net.ports.web import WebConnection
 from strew.protocol.addresses import is_same_machine
 from strew.protocol.envelope import reference_for, subject_in
 from strew.protocol.history import SavedHistory

@@ -15,7 +15,7 @@ from strew.api.formats.values import DATABASE
 from strew.api.server.events import EventFeed
 from strew.api.server.gate import Gate, Handler, source_of
 from strew.content.manifest import MANIFEST_BYTES_MAX
-from strew.net.web import HEAD_BYTES_MAX, IDLE_S
+from strew.net.ports.web import HEAD_BYTES_MAX, IDLE_S
 from strew.protocol.addresses import is_loopback
 from strew.security.access.routes import route_of
 from strew.tasks import together

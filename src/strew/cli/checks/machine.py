@@ -32,7 +32,7 @@ from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.key_lookup import fleet_key
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError
-from strew.net.hosts import ONLY_IPV4, misses_ipv6
+from strew.net.sockets.hosts import ONLY_IPV4, misses_ipv6
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY
 from strew.security.certificates.refusals import refusal
 from strew.settings.quantity import GIB, MIB, format_size

@@ -31,9 +31,9 @@ from strew.content.reference import Address
 from strew.discovery.announce.address import is_behind_nat
 from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError
 from strew.fleet_key import FleetKey
-from strew.net.hosts import announced_hosts, first_host
-from strew.net.listening import datagram_socket, stream_sockets
-from strew.net.paths import is_own_address
+from strew.net.sockets.hosts import announced_hosts, first_host
+from strew.net.sockets.listening import datagram_socket, stream_sockets
+from strew.net.sockets.paths import is_own_address
 from strew.settings.settings import Settings
 from strew.tasks import in_detached_thread
 from strew.version import rank

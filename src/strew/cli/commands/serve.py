@@ -63,7 +63,7 @@ from strew.dashboard import assets as dashboard
 from strew.errors import DatabaseAwayError, StrewError
 from strew.fleet_key import FleetKey
 from strew.mirrors.service import Mirrors
-from strew.net.hosts import first_host
+from strew.net.sockets.hosts import first_host
 from strew.security.access.links import LINK_S, link_token, session_token
 from strew.security.certificates.holders import CertificateHolders
 from strew.security.key_files import PUBLISHER_FILE, publisher_key

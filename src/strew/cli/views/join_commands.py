@@ -8,8 +8,8 @@ from strew.agent.trust.trusting import Trusting
 from strew.client.machine.data_folders import ALL_INTERFACES, is_loopback
 from strew.content.reference import TRACKER_PORT, Address
 from strew.fleet_key import FleetKey
-from strew.net.hosts import first_host
-from strew.net.listening import ALL_V4, ALL_V6
+from strew.net.sockets.hosts import first_host
+from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.security.access.tokens import TokenRole
 from strew.settings.config import default_data_folder
 from strew.settings.settings import NODE_PORT, Settings

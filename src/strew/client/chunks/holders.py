@@ -18,7 +18,7 @@ from strew import clocks
 from strew.api.formats.values import SwarmNode
 from strew.client.machine.data_folders import is_local
 from strew.content.reference import Address
-from strew.net.paths import min_rtt_s
+from strew.net.sockets.paths import min_rtt_s
 from strew.protocol.addresses import is_dialable, is_loopback
 from strew.protocol.zones import parent_of, shared_levels
 

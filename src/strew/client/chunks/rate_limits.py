@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from strew import clocks
-from strew.net.limits import ByteRate
+from strew.net.sockets.limits import ByteRate
 from strew.settings.settings import Settings
 from strew.settings.timetable import rate_now
 

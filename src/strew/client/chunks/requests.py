@@ -13,7 +13,7 @@ from strew.content.manifest import Manifest
 from strew.errors import NotFoundError
 
 CONNECTIONS_MAX = 12
-"""A node takes 16 from one address (strew.net.clients), and others may need some of them."""
+"""A node takes 16 from one address (strew.net.ports.clients), and others may need some of them."""
 
 
 @dataclass(slots=True, eq=False)

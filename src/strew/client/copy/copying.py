@@ -37,7 +37,7 @@ from strew.content.manifest import Manifest
 from strew.content.selection import EVERYTHING
 from strew.errors import ProtocolError, StrewError, UsageError
 from strew.late_imports import import_late
-from strew.net.accepting import raise_descriptor_limit
+from strew.net.ports.accepting import raise_descriptor_limit
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MERGING, MergeRules
 from strew.store.system.textfile import expanded

@@ -37,7 +37,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import ProtocolError, UnavailableError
-from strew.net.paths import is_own_address
+from strew.net.sockets.paths import is_own_address
 from strew.protocol.messages import Dial
 from strew.settings.settings import Settings
 from strew.tasks import Tasks

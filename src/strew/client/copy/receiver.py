@@ -31,7 +31,7 @@ from strew.client.tickets.fleet import is_free, joined
 from strew.client.tickets.ticket import parse_ticket
 from strew.content.manifest import Manifest
 from strew.errors import UsageError
-from strew.net.paths import is_own_address
+from strew.net.sockets.paths import is_own_address
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD
 from strew.settings.settings import Settings
 from strew.tasks import Tasks, in_thread, stoppable

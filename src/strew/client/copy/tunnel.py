@@ -101,7 +101,7 @@ class _Streams:
 
 class SenderEnd:
     """Connects the streams of one host to the node at `node`, and enters them in its `tunnels`
-    (strew.net.port)."""
+    (strew.net.ports.port)."""
 
     def __init__(
         self, session: "Session", node: Address, tunnels: dict[tuple[str, int], float]
@@ -148,7 +148,7 @@ class HostEnd:
 
     def __init__(self, out: Listener) -> None:
         self.tunnels: dict[tuple[str, int], float] = {}
-        """The address of this end with its shortest round trip, for strew.net.port."""
+        """The address of this end with its shortest round trip, for strew.net.ports.port."""
         self._out = out
         self._loop = asyncio.get_running_loop()
         self._streams = _Streams(self._send)

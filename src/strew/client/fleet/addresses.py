@@ -11,7 +11,7 @@ from strew.api.formats.values import NodeReport, SwarmNode
 from strew.client.machine import data_folders
 from strew.client.output.text import one_line
 from strew.content.reference import Address
-from strew.net.hosts import first_host
+from strew.net.sockets.hosts import first_host
 from strew.protocol.addresses import is_loopback
 from strew.telemetry.view import MachineRow
 

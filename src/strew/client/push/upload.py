@@ -38,7 +38,7 @@ from strew.errors import (
     UsageError,
 )
 from strew.limits.backoff import Backoff
-from strew.net.paths import is_own_address
+from strew.net.sockets.paths import is_own_address
 from strew.protocol.messages import Dial
 from strew.settings.settings import Settings
 

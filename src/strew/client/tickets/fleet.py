@@ -38,9 +38,9 @@ from strew.content.reference import Address, Name
 from strew.errors import IntegrityError, NotFoundError, PeerError, StrewError, UnavailableError
 from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
-from strew.net.hosts import ALL_INTERFACES, first_host, ipv6_hosts, local_hosts
-from strew.net.listening import ALL_V4, ALL_V6
-from strew.net.paths import connected, small_socket
+from strew.net.sockets.hosts import ALL_INTERFACES, first_host, ipv6_hosts, local_hosts
+from strew.net.sockets.listening import ALL_V4, ALL_V6
+from strew.net.sockets.paths import connected, small_socket
 from strew.security.access.confinement import Confinement
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore

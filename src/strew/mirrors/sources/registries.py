@@ -42,7 +42,7 @@ from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.retries import ONCE, SourceRefused
 from strew.mirrors.sources.upstream import Allowed, Follows, Upstream, always, read_body, url_from
 from strew.mirrors.sources.web import Location, headers_in, pieces_of, refusal_in
-from strew.net.window import SourceWindows
+from strew.net.payload.window import SourceWindows
 
 Kind = Literal["manifests", "blobs"]
 

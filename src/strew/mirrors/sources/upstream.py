@@ -35,7 +35,7 @@ from strew.mirrors.sources.authorities import context_for
 from strew.mirrors.sources.proxy import Proxy, proxy_for
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.retries import CertificateRefused
-from strew.net.window import SourceWindows
+from strew.net.payload.window import SourceWindows
 from strew.tasks import in_thread
 
 REDIRECTS_MAX = 10

@@ -35,7 +35,7 @@ from strew.mirrors.sources.signed_urls import resource_at
 from strew.mirrors.sources.source import Endpoint, OneRequest, Source, SourceAnswer, Unchanged
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
 from strew.mirrors.sources.upstream import Follows, read_body, unreadable, url_from, without_secrets
-from strew.net.window import SourceWindows
+from strew.net.payload.window import SourceWindows
 
 DESCRIBING = (
     hdrs.AGE,

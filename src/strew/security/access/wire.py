@@ -24,12 +24,12 @@ class Proof(Enum):
 
     NOTHING_YET = "nothing yet"
     """None: the message is part of the handshake, in which both sides answer each other's nonce
-    with an HMAC (strew.net.handshake)."""
+    with an HMAC (strew.net.links.handshake)."""
     LINK = "link"
     """The connection has finished the handshake and belongs to a link."""
     ENCRYPTED = "encrypted"
     """The datagram is encrypted with a key derived from the fleet key
-    (strew.net.datagram_cipher)."""
+    (strew.net.encryption.datagram_cipher)."""
     ENCRYPTED_OR_OPEN = "encrypted or open"
     """The datagram is encrypted, or plain with `--dht-open`. Such messages are only hints: an
     address is trusted after it has returned what was sent to it (strew.discovery.dht)."""

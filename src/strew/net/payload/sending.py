@@ -1,4 +1,4 @@
-"""Sends chunks on a data connection with sendfile(2), in the order of strew.net.send_queue.
+"""Sends chunks on a data connection with sendfile(2), in the order of strew.net.payload.send_queue.
 
 The socket is used directly, while the connection's transport goes on reading from it. asyncio's own
 sendfile pauses reading: two peers that send to each other would then wait forever.
@@ -17,10 +17,10 @@ from typing import NamedTuple
 
 from strew.errors import NotFoundError
 from strew.logs import Logger
-from strew.net.limits import PACED_QUANTUM_BYTES_MIN, ByteRate, RateBuckets
-from strew.net.linux import TCP_NOTSENT_LOWAT
-from strew.net.send_queue import Outgoing, SendQueue, Slicing
-from strew.net.subflows import Subflows
+from strew.net.payload.send_queue import Outgoing, SendQueue, Slicing
+from strew.net.payload.subflows import Subflows
+from strew.net.sockets.limits import PACED_QUANTUM_BYTES_MIN, ByteRate, RateBuckets
+from strew.net.sockets.linux import TCP_NOTSENT_LOWAT
 from strew.protocol.codec import (
     INTERLEAVED_MAX,
     SLICE_BYTES_MAX,
@@ -281,7 +281,7 @@ class ChunkSender:
     def _use_subflows(self, subflows: Subflows) -> None:
         """Change from the socket to the subflows, once there are several. The change comes between
         two slices, because the receiver may sleep until all of a slice is in its socket
-        (strew.net.window). Raises BlockingIOError."""
+        (strew.net.payload.window). Raises BlockingIOError."""
         if self._subflows_in_use is None and subflows.count > 1:
             self._flush()
             self._watch(False)

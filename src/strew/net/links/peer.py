@@ -14,9 +14,13 @@ from collections.abc import Callable, Container
 from typing import Protocol
 
 from strew.errors import ProtocolError
-from strew.net.congestion import packets_rtt_s
-from strew.net.data import DataConnection
-from strew.net.limits import (
+from strew.net.payload.data import DataConnection
+from strew.net.payload.payload_loops import DataLoop, PayloadLoops
+from strew.net.payload.receiving import SliceBuffer
+from strew.net.payload.send_queue import Outgoing, Piece, ReadableChunk
+from strew.net.payload.sending import ConnectionRates
+from strew.net.sockets.congestion import packets_rtt_s
+from strew.net.sockets.limits import (
     LOST_AFTER_S,
     PROBE_AFTER_S,
     RESTING_PROBE_AFTER_S,
@@ -24,7 +28,7 @@ from strew.net.limits import (
     RateBuckets,
     keep_alive,
 )
-from strew.net.paths import (
+from strew.net.sockets.paths import (
     Stall,
     arrived_bytes,
     delivery_rate,
@@ -32,10 +36,6 @@ from strew.net.paths import (
     sends_small,
     sent_on,
 )
-from strew.net.payload_loops import DataLoop, PayloadLoops
-from strew.net.receiving import SliceBuffer
-from strew.net.send_queue import Outgoing, Piece, ReadableChunk
-from strew.net.sending import ConnectionRates
 from strew.protocol.codec import (
     CONTROL_FRAME_BYTES_MAX,
     ChunkHeader,
@@ -332,7 +332,7 @@ class PeerLink:
         if self._data is not None and not self.closed:
             self._data.cancel(swarm, index)
 
-    # --- pacing (strew.net.pacing) ----------------------------------------------------------
+    # --- pacing (strew.net.links.pacing) ----------------------------------------------------------
 
     @property
     def is_sending(self) -> bool:
@@ -358,7 +358,7 @@ class PeerLink:
 
     @property
     def packets_rtt_s(self) -> float:
-        """See strew.net.congestion.packets_rtt_s."""
+        """See strew.net.sockets.congestion.packets_rtt_s."""
         return packets_rtt_s(self.sockets[1]) if self.sockets and not self.closed else 0.0
 
     def set_background(self, swarms: Container[int]) -> None:

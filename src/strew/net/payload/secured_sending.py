@@ -15,11 +15,11 @@ import socket
 from collections import deque
 from collections.abc import Callable
 
-from strew.net.limits import RateBuckets
-from strew.net.scratch import PIECE_BYTES, scratch
-from strew.net.secured import SecuredTransport
-from strew.net.sending import ChunkSender
-from strew.net.slice_cipher import SliceEncryptor
+from strew.net.encryption.scratch import PIECE_BYTES, scratch
+from strew.net.encryption.secured import SecuredTransport
+from strew.net.encryption.slice_cipher import SliceEncryptor
+from strew.net.payload.sending import ChunkSender
+from strew.net.sockets.limits import RateBuckets
 from strew.protocol.codec import ChunkHeader
 
 

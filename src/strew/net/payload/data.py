@@ -1,7 +1,8 @@
 """The data connection of a link: sends and receives chunks.
 
-If it has TLS, that ends with the handshake, and encrypted slices follow (strew.net.slice_cipher) or
-plain ones, as both Hellos allow. With a released version the slices stay in TLS.
+If it has TLS, that ends with the handshake, and encrypted slices follow
+(strew.net.encryption.slice_cipher) or plain ones, as both Hellos allow. With a released version the
+slices stay in TLS.
 
 It begins on the main loop, and may move to a thread between two incoming chunks. The socket then
 gets a new transport there. A TLS session continues with the same keys, and a chunk that is being
@@ -17,16 +18,16 @@ from collections.abc import Callable, Container
 from typing import Protocol
 
 from strew.logs import Logger
-from strew.net.limits import RateBuckets
-from strew.net.payload_loops import DataLoop, PayloadLoops, ThreadLoop
-from strew.net.receiving import ChunkReceiver, SliceBuffer
-from strew.net.secured import BUFFERED_BYTES_MAX, SecuredTransport
-from strew.net.secured_sending import SecuredChunkSender
-from strew.net.send_queue import Outgoing
-from strew.net.sending import ChunkSender, ConnectionRates
-from strew.net.slice_cipher import SliceDecryptor, SliceEncryptor
-from strew.net.subflows import Subflows
-from strew.net.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, Window
+from strew.net.encryption.secured import BUFFERED_BYTES_MAX, SecuredTransport
+from strew.net.encryption.slice_cipher import SliceDecryptor, SliceEncryptor
+from strew.net.payload.payload_loops import DataLoop, PayloadLoops, ThreadLoop
+from strew.net.payload.receiving import ChunkReceiver, SliceBuffer
+from strew.net.payload.secured_sending import SecuredChunkSender
+from strew.net.payload.send_queue import Outgoing
+from strew.net.payload.sending import ChunkSender, ConnectionRates
+from strew.net.payload.subflows import Subflows
+from strew.net.payload.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, Window
+from strew.net.sockets.limits import RateBuckets
 from strew.protocol.codec import PAYLOAD_ENCRYPTED, PAYLOAD_PLAIN, ChunkHeader
 from strew.protocol.messages import PeerFault
 from strew.tasks import Tasks

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import struct
 
-from strew.net.linux import TCP_CONGESTION
+from strew.net.sockets.linux import TCP_CONGESTION
 
 QUEUED_RATIO = 1.5
 """A round trip above this multiple of the shortest shows a queue, so the link is full."""

@@ -2,8 +2,8 @@
 
 asyncio's accept loop logs a traceback for each connection without a descriptor, hundreds a second.
 This one logs a line a minute. When few descriptors are left, a new connection replaces an idle one
-(strew.net.clients). If none is idle, only connected peers and this machine (for health checks)
-are accepted. The last descriptors are reserved for files and outgoing connections.
+(strew.net.ports.clients). If none is idle, only connected peers and this machine (for health
+checks) are accepted. The last descriptors are reserved for files and outgoing connections.
 """
 
 from __future__ import annotations

@@ -8,11 +8,11 @@ from functools import partial
 from typing import Any
 
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError
-from strew.net.countdown import Countdown
-from strew.net.handshake import Handshake
-from strew.net.paths import min_rtt_s
-from strew.net.secured import PayloadTerms, SecuredTransport
-from strew.net.slice_cipher import Secrets
+from strew.net.encryption.secured import PayloadTerms, SecuredTransport
+from strew.net.encryption.slice_cipher import Secrets
+from strew.net.links.handshake import Handshake
+from strew.net.sockets.countdown import Countdown
+from strew.net.sockets.paths import min_rtt_s
 from strew.protocol.codec import Hello
 from strew.security.certificates.identity import require_certified
 

@@ -1,11 +1,11 @@
 """Sets the rates of single links, for the limit of a site and for background transfers.
 
-Senders keep the rates (strew.net.sending), on whichever thread they run. A receiver tells each
-sender its rate in a `Pace` message. strew.node.site_rate and strew.node.yielding decide the rates;
-this module measures the links for them and divides the results.
+Senders keep the rates (strew.net.payload.sending), on whichever thread they run. A receiver tells
+each sender its rate in a `Pace` message. strew.node.site_rate and strew.node.yielding decide the
+rates; this module measures the links for them and divides the results.
 
 Background chunks yield on links with a round trip beyond that of a LAN. Within a LAN the receive
-windows keep queues short already (strew.net.window), and a busy process delays a probe more
+windows keep queues short already (strew.net.payload.window), and a busy process delays a probe more
 than a switch does. There background chunks only let other chunks go first.
 
 While a small transfer passes (strew.node.passing), senders on slow far links treat large transfers
@@ -23,9 +23,9 @@ from typing import Protocol
 
 from strew import clocks
 from strew.limits.shares import Demand, fair_shares
-from strew.net.limits import PACED_QUANTUM_BYTES_MIN
-from strew.net.progress import PROGRESS_BYTES_MIN, PROGRESS_S
-from strew.net.sending import ConnectionRates
+from strew.net.payload.progress import PROGRESS_BYTES_MIN, PROGRESS_S
+from strew.net.payload.sending import ConnectionRates
+from strew.net.sockets.limits import PACED_QUANTUM_BYTES_MIN
 from strew.node.passing import SLOW_BYTES_PER_S, IsAwaited, Passing
 from strew.node.site_rate import SiteRate
 from strew.node.yielding import RATE_START, STEPS, BaseDelay, Yielding
@@ -53,7 +53,7 @@ LINK_RATE_MIN = 1 << 10
 """Bytes/s. A link that stood still could not show that it wants more."""
 
 HELD_BACK_BELOW = 4 * PROGRESS_BYTES_MIN / PROGRESS_S
-"""A link with a lower rate, in bytes/s, is not judged by strew.net.progress."""
+"""A link with a lower rate, in bytes/s, is not judged by strew.net.payload.progress."""
 
 NEWS_RATIO = 1.03
 """A rate is set anew when it has changed by this factor."""
@@ -63,7 +63,7 @@ SAME_PATH_RATIO = 1.5
 
 
 class PacedLink(Protocol):
-    """See strew.net.peer.PeerLink."""
+    """See strew.net.links.peer.PeerLink."""
 
     zone: str
     host: str

@@ -1,4 +1,4 @@
-"""Gives subflows (strew.net.subflows) to the far links that lost packets slow down.
+"""Gives subflows (strew.net.payload.subflows) to the far links that lost packets slow down.
 
 The sender notices that, and sends `SubflowOffer`. The peer agrees with the same message; a released
 version skips it. The end that dialled the link then dials the subflows, because the other may not
@@ -14,10 +14,10 @@ from collections.abc import Callable
 from msgspec import Struct
 
 from strew.logs import Logger
-from strew.net.congestion import is_slowed_by_loss
-from strew.net.limits import keep_alive
-from strew.net.peer import PeerLink
-from strew.net.secured import SecuredTransport
+from strew.net.encryption.secured import SecuredTransport
+from strew.net.links.peer import PeerLink
+from strew.net.sockets.congestion import is_slowed_by_loss
+from strew.net.sockets.limits import keep_alive
 from strew.protocol.pacing import SubflowOffer
 
 SUBFLOWS = 8

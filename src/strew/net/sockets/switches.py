@@ -18,7 +18,7 @@ from itertools import islice
 from pathlib import Path
 
 from strew.content.reference import Address
-from strew.net.hosts import Interface, listened_interfaces
+from strew.net.sockets.hosts import Interface, listened_interfaces
 from strew.protocol.addresses import is_routable, parse_ip
 from strew.protocol.paths import ATTACHMENTS_MAX, Attachment
 

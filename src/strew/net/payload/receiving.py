@@ -8,10 +8,10 @@ from collections.abc import Callable
 from typing import Protocol
 
 from strew.errors import ProtocolError, UnavailableError
-from strew.net.limits import ByteRate
-from strew.net.progress import StallCheck
-from strew.net.slice_cipher import TAG_BYTES, SliceDecryptor
-from strew.net.window import Window
+from strew.net.encryption.slice_cipher import TAG_BYTES, SliceDecryptor
+from strew.net.payload.progress import StallCheck
+from strew.net.payload.window import Window
+from strew.net.sockets.limits import ByteRate
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     INTERLEAVED_MAX,
@@ -179,11 +179,12 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         """Data received with the handshake, while reading is paused."""
         self.received_bytes = 0
         self.held_back_until_s = 0.0
-        """Until this time the sender is slow on purpose (strew.net.pacing)."""
+        """Until this time the sender is slow on purpose (strew.net.links.pacing)."""
         self.before_chunk: Callable[[ChunkHeader], None] | None = None
         """Called before a chunk begins. If it calls `pause`, the chunk begins with `resume`."""
         self.on_ready: Callable[[], None] | None = None
-        """Called when `received_bytes` has grown, and when a pause ends (strew.net.subflows)."""
+        """Called when `received_bytes` has grown, and when a pause ends
+        (strew.net.payload.subflows)."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)

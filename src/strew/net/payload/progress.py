@@ -1,6 +1,6 @@
 """Closes connections that use a receive buffer but deliver almost nothing.
 
-Each incoming chunk uses one of a limited number of buffers (strew.net.receiving), so forty
+Each incoming chunk uses one of a limited number of buffers (strew.net.payload.receiving), so forty
 peers that send a byte now and then would block all others. Every few seconds the progress of each
 connection is checked. A slow one is closed only if no buffer is free. Otherwise it harms nobody,
 and the swarm requests its chunk from another peer (strew.swarm.pull.pull).

@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from strew import clocks
-from strew.net.limits import RateBuckets
-from strew.net.receiving import BUFFERS_MAX, BufferPool
+from strew.net.payload.receiving import BUFFERS_MAX, BufferPool
+from strew.net.sockets.limits import RateBuckets
 from strew.store.system.cores import available_cores
 from strew.tasks import Tasks, in_thread, together
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from strew.limits.token_bucket import TokenBucket
-from strew.net.linux import TCP_CONGESTION, TCP_USER_TIMEOUT
+from strew.net.sockets.linux import TCP_CONGESTION, TCP_USER_TIMEOUT
 
 QUANTUM_S = 0.004
 """Interval at which a rate-limited sender wakes up. Lower: more wake-ups; higher: bursts."""

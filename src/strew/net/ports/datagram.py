@@ -1,8 +1,8 @@
 """The UDP port, with the same number as the TCP port. The first byte of a datagram tells its kind.
 
 Each `Kind` (gossip, the distributed hash table) has its own encoding. This module encrypts and
-decrypts (strew.net.datagram_cipher). Kinds with `Label.PLAIN` are not encrypted: BEP 5 messages are
-bencoded dictionaries (BEP 3), which all begin with a `d`.
+decrypts (strew.net.encryption.datagram_cipher). Kinds with `Label.PLAIN` are not encrypted: BEP 5
+messages are bencoded dictionaries (BEP 3), which all begin with a `d`.
 
 Anyone can send to a UDP port, with a forged source address. So datagrams are limited, and the
 cheapest check comes first:
@@ -38,8 +38,8 @@ from strew.errors import ProtocolError
 from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.limits.token_bucket import TokenBucket
-from strew.net.datagram_cipher import DATAGRAM_BYTES_MAX, DatagramCipher, DatagramFault
-from strew.net.listening import ALL_V4, ALL_V6, V4_MAPPED, datagram_socket, is_mapped
+from strew.net.encryption.datagram_cipher import DATAGRAM_BYTES_MAX, DatagramCipher, DatagramFault
+from strew.net.sockets.listening import ALL_V4, ALL_V6, V4_MAPPED, datagram_socket, is_mapped
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import Datagram, DatagramReceived
 

@@ -9,8 +9,8 @@ import secrets
 from strew.content.reference import Address
 from strew.errors import UnavailableError
 from strew.fleet_key import FleetKey
-from strew.net.handshake import Handshake
-from strew.net.paths import connected, small_socket
+from strew.net.links.handshake import Handshake
+from strew.net.sockets.paths import connected, small_socket
 from strew.protocol.codec import Hello
 from strew.protocol.messages import PROTOCOL_VERSION
 

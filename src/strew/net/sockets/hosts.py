@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from strew.content.reference import Address
-from strew.net.listening import ALL_V4, ALL_V6
+from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.protocol.addresses import is_loopback, is_routable
 
 ALL_INTERFACES = (ALL_V4, ALL_V6)

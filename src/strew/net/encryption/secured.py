@@ -18,9 +18,9 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, cast
 
 from strew.errors import DeniedError, StrewError, UnavailableError
-from strew.net.countdown import Countdown
-from strew.net.scratch import scratch
-from strew.net.slice_cipher import Secrets
+from strew.net.encryption.scratch import scratch
+from strew.net.encryption.slice_cipher import Secrets
+from strew.net.sockets.countdown import Countdown
 from strew.security.certificates.identity import CERTIFIED, Certified
 from strew.security.certificates.refusals import refusal
 

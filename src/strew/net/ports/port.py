@@ -32,14 +32,19 @@ from strew.errors import StrewError, UnavailableError
 from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
-from strew.net.accepting import Acceptor
-from strew.net.clients import ClientConnections
-from strew.net.countdown import Countdown
-from strew.net.handshake import Handshake
-from strew.net.handshaking import HANDSHAKE_S, HandshakeProtocol
-from strew.net.limits import ByteRate, RateBuckets
-from strew.net.listening import stream_sockets
-from strew.net.paths import (
+from strew.net.encryption.secured import FIRST_BYTE, SecuredTransport
+from strew.net.links.handshake import Handshake
+from strew.net.links.handshaking import HANDSHAKE_S, HandshakeProtocol
+from strew.net.links.peer import ControlEncoder, LinkOwner, PeerLink
+from strew.net.links.subflow_policy import SubflowPolicy
+from strew.net.payload.payload_loops import PayloadLoops, Threads
+from strew.net.ports.accepting import Acceptor
+from strew.net.ports.clients import ClientConnections
+from strew.net.ports.web import WebConnection
+from strew.net.sockets.countdown import Countdown
+from strew.net.sockets.limits import ByteRate, RateBuckets
+from strew.net.sockets.listening import stream_sockets
+from strew.net.sockets.paths import (
     Paths,
     close_stale_sockets,
     connected,
@@ -49,11 +54,6 @@ from strew.net.paths import (
     outlasts_queue,
     small_socket,
 )
-from strew.net.payload_loops import PayloadLoops, Threads
-from strew.net.peer import ControlEncoder, LinkOwner, PeerLink
-from strew.net.secured import FIRST_BYTE, SecuredTransport
-from strew.net.subflow_policy import SubflowPolicy
-from strew.net.web import WebConnection
 from strew.protocol.codec import (
     CAN_ENCRYPT,
     MUST_ENCRYPT,

@@ -7,7 +7,7 @@ The bytes are those that the data connection would have carried, so they are enc
 way. They travel in blocks, each on any subflow that is writable. A block begins with its offset in
 the whole stream. The receiver reads a block only when its turn has come, so early ones wait in the
 kernel and take no memory here. The listener begins each subflow with an empty block, to show that
-it accepts it. strew.net.subflow_policy decides which links get subflows.
+it accepts it. strew.net.links.subflow_policy decides which links get subflows.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ import struct
 from collections import deque
 from collections.abc import Callable
 
-from strew.net.linux import TCP_NOTSENT_LOWAT
-from strew.net.paths import arrived_bytes
-from strew.net.receiving import ChunkReceiver
+from strew.net.payload.receiving import ChunkReceiver
+from strew.net.sockets.linux import TCP_NOTSENT_LOWAT
+from strew.net.sockets.paths import arrived_bytes
 
 BLOCK_S, BLOCK_BYTES_MIN, BLOCK_BYTES_MAX = 0.002, 4 << 10, 256 << 10
 """A block has what the link sends in this time, within these bounds. Lower: more system calls.

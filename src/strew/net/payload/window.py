@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Protocol
 
-from strew.net.limits import RECEIVE_QUEUE_LIMITED_BYTES, ByteRate, RateBuckets
+from strew.net.sockets.limits import RECEIVE_QUEUE_LIMITED_BYTES, ByteRate, RateBuckets
 
 WINDOW_BYTES_MIN = 16 << 10
 """Minimum window, approximately. Lower: segments arrive one by one and are acknowledged late;
