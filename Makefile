@@ -37,24 +37,24 @@ TEST_ARGS ?=
 # The pure packages (docs/architecture.md), without the tests there that open sockets or start strew.
 QUICK_TESTS ?= tests/content tests/protocol tests/limits tests/telemetry tests/swarm \
 	tests/discovery tests/node tests/security/access tests/security/trust tests/settings \
-	tests/test_errors.py tests/test_fleet_key.py tests/test_style.py \
+	tests/test_errors.py tests/test_fleet_key.py tests/repository/test_style.py \
 	--ignore tests/discovery/dht/test_libtorrent.py --ignore tests/security/access/test_reading.py \
 	--ignore tests/security/access/test_routes.py --ignore tests/security/access/test_wire.py
 # The summary lists skipped tests with their reasons, then failures and errors.
 PYTEST = $(BIN)/pytest -q -r sfE
 # What uses each library: commands and processes, profile strict, metrics, traces, strew top.
 MINIMUM_TESTS ?= tests/content tests/protocol tests/security tests/settings \
-	tests/test_strict.py::test_push_get_and_status_work_as_ever \
-	tests/agent/test_metrics.py tests/agent/test_tracing.py tests/cli/test_fullscreen.py \
+	tests/end_to_end/access/test_strict.py::test_push_get_and_status_work_as_ever \
+	tests/agent/observe/test_metrics.py tests/agent/observe/test_tracing.py tests/cli/top/test_fullscreen.py \
 	tests/csi/test_messages.py tests/cli/test_main.py --deselect \
 	'tests/security/access/test_routes.py::test_every_route_admits_whom_its_row_names_and_nobody_else[serve'
 # What runs in several threads at once: connections, storing chunks, and agents with payload threads.
-THREAD_TESTS ?= tests/net/test_payload_loops.py tests/net/test_peer.py \
-	tests/agent/test_arrivals.py tests/agent/test_storing.py tests/agent/test_on_threads.py \
+THREAD_TESTS ?= tests/net/payload/test_payload_loops.py tests/net/links/test_peer.py \
+	tests/agent/links/test_arrivals.py tests/agent/links/test_storing.py tests/agent/links/test_on_threads.py \
 	tests/conformance/test_chunk_store.py
 # Compiled modules check types at run time, and cannot be patched.
-COMPILED_TESTS ?= tests/in_compiled_form.py tests/swarm tests/node tests/net \
-	tests/content/test_bitfield.py tests/agent/test_on_threads.py tests/agent/test_runs.py \
+COMPILED_TESTS ?= tests/repository/in_compiled_form.py tests/swarm tests/node tests/net \
+	tests/content/test_bitfield.py tests/agent/links/test_on_threads.py tests/agent/links/test_runs.py \
 	tests/conformance/test_chunk_store.py $(SIMULATIONS)
 # CI runs these only in compiled form, where they are quicker. test_sites.py patches the simulator.
 SIMULATIONS := $(filter-out %/test_sites.py,$(wildcard tests/experiments/sim/test_*.py)) \
@@ -159,9 +159,9 @@ $(VENV)/.tools-stamp: $(VENV)/.run-stamp
 	@touch $@
 
 # The large programs that only some tests start.
-$(VENV)/.dev-stamp: $(VENV)/.tools-stamp tests/programs.py
+$(VENV)/.dev-stamp: $(VENV)/.tools-stamp tests/support/programs.py
 	@echo "adding the programs that tests start"
-	@$(BIN)/python -m tests.programs
+	@$(BIN)/python -m tests.support.programs
 	@touch $@
 
 $(VENV)/.lab-stamp: $(VENV)/.run-stamp
@@ -234,11 +234,11 @@ test-bytecode: $(VENV)/.tools-stamp
 	@$(PYTEST) --collect-only >/dev/null || true
 
 # Made anew whenever a minimum changes.
-build/minimum/.stamp: $(VENV)/.run-stamp tests/minimum.py
+build/minimum/.stamp: $(VENV)/.run-stamp tests/support/minimum.py
 	@echo "setting up build/minimum with the minimum of each dependency"
 	@rm -rf build/minimum
 	@$(BIN)/python -m venv build/minimum
-	@$(BIN)/python -m tests.minimum >build/minimum/constraints.txt
+	@$(BIN)/python -m tests.support.minimum >build/minimum/constraints.txt
 	@PIP_CONSTRAINT=build/minimum/constraints.txt build/minimum/bin/python -m pip install -qq \
 		--disable-pip-version-check --editable '.[top,otel,postgres,cloud,csi]' \
 		greenlet hypothesis pytest pytest-asyncio pytest-timeout pytest-xdist structlog
@@ -250,10 +250,10 @@ test-minimum: build/minimum/.stamp
 		$(MINIMUM_TESTS)
 
 # Other builds of Python; without them their tests are skipped.
-build/pythons/.stamp: $(VENV)/.dev-stamp tests/pythons.py
+build/pythons/.stamp: $(VENV)/.dev-stamp tests/support/pythons.py
 	@echo "setting up build/pythons with other builds of Python"
 	@rm -rf build/pythons
-	@$(BIN)/python -m tests.pythons
+	@$(BIN)/python -m tests.support.pythons
 	@touch $@
 
 test-free-threaded: build/pythons/.stamp
@@ -269,10 +269,10 @@ test-compiled: build/unoptimized/.stamp $(VENV)/.tools-stamp
 build/slurm/.stamp: $(VENV)/.tools-stamp | test-tools
 	@echo "unpacking Slurm into build/slurm"
 	@$(SUDO) apt-get update -qq
-	@$(BIN)/python -m tests.copy.slurm_cluster
+	@$(BIN)/python -m tests.client.copy.slurm_cluster
 	@touch $@
 
-# tests/guards.py says which tests these are.
+# tests/support/guards.py says which tests these are.
 test-guards: $(VENV)/.dev-stamp test-tools build/slurm/.stamp
 	$(PYTEST) -n $(WORKERS) --dist worksteal -m 'long and guards' $(TEST_ARGS)
 

@@ -18,12 +18,12 @@ import structlog
 from hypothesis import HealthCheck, settings
 
 from strew.logs import write_with
-from tests.arguments import derive_arguments_once
-from tests.guards import is_guard
-from tests.postgres import database_url as database_url
-from tests.postgres import postgres as postgres
-from tests.promises import PROPERTY, Measured
-from tests.sources import sources_stay_as_they_are as sources_stay_as_they_are
+from tests.support.arguments import derive_arguments_once
+from tests.support.guards import is_guard
+from tests.support.postgres import database_url as database_url
+from tests.support.postgres import postgres as postgres
+from tests.support.promises import PROPERTY, Measured
+from tests.support.sources import sources_stay_as_they_are as sources_stay_as_they_are
 
 IN_CI = os.environ.get("CI", "").lower() in {"1", "true", "yes"}
 
@@ -106,7 +106,7 @@ def tmp_path(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
 @pytest.fixture(autouse=True)
 def virtual(request: pytest.FixtureRequest) -> Iterator[Any]:
     """The world of a test with the mark `virtual`. The test, its fixtures and the processes of
-    tests.cli.processes run in it."""
+    tests.support.processes run in it."""
     if not _is_virtual(request):
         yield None
         return

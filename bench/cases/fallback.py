@@ -11,8 +11,8 @@ from statistics import median
 from bench.harness.figures import Figure
 from bench.harness.scratch import Bench
 from tests.mirrors.registry import Registry, image, layer
-from tests.mirrors.runtimes import Cri, Podman, Skopeo
-from tests.programs import SEARCHED
+from tests.mirrors.runtime_clients import Cri, Podman, Skopeo
+from tests.support.programs import SEARCHED
 
 CASE = "fallback"
 LAYERS = 20

@@ -19,9 +19,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.cli.processes import Running, until
-from tests.members import Members, Process, make_file
-from tests.postgres import OUTAGES, Server, server
+from tests.support.members import Members, Process, make_file
+from tests.support.postgres import OUTAGES, Server, server
+from tests.support.processes import Running, until
 
 RATE = 500_000
 """Bytes a second of each node."""

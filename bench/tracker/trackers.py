@@ -35,7 +35,7 @@ from bench.tracker.announce import (
 from strew.discovery.announce.protocol import Announce, decode_handout, encode
 from strew.protocol.messages import PeerId
 from strew_experiments.demo.measure import cpu_s
-from tests.postgres import server
+from tests.support.postgres import server
 
 CONNECTING = 50
 """Players that connect at one time."""

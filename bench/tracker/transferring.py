@@ -27,7 +27,7 @@ from bench.tracker.trackers import Listener, family, tracker
 from strew.api.formats.values import SwarmReport, SwarmSummary
 from strew_experiments.demo.measure import cpu_s
 from strew_experiments.sim.fleet import SimConfig
-from tests.postgres import Server, server
+from tests.support.postgres import Server, server
 
 GROUP = 250
 """Machines that are simulated; a larger fleet is as many groups of them."""

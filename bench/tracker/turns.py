@@ -50,7 +50,7 @@ from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.tracker.postgres.database import Database
 from strew.tracker.postgres.shared_nodes import SharedNodes
 from strew.tracker.service import Tracker
-from tests.postgres import server
+from tests.support.postgres import server
 
 CHUNKS = 256
 HOST = "10.0.0.1"

@@ -16,12 +16,12 @@ from strew.net.links.pacing import Pacer
 from strew.protocol.pacing import Priority
 from strew.security.access.reading import Limit
 from tests.agent.gossiping_fleet import content, member, publish, until, write
-from tests.agent.test_site_patches import version
-from tests.cli import processes
-from tests.members import Members, make_file
-from tests.mirrors.sources import Source
+from tests.agent.packs.test_site_patches import version
+from tests.end_to_end.access.test_locking import Host, with_key
 from tests.mirrors.test_url import MIRROR, read
-from tests.test_locking import Host, with_key
+from tests.mirrors.web_server import Source
+from tests.support import processes
+from tests.support.members import Members, make_file
 from tests.virtual import sockets
 
 pytestmark = [pytest.mark.virtual, pytest.mark.patches]

@@ -16,12 +16,12 @@ from strew.errors import ConfigurationError
 from strew.security.trust.policy import Anchor
 from strew.settings.hook import parse_hook
 from strew.settings.timetable import parse_rate_or_timetable
+from tests.agent.artifacts.test_fetches import settings_in
 from tests.agent.gossiping_fleet import KEY, content, matching, member, publish, until, write
-from tests.agent.test_fetches import settings_in
-from tests.machines import Fleet
-from tests.members import make_file
+from tests.end_to_end.transfers.test_where_the_time_went import report_at
 from tests.security.trust.makers import ALICE
-from tests.test_where_the_time_went import report_at
+from tests.support.machines import Fleet
+from tests.support.members import make_file
 
 pytestmark = pytest.mark.virtual
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from strew.agent.supervision import ServiceManager
-from tests.cli.processes import Running, environment, until
+from tests.support.processes import Running, environment, until
 
 SOON_US = "300000"
 

@@ -22,8 +22,8 @@ from strew.security.vault import ADMIN_FILE, Vault
 from strew.store.disk import DiskStore
 from strew.tracker.view import followers
 from tests.agent.gossiping_fleet import content, member, publish, until, write
-from tests.agent.test_wanted import A, record_of, short
-from tests.cli.processes import call, environment
+from tests.agent.install.test_wanted import A, record_of, short
+from tests.support.processes import call, environment
 
 
 def fail(monkeypatch: pytest.MonkeyPatch, owner: Any, function: str, name: str) -> None:

@@ -7,7 +7,7 @@ from strew.api.client.connection import ANSWER_WITHIN_S
 from strew.api.client.snapshots import with_snapshots
 from strew.api.formats.values import NodeSnapshot
 from strew.protocol.releases import Deployment
-from tests.cli.scripted import NEVER, Machine, SkippingSelector, VirtualLoop
+from tests.client.scripted import NEVER, Machine, SkippingSelector, VirtualLoop
 
 
 def rounds(delays_s, count):

@@ -11,8 +11,8 @@ from pathlib import Path
 
 from strew.content.manifest import Manifest
 from strew.fleet_key import FleetKey
-from tests.cli.processes import Running, until
-from tests.machines import Fleet, Machine
+from tests.support.machines import Fleet, Machine
+from tests.support.processes import Running, until
 
 PATIENCE_S = 90.0
 """For one answer, or a short command. Longer than either takes on a busy machine."""

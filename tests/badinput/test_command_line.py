@@ -16,8 +16,8 @@ import pytest
 
 from strew.cli.main import COMMANDS
 from tests.badinput.daemons import PATIENCE_S, Daemons, ends_with, make_file
-from tests.cli.processes import Done, call, run, until
-from tests.machines import remove
+from tests.support.machines import remove
+from tests.support.processes import Done, call, run, until
 
 ID = "blake3:" + "0" * 64
 

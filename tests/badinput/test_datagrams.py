@@ -21,7 +21,7 @@ from strew.net.encryption.datagram_cipher import DatagramCipher
 from strew.net.ports.datagram import Label
 from strew.protocol.messages import PeerId
 from tests.badinput.daemons import Daemons, running_daemons
-from tests.cli.processes import until
+from tests.support.processes import until
 
 BOTH = ("serve", "node")
 ANSWER_WITHIN_S = 60.0

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.badinput.daemons import PATIENCE_S, Daemons, ends_with
-from tests.cli.processes import Done, Running, call
 from tests.experiments.lab.root import needs_root
+from tests.support.processes import Done, Running, call
 
 # Those that start one process after another are marked long: together they take ten seconds.
 

@@ -21,7 +21,7 @@ from strew.security.trust.record import signed
 from tests.badinput import manifests
 from tests.badinput.daemons import PATIENCE_S, Daemons
 from tests.badinput.liar import Answer, Liar, answered, endless, lying
-from tests.cli.processes import Done, call, until
+from tests.support.processes import Done, call, until
 
 GIB = 1 << 30
 RSS_BYTES_MAX = 200 << 20

@@ -7,7 +7,7 @@ import pytest
 
 from tests.badinput.daemons import Daemons
 from tests.badinput.test_command_line import refused
-from tests.cli.processes import call
+from tests.support.processes import call
 
 FILES: dict[str, tuple[bytes, str]] = {
     "an unknown key": (b"rate-upp = '10M'", "did you mean 'rate-up'"),

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from strew.content.reference import Address
 from strew.fleet_key import FleetKey
-from tests.cli.processes import Running, environment, until
+from tests.support.processes import Running, environment, until
 
 REFERENCE = "crowd:v1"
 NODES = 12

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 
 from strew.net.ports.port import Port
-from tests.cli.processes import Done, Running, call, environment, run, until
 from tests.cli.terminals import OnTerminal
-from tests.ports import own_port
+from tests.support.ports import own_port
+from tests.support.processes import Done, Running, call, environment, run, until
 
 SIZE_BYTES = 3_000_000
 

@@ -15,9 +15,9 @@ from strew.cli.checks import machine
 from strew.cli.commands import verify
 from strew.errors import UnavailableError, UsageError
 from strew.settings.config import load
-from tests.cli.processes import call, environment
-from tests.members import Members, make_file
-from tests.ports import own_port
+from tests.support.members import Members, make_file
+from tests.support.ports import own_port
+from tests.support.processes import call, environment
 
 WITHOUT_ED25519 = """openssl_conf = settings
 [settings]

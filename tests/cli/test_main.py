@@ -17,7 +17,7 @@ import pytest
 from strew import __version__
 from strew.cli.call import EXAMPLES, root_app
 from strew.cli.main import COMMANDS, EXPERIMENTS, GROUPS, Command, help_text, main
-from tests.cli.processes import Done, call
+from tests.support.processes import Done, call
 
 FIRST_MODULES_MAX = 37
 """`--help` and `--version` answer within 150 ms because they import few modules (28 with Python

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.processes import until
-from tests.machines import Fleet
 from tests.packing.contents import program
+from tests.support.machines import Fleet
+from tests.support.processes import until
 
 SIZE_BYTES = 600_000
 SAVED = r"[\d.]+ KiB \(packing saved [\d.]+ KiB\)"

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from strew.content.digest import artifact_id_of
-from tests.cli.processes import Running, until
-from tests.machines import Fleet
-from tests.members import make_file
+from tests.support.machines import Fleet
+from tests.support.members import make_file
+from tests.support.processes import Running, until
 
 pytestmark = pytest.mark.virtual
 

@@ -17,10 +17,10 @@ from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, Self
 
-from tests.cli.processes import until
 from tests.cluster.hosts import Host, controllers, mount_point
 from tests.cluster.images import idle_image
 from tests.cluster.programs import Programs
+from tests.support.processes import until
 
 REGISTRY = "registry.test:5000"
 IDLE_IMAGE = f"{REGISTRY}/idle:1"

@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 from typing import Self
 
-from tests.cli.processes import until
+from tests.support.processes import until
 
 NAMESPACES = ("--net", "--mount", "--uts", "--ipc", "--cgroup", "--pid")
 COMMAND_WITHIN_S = 600

@@ -35,7 +35,7 @@ from tests.cluster.release import (
     Release,
     installed,
 )
-from tests.members import make_file
+from tests.support.members import make_file
 from tests.upgrade.released import FOURTH, LAST
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]

@@ -12,8 +12,8 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import IntegrityError, NotFoundError, UsageError
 from strew.store.disk import DiskStore
-from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, copy_chunks, noise, write_file, write_tree
+from tests.support.memory_store import MemoryStore
 
 BACKENDS: dict[str, Callable[[Path], DiskStore]] = {
     "memory": lambda folder: MemoryStore(),

@@ -12,7 +12,7 @@ from strew.content.selection import PATTERNS_MAX, Selection, Unmatched
 from strew.errors import UsageError
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import KeptAttributes, scan
-from tests.programs import program
+from tests.support.programs import program
 
 NAMES = [*"abcAZ1-^![]*?#:+", ".a", "ab", "ba", "a.b", "a b", "a ", " a", "[a]", "a-", "!a", "- a"]
 PIECES = [

@@ -14,7 +14,7 @@ from pathlib import Path
 import grpc
 
 from strew.store.system.mounts import mounts
-from tests.members import Members, Process
+from tests.support.members import Members, Process
 
 NAMESPACE = (
     'mount --bind "$0" "$0"; mount --make-shared "$0"; mkdir "$0/pods" "$0/plugins_registry"; '

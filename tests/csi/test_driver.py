@@ -13,9 +13,9 @@ import pytest
 
 grpc = pytest.importorskip("grpc")
 
-from tests.cli.processes import until  # noqa: E402
 from tests.csi.kubelet import Kubelet, kubelet_of  # noqa: E402
-from tests.members import Members  # noqa: E402
+from tests.support.members import Members  # noqa: E402
+from tests.support.processes import until  # noqa: E402
 
 
 @pytest.fixture

@@ -15,8 +15,8 @@ from typing import Literal
 
 from playwright.sync_api import Browser, Locator, Page, sync_playwright
 
-from tests.cli.processes import until
-from tests.programs import program
+from tests.support.processes import until
+from tests.support.programs import program
 
 WITHIN_MS = 90_000.0
 """Longer than anything here takes on a busy machine."""

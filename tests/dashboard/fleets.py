@@ -2,9 +2,9 @@
 
 import os
 
-from tests.cli.processes import until
 from tests.dashboard.browser import Look
-from tests.machines import Fleet
+from tests.support.machines import Fleet
+from tests.support.processes import until
 
 DOMAIN = ".rack-12.compute.eu-central.example.internal"
 

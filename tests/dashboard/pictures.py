@@ -11,7 +11,7 @@ from playwright.sync_api import Browser
 
 from tests.dashboard.browser import WIDE, Look, browser, looking
 from tests.dashboard.fleets import WITHIN_S, named, opened, release_badly, root_of
-from tests.machines import Fleet
+from tests.support.machines import Fleet
 
 PICTURES = Path(__file__).parents[2] / "docs/pictures"
 

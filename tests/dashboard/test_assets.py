@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry
 
 from strew.api.server.gate import Gate, RequestMetrics
 from strew.dashboard.assets import PAGE, POLICY, assets, handlers
-from tests.agent.test_fetches import KEY
+from tests.agent.artifacts.test_fetches import KEY
 from tests.dashboard.browser import WITHIN_MS, chromium_path, flags
 
 LINES_MAX = 500

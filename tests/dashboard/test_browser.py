@@ -13,9 +13,9 @@ from playwright.sync_api import Browser, Route
 
 from strew import __version__
 from strew.security.access.links import LINK_S, link_token
-from tests.cli.processes import until
 from tests.dashboard.browser import PHONE, Look, Theme, browser, kept_profile, looking
-from tests.machines import Fleet, Machine
+from tests.support.machines import Fleet, Machine
+from tests.support.processes import until
 
 SIZE_BYTES = 40_000_000
 RATE = "4M"

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser
 
-from tests.cli.processes import until
 from tests.dashboard.browser import CUT, PHONE, WIDE, Theme, browser, looking
 from tests.dashboard.fleets import DOMAIN, named, opened, root_of
-from tests.machines import Fleet
 from tests.packing.contents import program
+from tests.support.machines import Fleet
+from tests.support.processes import until
 
 
 @pytest.fixture(scope="module")

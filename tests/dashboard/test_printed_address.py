@@ -7,8 +7,8 @@ import pytest
 from playwright.sync_api import Error
 
 from tests.dashboard.browser import WITHIN_MS, browser
-from tests.machines import Fleet
-from tests.ports import own_port
+from tests.support.machines import Fleet
+from tests.support.ports import own_port
 
 
 def test_it_works_in_a_browser_before_and_after_a_lock(tmp_path: Path) -> None:

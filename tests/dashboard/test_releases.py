@@ -7,10 +7,10 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 from playwright.sync_api import Browser, Route
 
-from tests.cli.processes import until
 from tests.dashboard.browser import CUT, PHONE, WIDE, Look, Theme, browser, looking
 from tests.dashboard.fleets import opened, release_badly, root_of
-from tests.machines import Fleet
+from tests.support.machines import Fleet
+from tests.support.processes import until
 
 COMPLAINT = "<b onclick=alert(1)>bad config"
 """Of a hook: markup, where it is taken for any."""

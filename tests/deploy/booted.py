@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.processes import until
 from tests.deploy import debian
-from tests.programs import program
+from tests.support.processes import until
+from tests.support.programs import program
 
 PACKAGES = (
     *("systemd", "systemd-sysv", "libpam-systemd", "dbus", "polkitd", "openssh-server", "sudo"),

@@ -12,7 +12,7 @@ import pytest
 from packages import deb, rpm
 from packages.tree import lay_out
 from tests.deploy.repositories import KEY
-from tests.programs import program
+from tests.support.programs import program
 
 
 @pytest.fixture(scope="session")

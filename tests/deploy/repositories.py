@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from packages.tree import ROOT
-from tests.programs import program
+from tests.support.programs import program
 
 KEY = "packages@example.org"
 

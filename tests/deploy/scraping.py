@@ -19,7 +19,7 @@ from typing import Any, Self
 import pytest
 
 from strew_experiments.lab import namespaces
-from tests.cli.processes import PATIENCE_S, until
+from tests.support.processes import PATIENCE_S, until
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 

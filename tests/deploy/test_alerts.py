@@ -16,11 +16,11 @@ import yaml
 from strew import errors
 from strew.api.formats.lifetimes import NEARLY_SPENT_RATIO, RENEWS_ITSELF, SOON_S
 from strew_experiments.lab.network import Host
-from tests.cli.processes import until
 from tests.deploy.scraping import DEPLOY, Prometheus
 from tests.experiments.lab.root import needs_root
 from tests.faults.hosts import Machines, bench_of
-from tests.members import make_file
+from tests.support.members import make_file
+from tests.support.processes import until
 
 RULES = (DEPLOY / "prometheus/alerts.yml").read_text()
 MANUAL = (DEPLOY.parent / "docs/monitoring.md").read_text()

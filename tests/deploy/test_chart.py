@@ -29,10 +29,10 @@ from strew.settings.config import load
 from strew.settings.keys import KEYS
 from strew.settings.settings import Settings
 from strew.version import VERSION
-from tests.cli.processes import environment, run, until
 from tests.deploy.scraping import DEPLOY
-from tests.members import Members, make_file
-from tests.programs import program
+from tests.support.members import Members, make_file
+from tests.support.processes import environment, run, until
+from tests.support.programs import program
 from tests.upgrade.released import THIRD, unpack
 
 validating = pytest.importorskip("kubernetes_validate")

@@ -15,7 +15,7 @@ from strew.client.machine.data_folders import ADDRESSES_FILE
 from strew.security.access.tokens import DAY_S, id_of
 from strew.security.fleet_state import STATE_FILE, state_in
 from tests.deploy.test_chart import pods
-from tests.members import Members, Process, make_file
+from tests.support.members import Members, Process, make_file
 
 
 class Container:

@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from packages.tree import ROOT
-from tests.cli.processes import until
 from tests.deploy import booted, repositories
 from tests.docs.pages import lines_missing
-from tests.programs import program
+from tests.support.processes import until
+from tests.support.programs import program
 
 pytestmark = [pytest.mark.long, pytest.mark.faults, pytest.mark.timeout(2400)]
 

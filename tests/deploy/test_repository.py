@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.deploy.repositories import KEY, empty_deb, empty_rpm, index
-from tests.programs import program
+from tests.support.programs import program
 
 pytestmark = pytest.mark.long
 

@@ -15,7 +15,7 @@ from strew.client.machine.systemd import UNITS
 from strew.security.certificates.own import files_in
 from strew.security.fleet_state import STATE_FILE
 from strew.settings.keys import KEYS
-from tests.programs import program
+from tests.support.programs import program
 
 VARIABLES = yaml.safe_load((ROOT / "deploy/ansible/vars/main.yml").read_text())
 

@@ -22,13 +22,13 @@ from strew.fleet_key import FleetKey
 from strew.security.certificates.pem import TlsFiles
 from strew.security.key_files import read_signing_key
 from strew.settings.keys import KEYS
-from tests.cli.processes import call, environment, until
-from tests.machines import Api
-from tests.members import make_file
 from tests.mirrors.registry import NODE, Registry, docker_config, image, layer
 from tests.security.certificates.issued import Issuer
-from tests.trees import same_bytes
-from tests.users import as_user
+from tests.support.machines import Api
+from tests.support.members import make_file
+from tests.support.processes import call, environment, until
+from tests.support.trees import same_bytes
+from tests.support.users import as_user
 
 UNITS = Path(__file__).parents[2] / "deploy" / "systemd"
 ROLES = ("serve", "node")

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from strew.security.certificates.pem import TlsFiles
 from tests.mirrors.registry import Registry, image, layer
-from tests.mirrors.sources import Source
 from tests.mirrors.test_hub import COMMIT, publish
+from tests.mirrors.web_server import Source
 
 ADDRESS = "11.0.0.1"
 """Not a private address, which a node would refuse. It exists only in the reader's network."""

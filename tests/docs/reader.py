@@ -17,10 +17,10 @@ from pathlib import Path
 
 import pytest
 
-from tests import forks
-from tests.cli.processes import environment
 from tests.docs.pages import Step, lines_missing, steps_in
-from tests.programs import SEARCHED
+from tests.support import forks
+from tests.support.processes import environment
+from tests.support.programs import SEARCHED
 
 WITHIN_S = 240
 

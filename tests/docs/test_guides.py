@@ -15,7 +15,7 @@ import pytest
 from tests.docs.outside import ADDRESS, HUB_PORT
 from tests.docs.pages import PAGES, ROOT, section_of, steps_in
 from tests.docs.reader import follow
-from tests.programs import program
+from tests.support.programs import program
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 

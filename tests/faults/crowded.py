@@ -25,9 +25,9 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from tests.cli.processes import until
 from tests.faults.soak import MEMORY_MORE_MAX_BYTES, WITHIN_S, Size
-from tests.members import Members, make_file
+from tests.support.members import Members, make_file
+from tests.support.processes import until
 
 SIZES_BYTES = (30_000, 700_000, 2_000_000, 4_000_000)
 CONTENTS, TAGS, NODES = 24, 3, 3

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.machines import Machine
+from tests.support.machines import Machine
 
 FRAMES_MAX = 200
 """Looks at an image until two in a row are the same; between a node's writes there is time."""

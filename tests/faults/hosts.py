@@ -11,9 +11,9 @@ from strew.fleet_key import FleetKey
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.network import BRIDGE, SWITCH, Bench, Host, open_bench
-from tests.cli.processes import Running
-from tests.machines import Api, Flags
-from tests.members import Members, Process
+from tests.support.machines import Api, Flags
+from tests.support.members import Members, Process
+from tests.support.processes import Running
 
 PUSHED_WITHIN_S = 30.0
 

@@ -15,11 +15,11 @@ from pathlib import Path
 
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from tests.cli.processes import until
 from tests.faults.liars import Liar
-from tests.machines import Api, Fleet, Machine
-from tests.members import make_file
-from tests.trees import same_bytes
+from tests.support.machines import Api, Fleet, Machine
+from tests.support.members import make_file
+from tests.support.processes import until
+from tests.support.trees import same_bytes
 from tests.virtual.world import virtual_world
 
 WITHIN_B = 6.0

@@ -26,11 +26,11 @@ from pathlib import Path
 from strew.content.digest import ArtifactId
 from strew.content.reference import parse_address
 from strew.store.system.pool import OPEN_FILES_MAX
-from tests.cli.processes import until
 from tests.faults.liars import KINDS, Liars
-from tests.machines import Fleet, Machine
-from tests.members import make_file
-from tests.trees import same_bytes
+from tests.support.machines import Fleet, Machine
+from tests.support.members import make_file
+from tests.support.processes import until
+from tests.support.trees import same_bytes
 
 SIZES_BYTES = (200_000, 2_000_000, 6_000_000)
 RATE = "8M"

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.machines import Fleet
-from tests.members import make_file
-from tests.promises import Measured
-from tests.trees import same_bytes
+from tests.support.machines import Fleet
+from tests.support.members import make_file
+from tests.support.promises import Measured
+from tests.support.trees import same_bytes
 
 pytestmark = [pytest.mark.faults, pytest.mark.long]
 

@@ -12,9 +12,9 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.node.participation import STARVED_AFTER_S, ranges_of
-from tests.cli.processes import until
 from tests.faults.races import Races, undisturbed_s
-from tests.members import Members, Process
+from tests.support.members import Members, Process
+from tests.support.processes import until
 
 pytestmark = [pytest.mark.faults, pytest.mark.long, pytest.mark.virtual]
 

@@ -11,7 +11,7 @@ from tests.faults.liars import KINDS
 from tests.faults.races import Races, race, undisturbed_s
 from tests.faults.test_flood import RATE_BYTES_PER_S, race_in_a_flood, races_of
 from tests.faults.test_liars import RATE, race_with_liars
-from tests.machines import Fleet
+from tests.support.machines import Fleet
 
 pytestmark = [pytest.mark.faults, pytest.mark.long, pytest.mark.virtual]
 

@@ -14,15 +14,15 @@ from strew.content.sizes import format_size
 from strew.lifecycle.life import DISK_RETRY_S
 from strew.store.disk import DiskStore
 from strew.store.target.parts import part_path
-from tests.cli.processes import until
 from tests.faults.disks import SmallDisk, fill
 from tests.faults.injection import strace
-from tests.forks import Tracer
-from tests.machines import Fleet, Machine
-from tests.members import make_file
-from tests.promises import Measured
 from tests.store.makers import write_tree
-from tests.trees import differences, same_bytes
+from tests.support.forks import Tracer
+from tests.support.machines import Fleet, Machine
+from tests.support.members import make_file
+from tests.support.processes import until
+from tests.support.promises import Measured
+from tests.support.trees import differences, same_bytes
 
 pytestmark = pytest.mark.faults
 

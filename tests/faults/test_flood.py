@@ -12,10 +12,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.cli.processes import until
 from tests.experiments.lab.root import needs_root
 from tests.faults.hosts import Machines, bench_of
 from tests.faults.races import Races
+from tests.support.processes import until
 
 pytestmark = [pytest.mark.faults, pytest.mark.long, needs_root]
 

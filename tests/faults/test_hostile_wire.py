@@ -33,10 +33,10 @@ from strew.protocol.codec import (
     pack_chunk_header,
 )
 from strew.protocol.messages import PROTOCOL_VERSION, Have, Join, Nack, Request, Wire, swarm_key_of
-from tests.cli.processes import until
 from tests.faults.wire import Link, WirePeer
-from tests.machines import Fleet, Machine
-from tests.members import make_file
+from tests.support.machines import Fleet, Machine
+from tests.support.members import make_file
+from tests.support.processes import until
 
 pytestmark = pytest.mark.faults
 

@@ -21,11 +21,11 @@ from strew.security.access.signing import REPLAY_NONCE
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.network import open_bench
-from tests.cli.processes import until
 from tests.experiments.lab.root import needs_root
 from tests.faults.hosts import Machines
-from tests.members import Members, Process, make_file
-from tests.trees import same_bytes
+from tests.support.members import Members, Process, make_file
+from tests.support.processes import until
+from tests.support.trees import same_bytes
 
 pytestmark = pytest.mark.faults
 

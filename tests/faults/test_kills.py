@@ -29,7 +29,6 @@ from strew.store.inspection import inspect
 from strew.store.system import reserve
 from strew.store.target.parts import claims_path, part_path
 from strew.tracker.view import followers
-from tests.cli.processes import Running, until
 from tests.faults.injection import (
     CHANGES,
     Call,
@@ -37,11 +36,12 @@ from tests.faults.injection import (
     killing,
     strace,
 )
-from tests.forks import Tracer
-from tests.machines import CLAIMS_HEADER_BYTES, Fleet, remove
-from tests.memory_store import MemoryStore
-from tests.promises import Measured
 from tests.store.makers import fetch, portrait, write_file, write_tree
+from tests.support.forks import Tracer
+from tests.support.machines import CLAIMS_HEADER_BYTES, Fleet, remove
+from tests.support.memory_store import MemoryStore
+from tests.support.processes import Running, until
+from tests.support.promises import Measured
 
 # The fixture speeds up Victims.prepare. It does not reach the nodes.
 pytestmark = [pytest.mark.faults, pytest.mark.usefixtures("no_flushes")]

@@ -34,8 +34,8 @@ from strew.store.disk import DiskStore
 from strew.store.system.posix import libc
 from strew.store.target import swap
 from tests.faults.followed_folder import PATHS, Files, FollowedFolder, files_in
-from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, noise
+from tests.support.memory_store import MemoryStore
 
 pytestmark = pytest.mark.usefixtures("no_flushes", "no_other_processes")
 

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.processes import until
 from tests.faults.followed_folder import PATHS, Files, FollowedFolder
 from tests.faults.injection import strace
-from tests.members import Members, Process
 from tests.store.makers import noise
+from tests.support.members import Members, Process
+from tests.support.processes import until
 
 STEPS = 12
 SETTLES_WITHIN_S = 45.0

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from strew.content.manifest import Manifest
-from tests.cli.processes import until
 from tests.faults.races import Races, race
-from tests.machines import Fleet, Machine
+from tests.support.machines import Fleet, Machine
+from tests.support.processes import until
 
 pytestmark = [pytest.mark.faults, pytest.mark.virtual]
 

@@ -9,10 +9,10 @@ import pytest
 
 from strew.content.reference import Address, parse_address
 from strew.swarm.misbehaviour import BAD_CHUNKS_MAX
-from tests.cli.processes import until
 from tests.faults.liars import KINDS, Liars
 from tests.faults.races import Races, race, until_known
-from tests.machines import Fleet
+from tests.support.machines import Fleet
+from tests.support.processes import until
 
 pytestmark = [pytest.mark.faults, pytest.mark.long]
 

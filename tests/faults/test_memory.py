@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.machines import Fleet
-from tests.promises import Measured
-from tests.trees import same_bytes
+from tests.support.machines import Fleet
+from tests.support.promises import Measured
+from tests.support.trees import same_bytes
 
 pytestmark = [pytest.mark.faults, pytest.mark.long, pytest.mark.timeout(1800)]
 

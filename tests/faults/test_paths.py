@@ -10,7 +10,7 @@ from strew_experiments.lab import namespaces
 from strew_experiments.lab.network import CARD
 from tests.experiments.lab.root import needs_root
 from tests.faults.hosts import Machines, bench_of
-from tests.members import make_file
+from tests.support.members import make_file
 
 pytestmark = [pytest.mark.faults, pytest.mark.long]
 

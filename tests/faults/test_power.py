@@ -15,11 +15,11 @@ from typing import NamedTuple
 import pytest
 
 from strew.security.signed_records import SignedRecords
-from tests.cli.processes import Running
 from tests.faults.disks import cut_power, make_image, mounted
-from tests.machines import Api, Fleet, remove
-from tests.promises import Measured
 from tests.store.makers import portrait, write_file
+from tests.support.machines import Api, Fleet, remove
+from tests.support.processes import Running
+from tests.support.promises import Measured
 
 pytestmark = pytest.mark.faults
 

@@ -10,11 +10,11 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.store.inspection import inspect
-from tests.cli.processes import until
-from tests.machines import Fleet, Machine
-from tests.members import make_file
-from tests.promises import Measured
-from tests.trees import same_bytes
+from tests.support.machines import Fleet, Machine
+from tests.support.members import make_file
+from tests.support.processes import until
+from tests.support.promises import Measured
+from tests.support.trees import same_bytes
 
 pytestmark = [pytest.mark.faults, pytest.mark.virtual]
 

@@ -13,7 +13,7 @@ import pytest
 from strew.content.reference import parse_address
 from tests.faults.liars import Drip, Liars
 from tests.faults.races import Races, race, undisturbed_s, until_known
-from tests.machines import Fleet, Machine
+from tests.support.machines import Fleet, Machine
 
 pytestmark = [pytest.mark.faults, pytest.mark.long, pytest.mark.virtual]
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from strew.net.ports.web import HEAD_WITHIN_S
-from tests.cli.processes import until
-from tests.members import Members
+from tests.support.members import Members
+from tests.support.processes import until
 
 SLOW = 500
 HONEST_WITHIN_S = 2.0

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from strew.content.manifest import Manifest
-from tests.cli.processes import until
 from tests.faults.disks import SmallDisk, fill
-from tests.machines import Fleet, Machine
-from tests.members import make_file
-from tests.trees import differences, same_bytes
+from tests.support.machines import Fleet, Machine
+from tests.support.members import make_file
+from tests.support.processes import until
+from tests.support.trees import differences, same_bytes
 
 pytestmark = [pytest.mark.faults, pytest.mark.long]
 

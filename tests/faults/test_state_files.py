@@ -10,10 +10,10 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.store.target.parts import part_path
-from tests.cli.processes import Running, until
-from tests.machines import Fleet, Machine, remove
-from tests.members import make_file
-from tests.trees import same_bytes
+from tests.support.machines import Fleet, Machine, remove
+from tests.support.members import make_file
+from tests.support.processes import Running, until
+from tests.support.trees import same_bytes
 
 pytestmark = [pytest.mark.faults, pytest.mark.virtual]
 

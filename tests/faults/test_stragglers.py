@@ -20,16 +20,16 @@ from strew.content.reference import parse_address
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.network import open_bench
-from tests.cli.processes import until
 from tests.experiments.lab.root import needs_root
 from tests.faults.disks import SmallDisk, fill
 from tests.faults.hosts import Machines
 from tests.faults.injection import strace
 from tests.faults.liars import Liars, Wrong
 from tests.faults.races import until_known
-from tests.machines import Api, Fleet, Machine
-from tests.members import Members, make_file
-from tests.promises import Measured
+from tests.support.machines import Api, Fleet, Machine
+from tests.support.members import Members, make_file
+from tests.support.processes import until
+from tests.support.promises import Measured
 
 pytestmark = [pytest.mark.faults, pytest.mark.long]
 

@@ -14,12 +14,12 @@ from strew.content.digest import ArtifactId
 from strew.discovery.announce.records import PutPublication
 from strew.protocol.publication import Publication, Signature
 from strew.security.trust.keys import PublicKey
-from tests.cli.processes import Done, until
 from tests.discovery.announce.makers import facts
 from tests.discovery.gossip.makers import publication
-from tests.members import Members, Process, make_file
+from tests.support.members import Members, Process, make_file
+from tests.support.processes import Done, until
+from tests.support.trees import same_bytes
 from tests.tracker.served import KEY, Served, manifest, served
-from tests.trees import same_bytes
 
 pytestmark = [pytest.mark.faults, pytest.mark.virtual]
 

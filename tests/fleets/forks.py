@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.fleets.command_line import VARIABLES
 from tests.fleets.running import prepare_forks
-from tests.forks import Process, forked, start_server
+from tests.support.forks import Process, forked, start_server
 
 ROOT = Path(__file__).parents[2]
 

@@ -22,7 +22,6 @@ from time import process_time
 from typing import Any
 
 from strew.client.loading import without_collection
-from tests.arguments import derive_arguments_once
 from tests.fleets.checkers.ending import Ending
 from tests.fleets.checkers.health import Health
 from tests.fleets.checkers.installed import Installed
@@ -33,7 +32,8 @@ from tests.fleets.faults import Faults
 from tests.fleets.fleet import Fleet
 from tests.fleets.operations import Operations
 from tests.fleets.scenarios import Scenario, Step
-from tests.forks import FREQUENT, compile_routes, use_libraries
+from tests.support.arguments import derive_arguments_once
+from tests.support.forks import FREQUENT, compile_routes, use_libraries
 from tests.virtual.loops import hashed_by_address
 from tests.virtual.world import World, import_strew, virtual_world
 

@@ -35,7 +35,7 @@ from strew.protocol.publication import Publication
 from strew.protocol.releases import applies, is_active_name, number_of
 from strew.settings.config import load
 from strew.tracker.view.followers import COMES_BACK_S
-from tests.cli.scripted import SkippingSelector, VirtualLoop
+from tests.client.scripted import SkippingSelector, VirtualLoop
 from tests.laws.release_world import TICK_S, Machine, World, now_s
 
 STEPS = 40

@@ -10,8 +10,8 @@ import pytest
 
 from strew.client.read import reading
 from strew.logs import write_with
-from tests.cli.processes import environment
-from tests.machines import Fleet
+from tests.support.machines import Fleet
+from tests.support.processes import environment
 
 WEIGHTS = random.Random(1).randbytes(6 << 20)
 

@@ -25,7 +25,7 @@ from strew.library.file import FolderError
 from strew.security.key_files import publisher_key
 from strew.security.trust.policy import Anchor
 from tests.library.conftest import WEIGHTS, write_model
-from tests.machines import Fleet
+from tests.support.machines import Fleet
 
 
 def leftovers(here: Path) -> list[object]:

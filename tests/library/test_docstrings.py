@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import strew
-from tests.machines import Fleet
+from tests.support.machines import Fleet
 
 FUNCTIONS = {
     f"{module.__name__}.{name}": getattr(module, name)

@@ -15,8 +15,8 @@ from safetensors.numpy import load_file, save_file
 
 import strew
 from tests.library.conftest import WEIGHTS, write_model
-from tests.machines import Fleet
-from tests.ports import own_port
+from tests.support.machines import Fleet
+from tests.support.ports import own_port
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples"

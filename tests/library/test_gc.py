@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import strew
-from tests.cli.processes import call
 from tests.library.conftest import WEIGHTS, write_model
+from tests.support.processes import call
 
 
 def gc(*words: str) -> dict[str, Any]:

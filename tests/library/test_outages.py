@@ -13,7 +13,7 @@ import strew
 from strew.client.versions import finding
 from strew.limits.bounded import BoundedMap
 from tests.library.conftest import WEIGHTS
-from tests.machines import Fleet
+from tests.support.machines import Fleet
 
 
 def test_a_ticket_that_is_on_the_disk_needs_no_sharer(here: Path) -> None:

@@ -26,9 +26,9 @@ from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.library import addresses
 from strew.library.loop import process_loop
-from tests.cli.processes import until
 from tests.library.conftest import WEIGHTS
-from tests.machines import Fleet
+from tests.support.machines import Fleet
+from tests.support.processes import until
 
 TEXT = "sub dir/a%20#?.txt"
 

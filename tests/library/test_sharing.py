@@ -27,8 +27,8 @@ from strew.content.reference import Address
 from strew.library.calls import Reporter
 from strew.node import Withdrawn
 from strew.settings.config import load
-from tests.cli.processes import environment
 from tests.library.conftest import WEIGHTS, write_model
+from tests.support.processes import environment
 
 LOCAL = "127.0.0.1"
 

@@ -13,7 +13,7 @@ import pytest
 import strew
 from strew.library.addresses import meanings_of
 from tests.library.conftest import WEIGHTS
-from tests.machines import Fleet
+from tests.support.machines import Fleet
 
 SHARD = random.Random(5).randbytes(1 << 20)
 

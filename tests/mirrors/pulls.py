@@ -12,8 +12,6 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from tests.cli.processes import PATIENCE_S
-from tests.members import Members, Process
 from tests.mirrors.registry import (
     ACCEPT,
     STORAGE_HOST,
@@ -25,7 +23,9 @@ from tests.mirrors.registry import (
     image,
     layer,
 )
-from tests.mirrors.runtimes import Containerd, Cri, Podman, Runtime, Skopeo
+from tests.mirrors.runtime_clients import Containerd, Cri, Podman, Runtime, Skopeo
+from tests.support.members import Members, Process
+from tests.support.processes import PATIENCE_S
 
 LAYER_BYTES = 1_500_000
 """Such a layer spreads while it is read; one of up to 1 MiB only when it is complete."""

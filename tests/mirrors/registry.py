@@ -31,9 +31,9 @@ from typing import Any, NamedTuple, Self
 from urllib.parse import parse_qs, urlsplit
 
 from strew.security.certificates.pem import TlsFiles
-from tests.cli.processes import PATIENCE_S, until
-from tests.mirrors.sources import PIECE_BYTES, Server
-from tests.programs import program
+from tests.mirrors.web_server import PIECE_BYTES, Server
+from tests.support.processes import PATIENCE_S, until
+from tests.support.programs import program
 
 ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
 """This machine's, as images name it."""

@@ -47,8 +47,7 @@ from strew.mirrors.sources.retries import SourceRefused
 from strew.mirrors.sources.upstream import unreadable
 from strew.mirrors.sources.web import Location, headers_in
 from tests.agent.gossiping_fleet import member, until
-from tests.mirrors.registry import NODE, Blob, image, index, layer
-from tests.mirrors.test_leases import (
+from tests.mirrors.coordination.test_leases import (
     COMPLETE,
     FINAL,
     HELD,
@@ -59,6 +58,7 @@ from tests.mirrors.test_leases import (
     id_of,
     ports,
 )
+from tests.mirrors.registry import NODE, Blob, image, index, layer
 
 OLD, NEW = (Descriptor(Blob(text).digest) for text in (b"old", b"new"))
 AWAY = SourceRecord("b", status=504)

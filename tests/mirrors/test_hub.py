@@ -20,10 +20,10 @@ from typing import Any
 import pytest
 
 from strew.mirrors.hub import JOINED_PAGES_MAX
-from tests.cli.processes import until
-from tests.members import Members, Process
-from tests.mirrors.sources import Source
 from tests.mirrors.test_url import saved_by
+from tests.mirrors.web_server import Source
+from tests.support.members import Members, Process
+from tests.support.processes import until
 
 REPOSITORY = "org/model"
 COMMIT = "1" * 40

@@ -26,9 +26,9 @@ from strew.errors import UnavailableError
 from strew.mirrors.service import Mirrors
 from strew.mirrors.serving.body import WITHHELD_BYTES
 from strew.settings.config import load
-from tests.cli.processes import until
-from tests.members import Members, Process
-from tests.mirrors.sources import Source
+from tests.mirrors.web_server import Source
+from tests.support.members import Members, Process
+from tests.support.processes import until
 
 SIZE_BYTES = 3_000_000
 WITHIN_S = 60.0

@@ -14,7 +14,7 @@ from strew.packing.manifests import packed, unpacked
 from strew.protocol.name_index import NameIndex
 from strew.security.access.confinement import Confinement
 from strew.security.access.reading import Limit
-from tests.api.test_arriving import on_its_way
+from tests.api.client.test_arriving import on_its_way
 from tests.tracker.served import served
 
 

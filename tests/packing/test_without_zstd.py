@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from strew.packing.compression import WITHOUT_ZSTD
-from tests.cli.processes import environment, run
 from tests.packing.contents import program
+from tests.support.processes import environment, run
 
 pytestmark = pytest.mark.long
 

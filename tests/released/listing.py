@@ -39,7 +39,7 @@ from strew.protocol import codec
 from strew.security.access.routes import ROUTES, Pass
 from strew.settings.keys import ANY_KEYS
 from strew.settings.setting import Setting, variable_for
-from tests.cli.processes import Running, call, environment, until
+from tests.support.processes import Running, call, environment, until
 
 Listing = dict[str, set[str]]
 """What there is, by its kind and name, and what each of them has."""

@@ -10,7 +10,7 @@ from strew.errors import ConfigurationError, DiskError, UsageError
 from strew.security.trust.policy import Anchor
 from strew.security.trust_file import TRUST_FILE, Policy, TrustFile, parse_anchor
 from tests.security.trust.makers import ALICE, BOB, key
-from tests.users import OTHER, OWNER, ROOT_ONLY, as_user, entered_by_all, masked
+from tests.support.users import OTHER, OWNER, ROOT_ONLY, as_user, entered_by_all, masked
 
 TEXT = ALICE.public.text
 

@@ -7,10 +7,10 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.store.disk import DiskStore
-from tests.memory_store import MemoryStore
 from tests.store.makers import write_file
 from tests.store.shortcuts import no_flushes as no_flushes
 from tests.store.shortcuts import no_other_processes as no_other_processes
+from tests.support.memory_store import MemoryStore
 
 
 @pytest.fixture

@@ -19,8 +19,8 @@ from strew.store.disk import DiskStore
 from strew.store.reuse import borrowing
 from strew.store.system.posix import free_bytes_at
 from strew.tasks import unstopped
-from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, MIB, copy_chunks, fetch, noise, overwrite, write_file
+from tests.support.memory_store import MemoryStore
 
 KEPT = 8 * MIB
 

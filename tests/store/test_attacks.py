@@ -18,7 +18,6 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, StrewError
 from strew.store.disk import DiskStore
 from strew.store.target.parts import part_path
-from tests.memory_store import MemoryStore
 from tests.store.makers import (
     copy_chunks,
     force_repair,
@@ -27,6 +26,7 @@ from tests.store.makers import (
     write_file,
     write_tree,
 )
+from tests.support.memory_store import MemoryStore
 
 ROUNDS = 12
 """Fetches or repairs under attack; the attacker mostly swaps some thousand times meanwhile."""

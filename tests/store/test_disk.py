@@ -10,7 +10,6 @@ import pytest
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, UsageError
 from strew.store.disk import DiskStore
-from tests.memory_store import MemoryStore
 from tests.store.makers import (
     fetch,
     overwrite,
@@ -18,6 +17,7 @@ from tests.store.makers import (
     write_file,
     write_tree,
 )
+from tests.support.memory_store import MemoryStore
 
 
 def test_one_target_at_a_time(store: DiskStore, manifest: Manifest, into: Path) -> None:

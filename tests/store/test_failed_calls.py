@@ -19,7 +19,7 @@ from strew.store.target import shape
 from strew.store.target.swap import followed
 from tests.store.merges import merge, texts, write
 from tests.store.test_other_disks import refuse
-from tests.users import ROOT_ONLY
+from tests.support.users import ROOT_ONLY
 
 
 @pytest.fixture

@@ -17,8 +17,8 @@ import pytest
 
 from strew.store.disk import DiskStore
 from strew.store.target import shape, swap
-from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, portrait, write_file, write_tree
+from tests.support.memory_store import MemoryStore
 
 pytestmark = pytest.mark.usefixtures("no_flushes", "no_other_processes")
 

@@ -15,7 +15,7 @@ from strew.store.disk import DiskStore
 from strew.store.ingest import scanning
 from strew.store.ingest.scanning import PLAIN, KeptAttributes
 from tests.store.makers import fetched
-from tests.trees import same_bytes
+from tests.support.trees import same_bytes
 
 TIMES = KeptAttributes(times=True, any_name=True)
 ALL = KeptAttributes(times=True, any_name=True, owners=os.geteuid() == 0)

@@ -13,8 +13,8 @@ from strew.store.disk import DiskStore
 from strew.store.ingest.scanning import KeptAttributes
 from strew.store.system import posix
 from strew.store.target import shape
-from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, noise, write_file
+from tests.support.memory_store import MemoryStore
 
 REASONS = [
     *(errno.EPERM, errno.EOPNOTSUPP, errno.EXDEV, errno.EMLINK, errno.EACCES, errno.ENOSYS),

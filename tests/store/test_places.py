@@ -12,7 +12,6 @@ from strew.errors import DiskError, NoRoomError, UsageError
 from strew.store.chunks.copy import LocalCopy
 from strew.store.disk import DiskStore
 from strew.store.index.database import Index
-from tests.memory_store import MemoryStore
 from tests.store.makers import (
     copy_chunks,
     fetch,
@@ -21,6 +20,7 @@ from tests.store.makers import (
     put_store_on_another_disk,
     write_file,
 )
+from tests.support.memory_store import MemoryStore
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])

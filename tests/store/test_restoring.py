@@ -14,8 +14,8 @@ from strew.errors import NoRoomError
 from strew.store.disk import DiskStore
 from strew.store.index.database import Index
 from strew.store.values import StoredArtifact
-from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, overwrite, write_file, write_tree
+from tests.support.memory_store import MemoryStore
 
 
 @pytest.fixture

@@ -15,13 +15,13 @@ from strew.errors import DiskError, NoRoomError
 from strew.store.disk import DiskStore
 from strew.store.index.database import Index
 from strew.store.target import parts
-from tests.memory_store import MemoryStore
 from tests.store.makers import (
     copy_chunks,
     fetch,
     write_file,
     write_tree,
 )
+from tests.support.memory_store import MemoryStore
 
 
 def test_vanished_artifacts_are_forgotten(

@@ -26,11 +26,11 @@ import pytest
 
 from strew.fleet import FleetKey
 from strew.security.vault import ADMIN_FILE
-from tests import forks
-from tests.cli.processes import Done, run
 from tests.faults.test_clocks import LIBRARIES
-from tests.members import Members
-from tests.mirrors.sources import Source
+from tests.mirrors.web_server import Source
+from tests.support import forks
+from tests.support.members import Members
+from tests.support.processes import Done, run
 from tests.upgrade.released import HERE, released, unpack
 
 NOT_NEEDED = ("dashboard/static",)

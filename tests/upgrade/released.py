@@ -15,7 +15,7 @@ import tempfile
 import zlib
 from pathlib import Path
 
-from tests.forks import Release
+from tests.support.forks import Release
 
 HERE = Path(__file__).parent
 UNPACKED = HERE.parents[1] / "build/released"

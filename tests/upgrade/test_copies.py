@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from tests import forks
-from tests.cli.processes import Done, Running, environment, run
 from tests.packing.contents import program, rebuilt
+from tests.support import forks
+from tests.support.processes import Done, Running, environment, run
 
 pytestmark = pytest.mark.long
 

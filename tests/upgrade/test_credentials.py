@@ -4,10 +4,10 @@ import re
 from pathlib import Path
 
 from strew.security.vault import ADMIN_FILE
-from tests.cli.processes import until
-from tests.members import Members, make_file
+from tests.end_to_end.access.test_copied_requests import Recorder
 from tests.security.access.test_node_tokens import new_token, works
-from tests.test_copied_requests import Recorder
+from tests.support.members import Members, make_file
+from tests.support.processes import until
 
 
 def test_a_released_server_works_and_sees_no_other_token(

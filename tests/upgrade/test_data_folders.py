@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.cli.processes import until
-from tests.members import Members, Process, make_file
+from tests.support.members import Members, Process, make_file
+from tests.support.processes import until
 
 
 def tree(folder: Path) -> dict[str, bytes]:

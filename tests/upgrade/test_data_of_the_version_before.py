@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.processes import Running, environment, run, until
+from tests.support.processes import Running, environment, run, until
 from tests.upgrade.released import unpack
 
 KEY = "07" * 32

@@ -1,5 +1,6 @@
 """Earlier releases refuse a locked folder or database, and tokens of which they would drop fields.
-tests/test_token_keeping.py shows that every locked folder is like the one here."""
+tests/end_to_end/access/test_token_keeping.py shows that every locked folder is like the one
+here."""
 
 import ast
 import json
@@ -16,10 +17,10 @@ from strew.errors import ConfigurationError
 from strew.security.access.tokens import FIELD_VERSIONS, Fault, Grant, Record
 from strew.security.fleet_state import TOKENS_FILE, keep_state, state_in
 from strew.security.vault import ADMIN_FILE, Vault
-from tests.cli.processes import environment, run
-from tests.members import Members
-from tests.ports import own_port
-from tests.postgres import Server
+from tests.support.members import Members
+from tests.support.ports import own_port
+from tests.support.postgres import Server
+from tests.support.processes import environment, run
 
 if TYPE_CHECKING:
     from strew.tracker.postgres.shared_files import SharedVault

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from tests.members import Members
 from tests.security.access.test_node_tokens import new_token
+from tests.support.members import Members
 
 
 def test_the_hints_say_to_upgrade_it(tmp_path: Path, fourth: tuple[str, ...]) -> None:

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.processes import until
-from tests.members import make_file
-from tests.mirrors.sources import Source
+from tests.mirrors.web_server import Source
+from tests.support.members import make_file
+from tests.support.processes import until
 from tests.upgrade.kept import OUTSIDE, URL_PORT, KeptFleet, opened
 from tests.upgrade.released import SECOND
 

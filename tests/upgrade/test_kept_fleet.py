@@ -24,9 +24,9 @@ import pytest
 
 from strew.client.tickets.ticket import parse_ticket
 from strew.fleet import FleetKey
-from tests.cli.processes import environment, run, until
-from tests.members import Members, Process, make_file
-from tests.mirrors.sources import Source
+from tests.mirrors.web_server import Source
+from tests.support.members import Members, Process, make_file
+from tests.support.processes import environment, run, until
 from tests.upgrade.kept import LIFE, DatedFleet, clock_after, relocate
 from tests.upgrade.released import FOURTH, LAST, THIRD, released, restore_attributes, unpack
 

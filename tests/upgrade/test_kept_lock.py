@@ -17,9 +17,9 @@ import pytest
 
 from strew.agent.volumes.calls import ListPods, ask_node
 from strew.security.vault import ADMIN_FILE
-from tests.cli.processes import PATIENCE_S, Done, run, until
-from tests.members import Process
-from tests.ports import own_port
+from tests.support.members import Process
+from tests.support.ports import own_port
+from tests.support.processes import PATIENCE_S, Done, run, until
 from tests.upgrade.kept import LIFE, DatedFleet, relocate
 from tests.upgrade.released import LAST
 from tests.upgrade.test_kept_fleet import blocks, check_history, unpack_fleet

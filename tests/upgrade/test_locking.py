@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from tests.cli.processes import Done, Running, environment, run, until
-from tests.members import make_file
-from tests.ports import own_port
-from tests.trees import same_bytes
+from tests.support.members import make_file
+from tests.support.ports import own_port
+from tests.support.processes import Done, Running, environment, run, until
+from tests.support.trees import same_bytes
 
 KEY = "ab" * 32
 

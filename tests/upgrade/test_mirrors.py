@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.members import Members
+from tests.mirrors.oci.test_prefetch import open_site
 from tests.mirrors.registry import image, layer
-from tests.mirrors.sources import Source
-from tests.mirrors.test_prefetch import open_site
 from tests.mirrors.test_url import SIZE_BYTES, content, opened, read, read_by_all
+from tests.mirrors.web_server import Source
+from tests.support.members import Members
 
 MIRROR = ("--door", "url", "--door-upstream", "127.0.0.1")
 

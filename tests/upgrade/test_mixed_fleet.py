@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.agent.test_pod_use import take
-from tests.cli.processes import run, until
-from tests.members import Members, Process, make_file
+from tests.agent.artifacts.test_pod_use import take
 from tests.packing.contents import program, rebuilt
+from tests.support.members import Members, Process, make_file
+from tests.support.processes import run, until
 
 pytestmark = pytest.mark.timeout(900)  # each release is compiled before it starts
 

@@ -14,8 +14,8 @@ from strew.cli.main import EXIT_INTERRUPTED, EXIT_USAGE, main
 from strew_experiments.lab import memory, namespaces
 from strew_experiments.lab.leftovers import sweep
 from strew_experiments.lab.programs.chain import Chain
-from tests.cli.processes import Done, Running, environment, until
 from tests.experiments.lab.root import left_of, needs_nat, needs_root, processes_below
+from tests.support.processes import Done, Running, environment, until
 
 EXIT_DENIED = 6
 

@@ -13,7 +13,7 @@ from xml.etree import ElementTree
 import pytest
 
 from strew.cli.main import EXIT_INTERRUPTED, EXIT_USAGE, main
-from tests.cli.processes import Done, Running, call, environment
+from tests.support.processes import Done, Running, call, environment
 
 EXIT_DEADLINE = 10
 

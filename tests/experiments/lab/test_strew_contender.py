@@ -19,7 +19,7 @@ from strew_experiments.lab.run import lab_source, measured
 from strew_experiments.lab.strew_contender import Strew
 from strew_experiments.lab.ways import IMAGE, PUBLISHED, WAYS, Way
 from tests.experiments.lab.root import left_of, needs_root, processes_below
-from tests.programs import program
+from tests.support.programs import program
 
 pytestmark = needs_root
 

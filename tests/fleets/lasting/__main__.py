@@ -4,10 +4,10 @@ import argparse
 import sys
 from functools import partial
 
-from tests.arguments import derive_arguments_once
 from tests.fleets.command_line import main
 from tests.fleets.lasting.running import Lasting
 from tests.fleets.lasting.scenarios import draw_scenario
+from tests.support.arguments import derive_arguments_once
 
 MINIMUMS = {
     "a command works on a tracker's machine": 220,

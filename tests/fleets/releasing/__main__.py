@@ -4,10 +4,10 @@ import argparse
 import sys
 from functools import partial
 
-from tests.arguments import derive_arguments_once
 from tests.fleets.command_line import main
 from tests.fleets.releasing.running import Collecting, Releasing
 from tests.fleets.releasing.scenarios import draw_scenario
+from tests.support.arguments import derive_arguments_once
 
 MINIMUMS = {
     "target of rollback": 200,

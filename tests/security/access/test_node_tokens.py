@@ -25,12 +25,12 @@ from strew.security.access.signing import REPLAY_NONCE, RequestKey, sign
 from strew.security.access.tokens import id_of, verifier_of
 from strew.security.certificates.credentials import load
 from strew.security.vault import ADMIN_FILE
-from tests.cli.processes import until
-from tests.machines import Machine
-from tests.members import Members, Process, make_file
+from tests.end_to_end.access.test_strict import Strict, shown
+from tests.end_to_end.trackers.test_several_trackers import KINDS, start
 from tests.security.certificates.issued import utc
-from tests.test_several_trackers import KINDS, start
-from tests.test_strict import Strict, shown
+from tests.support.machines import Machine
+from tests.support.members import Members, Process, make_file
+from tests.support.processes import until
 
 pytestmark = pytest.mark.virtual
 

@@ -32,8 +32,8 @@ from strew.security.trust.keys import member_key
 from strew.security.trust.policy import Anchor
 from strew.settings.settings import Profile
 from strew.store.disk import DiskStore
+from tests.agent.artifacts.test_fetches import KEY, settings_in
 from tests.agent.roles import running_node, running_tracker
-from tests.agent.test_fetches import KEY, settings_in
 from tests.discovery.announce.makers import artifact_id
 from tests.security.certificates.issued import Issuer, utc
 

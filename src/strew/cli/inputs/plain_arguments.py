@@ -1,9 +1,9 @@
 """Reads plain command lines, which spares a command the import and the analysis of cyclopts.
 
 A line is plain if it has only switches, flags with a text, and positional texts, all of them valid
-and spelled as declared. cyclopts gives the same result for these; tests/cli/test_plain_arguments.py
-compares the two. Nothing is refused here: help pages, errors, numbers, choices and the variables of
-flags are left to strew.cli.parser."""
+and spelled as declared. cyclopts gives the same result for these;
+tests/cli/inputs/test_plain_arguments.py compares the two. Nothing is refused here: help pages,
+errors, numbers, choices and the variables of flags are left to strew.cli.parser."""
 
 import dataclasses
 import inspect

@@ -1,7 +1,7 @@
 """The states of chunks and peers.
 
-`SwarmState.state_of` derives the state of a chunk. `tests/swarm/test_states.py` checks that it
-changes on each event that is listed here and on no other, and that the classes and attributes in
+`SwarmState.state_of` derives the state of a chunk. `tests/swarm/state/test_states.py` checks that
+it changes on each event that is listed here and on no other, and that the classes and attributes in
 these tables exist. `tests/laws` check the same events in whole fleets.
 """
 

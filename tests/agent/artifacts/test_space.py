@@ -1,0 +1,319 @@
+"""What is deleted for its space, and in which order, on a disk that counts only artifacts."""
+
+import asyncio
+import os
+import random
+from contextlib import asynccontextmanager
+from functools import partial
+
+import pytest
+
+from strew import clocks
+from strew.agent.artifacts import space
+from strew.agent.artifacts.targets import Followed
+from strew.errors import NoRoomError
+from strew.lifecycle.holds import Hold, HoldKind, Inside
+from strew.store.disk import DiskStore
+from tests.agent.artifacts.test_deleting import without_retention as without_retention
+from tests.agent.artifacts.test_fetches import named
+from tests.agent.artifacts.test_holds import manifest_of, put_all, receive_all
+from tests.agent.gossiping_fleet import member
+
+UNIT = 1 << 20
+"""The size of each artifact, and what the setting `keep-free` leaves."""
+
+ORDER = ["old cached", "new cached", "partial", "old stored", "new stored", "read", "downloading"]
+"""What a release may delete, from the first to the last."""
+
+PROTECTED = ["pinned", "kept", "held"]
+
+
+class Disk:
+    """The disk of a process, with room for `units` artifacts."""
+
+    def __init__(self, folder):
+        self.folder, self.node, self.units, self.artifacts = folder, None, 1000, {}
+        self.unnamed = []
+
+    def statvfs(self, path):
+        free_bytes = max(0, round(UNIT * (self.units - len(self.left()))))
+        return os.statvfs_result((1, 1, 1 << 40, free_bytes, free_bytes, 1, 1, 1, 0, 255))
+
+    def left(self):
+        return [name for name, one in self.artifacts.items() if self.node.store.find(one)]
+
+    def set_free(self, units):
+        self.units = len(self.left()) + units
+
+    def manifest(self, name):
+        self.data = random.Random(name).randbytes(UNIT)
+        manifest = manifest_of(self.folder, self.data, name)
+        self.artifacts[name] = manifest.id
+        return manifest
+
+    async def download(self, name, kind, place):
+        manifest = self.manifest(name)
+        wish = self.node.artifacts.want(manifest.id, kind, place, manifest=manifest)
+        await wish.joined()
+        return wish
+
+    async def add(self, *names):
+        """Each name says what kind of artifact it is."""
+        store, artifacts = self.node.store, self.node.artifacts
+        for name in names:
+            if name == "downloading":
+                await self.download(name, HoldKind.CACHE, Inside.CACHE)
+                continue
+            manifest = self.manifest(name)
+            if name == "early":
+                place = Followed(self.folder / "into", named(manifest))
+                await self.download(name, HoldKind.NOTICE, place)
+                continue
+            store.begin(manifest, None, cached=name.endswith(("cached", "read")))
+            put_all(store, manifest, self.data)
+            if name != "partial":
+                store.finish(manifest.id)
+            if name in ("read", "held"):
+                artifacts.hold(manifest.id)
+            elif name == "pinned":
+                store.pin(manifest.id)
+            elif name == "kept":
+                store.set_kept(manifest.id, True)
+
+    async def make_room(self, units, kind=HoldKind.UPLOAD, place=Inside.STORE, folder=None, **more):
+        async def unpin():
+            for name in self.unnamed:
+                self.node.store.unpin(self.artifacts[name])
+
+        folder = str(folder or self.node.store.folder)
+        error = NoRoomError("the disk is full", need_bytes=units * UNIT, folder=folder, **more)
+        return await self.node.space.make_room(Hold(kind, place), error, unpin)
+
+
+@pytest.fixture
+def disk_with(tmp_path, monkeypatch, without_retention):
+    @asynccontextmanager
+    async def disk_with(*names, **settings):
+        disk, store = Disk(tmp_path), partial(DiskStore, keep_free=UNIT)
+        async with member(tmp_path / "node", store=store, keep_free=UNIT, **settings) as disk.node:
+            with monkeypatch.context() as patches:
+                patches.setattr(os, "statvfs", disk.statvfs)
+                await disk.add(*names)
+                yield disk
+
+    monkeypatch.setattr("strew.agent.artifacts.space.is_folder_in_memory", lambda folder: False)
+    return disk_with
+
+
+@pytest.mark.parametrize("units", range(1, len(ORDER) + 2))
+async def test_a_release_deletes_in_order_as_much_as_it_needs_or_else_nothing(disk_with, units):
+    async with disk_with(*PROTECTED, *ORDER) as disk:
+        disk.set_free(0)
+        fits = units <= len(ORDER)
+        assert await disk.make_room(units) == fits
+        assert disk.left() == PROTECTED + ORDER[units * fits :]
+
+
+async def test_the_room_for_a_push_is_all_that_it_may_delete_but_keep_free(disk_with):
+    async with disk_with(*PROTECTED, *ORDER) as disk:
+        disk.set_free(3)
+        assert await disk.node.space.room_bytes() == (3 + len(ORDER) - 1) * UNIT
+
+
+async def test_an_early_download_goes_first_even_if_that_does_not_suffice(disk_with):
+    async with disk_with("cached", "early") as disk:
+        disk.set_free(0)
+        assert await disk.make_room(5)
+        assert disk.left() == ["cached"] and not disk.node.artifacts.running
+        assert not await disk.make_room(5)
+
+
+@pytest.mark.parametrize(
+    ("kind", "place", "units", "deleted"),
+    [
+        (HoldKind.NOTICE, "into", 1, 1),
+        (HoldKind.NOTICE, "into", 2, 2),
+        (HoldKind.NOTICE, "into", 3, 3),
+        (HoldKind.NOTICE, "into", 4, 0),
+        (HoldKind.CACHE, Inside.CACHE, 1, 0),
+    ],
+)
+async def test_an_early_download_deletes_only_what_nothing_holds_and_a_cached_one_none(
+    disk_with, kind, place, units, deleted
+):
+    names = ["old cached", "new cached", "stored", "early", "read"]
+    async with disk_with(*names) as disk:
+        disk.set_free(0)
+        assert await disk.make_room(units, kind, place) == bool(deleted)
+        assert disk.left() == names[deleted:]
+
+
+@pytest.mark.parametrize("kind", [HoldKind.NAME, HoldKind.NOTICE])
+async def test_nothing_is_deleted_for_another_disk_or_for_one_that_has_room(disk_with, kind):
+    async with disk_with("cached", "stored") as disk:
+        disk.set_free(0)
+        assert not await disk.make_room(1, kind, folder="/proc/missing/folder")
+        disk.set_free(1)
+        assert not await disk.make_room(1, kind)
+        assert disk.left() == ["cached", "stored"]
+
+
+async def test_the_records_of_packed_chunks_go_before_any_artifact(disk_with):
+    async with disk_with("cached") as disk:
+        disk.node.store.records.add("key", b"record")
+        assert await disk.make_room(1)
+        assert disk.node.store.records.is_empty and disk.left() == ["cached"]
+
+
+@pytest.mark.parametrize(("free_units", "deleted"), [(2.5, 0), (2.1, 1), (1.1, 2)])
+async def test_a_new_cached_artifact_takes_the_room_of_idle_ones(disk_with, free_units, deleted):
+    """Beside its size and `keep-free`, the store asks for room for its state."""
+    names = ["old cached", "new cached", "stored", "read"]
+    async with disk_with(*names) as disk:
+        disk.set_free(free_units)
+        with pytest.raises(NoRoomError, match="for keep-free"):
+            await disk.node.space.admit_cached(round((free_units + 2.1) * UNIT))
+        assert disk.left() == names
+        await disk.download("new", HoldKind.CACHE, Inside.CACHE)
+        assert disk.left() == [*names[deleted:], "new"]
+
+
+@pytest.mark.parametrize(("free_units", "deleted"), [(3, 0), (2, 1), (1, 2)])
+async def test_a_new_download_to_the_store_leaves_room_for_the_state_files(
+    disk_with, free_units, deleted
+):
+    names = ["cached", "old stored", "new stored", "pinned"]
+    async with disk_with(*names) as disk:
+        disk.set_free(free_units - 0.5)
+        await disk.node.space.admit_to_store(10 * UNIT)
+        assert disk.left() == names
+        await disk.download("new", HoldKind.REQUEST, Inside.STORE)
+        assert disk.left() == [*names[deleted:], "new"]
+
+
+@pytest.mark.parametrize(
+    ("cache_units", "store_units", "left"), [(2, None, 2), (None, 3, 1), (2, 3, 1), (1, 9, 1)]
+)
+async def test_the_cache_keeps_its_own_limit_and_what_is_left_of_the_stores(
+    disk_with, cache_units, store_units, left
+):
+    names = ["first cached", "second cached", "third cached"]
+    limits = {
+        "mirror_keep_bytes": cache_units and cache_units * UNIT,
+        "store_limit_bytes": store_units and store_units * UNIT,
+    }
+    async with disk_with("pinned", "stored", *names, **limits) as disk:
+        await disk.node.space.check()
+        assert disk.left() == ["pinned", "stored", *names[-left:]]
+        await disk.node.space.admit_cached(UNIT)
+        assert len(disk.left()) == 2 + left - 1
+
+
+async def test_the_cache_gives_back_what_is_to_stay_free(disk_with):
+    async with disk_with("old cached", "new cached", "stored") as disk:
+        disk.set_free(0)
+        await disk.node.space.keep_limits()
+        assert disk.left() == ["new cached", "stored"]
+
+
+async def test_a_download_that_ends_deletes_the_oldest_beyond_the_stores_limit(disk_with):
+    names = [*PROTECTED, "old stored", "new stored"]
+    async with disk_with(*names, store_limit_bytes=5 * UNIT) as disk:
+        wish = await disk.download("new", HoldKind.REQUEST, Inside.STORE)
+        receive_all(disk.node, wish.transfer.manifest, disk.data)
+        await wish.finished
+        assert disk.left() == [*PROTECTED, "new stored", "new"]
+
+
+@pytest.mark.parametrize(("free_units", "deleted"), [(1, 0), (0.5, 1), (-1.5, 3), (-9, 5)])
+async def test_room_that_others_have_taken_is_made_in_order_and_of_nothing_that_is_held(
+    disk_with, free_units, deleted
+):
+    async with disk_with(*PROTECTED, *ORDER) as disk:
+        disk.set_free(free_units)
+        for _ in range(len(ORDER)):
+            await disk.node.space.check()
+        assert disk.left() == PROTECTED + ORDER[deleted:]
+
+
+async def test_the_headroom_is_freed_of_what_was_not_used_recently(disk_with, monkeypatch):
+    async with disk_with("first stored", "second stored", "third stored") as disk:
+        disk.set_free(1.2)
+        await disk.node.space.check()
+        assert len(disk.left()) == 3
+        later_s = clocks.unix_s() + space.RECENT_S
+        monkeypatch.setattr(clocks, "unix_s", lambda: later_s)
+        disk.node.artifacts.hold(disk.artifacts["first stored"]).release()
+        disk.set_free(1.4)
+        await disk.node.space.check()
+        assert len(disk.left()) == 3
+        disk.set_free(1.2)
+        await disk.node.space.check()
+        assert disk.left() == ["first stored", "third stored"]
+
+
+async def test_the_version_that_was_held_last_goes_last_also_after_a_restart(disk_with):
+    async with disk_with("first stored", "second stored") as disk:
+        disk.node.artifacts.hold(disk.artifacts["first stored"]).release()
+        await disk.node.space.check()
+    async with disk_with() as restarted:
+        restarted.artifacts = disk.artifacts
+        restarted.set_free(0.5)
+        await restarted.node.space.check()
+        assert restarted.left() == ["first stored"]
+
+
+async def test_what_a_running_download_may_reuse_goes_last(disk_with):
+    async with disk_with("partial", "stored") as disk:
+        successor = manifest_of(disk.folder, b"next", "partial")
+        wish = disk.node.artifacts.want(successor.id, HoldKind.REQUEST, manifest=successor)
+        await wish.joined()
+        disk.set_free(0)
+        assert await disk.make_room(1) and disk.left() == ["partial"]
+        assert await disk.make_room(2) and disk.left() == []
+
+
+async def test_a_download_that_was_left_at_a_target_goes_for_its_disk(disk_with):
+    async with disk_with("partial", "pinned") as disk:
+        for name in ("left", "left too"):
+            manifest = disk.manifest(name)
+            disk.node.store.begin(manifest, disk.folder / name)
+            put_all(disk.node.store, manifest, disk.data)
+        disk.set_free(-9)
+        for _ in range(3):
+            await disk.node.space.check()
+        assert disk.left() == ["pinned"] and not list(disk.folder.glob(".strew-*"))
+
+
+async def test_a_quota_or_a_lack_of_inodes_is_helped_a_little_at_a_time(disk_with, monkeypatch):
+    monkeypatch.setattr(space, "STATE_BYTES", UNIT)
+    async with disk_with(*PROTECTED, "cached", "stored") as disk:
+        for left in (["stored"], []):
+            assert await disk.make_room(1, lacks_bytes=False) and disk.left() == PROTECTED + left
+        assert not await disk.make_room(1, lacks_bytes=False)
+
+
+async def test_a_long_deletion_holds_up_no_download_that_has_room(disk_with):
+    async with disk_with() as disk, disk.node.space._deciding, asyncio.timeout(60):
+        wish = await disk.download("new", HoldKind.REQUEST, Inside.STORE)
+        receive_all(disk.node, wish.transfer.manifest, disk.data)
+        await wish.finished
+
+
+async def test_a_new_cached_artifact_passes_over_what_peers_download(disk_with, monkeypatch):
+    async with disk_with("old cached", "new cached") as disk:
+        requested = disk.artifacts["old cached"]
+        monkeypatch.setattr(disk.node.swarms, "is_requested", lambda one: one == requested)
+        disk.set_free(2.1)
+        with pytest.raises(NoRoomError):
+            await disk.node.space.admit_cached(2 * UNIT)
+        assert disk.left() == ["old cached", "new cached"]
+        await disk.node.space.admit_cached(UNIT)
+        assert disk.left() == ["old cached"]
+
+
+async def test_what_has_just_lost_its_name_is_unpinned_for_a_release(disk_with):
+    async with disk_with("pinned") as disk:
+        disk.set_free(0)
+        disk.unnamed.append("pinned")
+        assert await disk.make_room(1) and not disk.left()

@@ -1,0 +1,96 @@
+"""A push of files that its origin has already mends the copy there."""
+
+import random
+from pathlib import Path
+from unittest import mock
+
+import msgspec
+import pytest
+from structlog.testing import capture_logs
+
+from strew.agent.process import Process
+from strew.agent.requests import transfers
+from strew.client.push.local_input import ingested
+from strew.client.push.notice import UploadNotice
+from strew.client.push.upload import Uploaded, upload
+from strew.content.reference import Address, Name
+from strew.errors import NotFoundError
+from tests.agent.artifacts.test_fetches import KEY, settings_in
+from tests.agent.artifacts.test_holds import Stalling
+from tests.agent.gossiping_fleet import content, member, publish, serving, until, write
+from tests.agent.install.test_install_paths import rot
+
+DATA = b"!" + random.Random(1).randbytes(300_000)
+
+
+async def pushed(origin: Process, path: Path, out: mock.Mock | None = None) -> Uploaded:
+    """Upload a file as `strew push` does."""
+    out, folder = out or mock.Mock(), path.with_name("publisher")
+    settings = msgspec.structs.replace(settings_in(folder), fleet_key=KEY.text)
+    client = origin.clients.at(Address(*origin.address))
+    async with ingested(path, folder, out) as source:
+        notice = UploadNotice(client, Name("app", "2"), None)
+        return await upload(settings, client, source, out, notice)
+
+
+def only_copy(origin: Process) -> Path:
+    (stored,) = origin.store.artifacts()
+    path = origin.store.path_of(stored.artifact)
+    assert path is not None
+    return path
+
+
+async def test_an_intact_copy_needs_no_upload(tmp_path: Path) -> None:
+    path, out = write(tmp_path / "1/app", DATA), mock.Mock()
+    async with serving(tmp_path / "serve") as origin:
+        await pushed(origin, path)
+        assert await pushed(origin, path, out) == Uploaded()
+        out.warn.assert_not_called()
+
+
+async def test_only_the_damaged_chunk_is_uploaded(tmp_path: Path) -> None:
+    path, out = write(tmp_path / "1/app", DATA), mock.Mock()
+    async with serving(tmp_path / "serve") as origin:
+        await pushed(origin, path)
+        rot(only_copy(origin))
+        with capture_logs() as logs:
+            assert 0 < (await pushed(origin, path, out)).new_bytes < len(DATA)
+        assert content(only_copy(origin)) == DATA
+        assert "is damaged" in out.warn.call_args.args[0]
+        assert [line for line in logs if line["log_level"] == "error"] == []
+
+
+async def test_a_push_mends_the_files_that_a_node_has_installed(tmp_path: Path) -> None:
+    """No other machine has them any more, and the node was not their origin."""
+    path, installed = write(tmp_path / "1/app", DATA), tmp_path / "into/app"
+    async with member(tmp_path / "node", into=installed.parent) as node:
+        async with member(tmp_path / "origin", node) as origin:
+            artifact = publish(origin, path, "app:1").artifact
+            await until(lambda: content(installed) == DATA and not node.artifacts.running)
+        rot(installed)
+        await pushed(node, path)
+        assert content(installed) == DATA
+        assert node.swarms.serves_all(artifact)
+
+
+async def test_a_long_verification_is_waited_for(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(transfers, "VERIFY_WAIT_S", 0.01)
+    path, out = write(tmp_path / "1/app", DATA), mock.Mock()
+    async with member(tmp_path / "origin", store=Stalling) as origin:
+        await pushed(origin, path)
+        rot(only_copy(origin))
+        origin.store.stall("verify")
+        out.progress().update.side_effect = lambda *_: origin.store.go_on.set()
+        await pushed(origin, path, out)
+        assert content(only_copy(origin)) == DATA
+
+
+async def test_an_older_origin_is_believed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = write(tmp_path / "1/app", DATA)
+    async with serving(tmp_path / "serve") as origin:
+        await pushed(origin, path)
+        refusal = mock.AsyncMock(side_effect=NotFoundError("no such route"))
+        monkeypatch.setattr(transfers.TransferRequests, "verify", refusal)
+        assert await pushed(origin, path) == Uploaded()

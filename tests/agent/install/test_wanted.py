@@ -1,0 +1,158 @@
+"""Which version belongs in which place of the folder of followed names."""
+
+import random
+from contextlib import closing
+
+import pytest
+
+from strew.agent.install.followed_names import FollowedNames
+from strew.agent.install.places import (
+    FlatPlaces,
+    VersionPlaces,
+    installed_tag,
+    release_folder,
+    remove_unused_folders,
+)
+from strew.agent.install.wanted import InstalledEarlier, Wanted
+from strew.content.digest import artifact_id_of
+from strew.discovery.announce.naming import withdrawal_of
+from strew.protocol.name_index import NameIndex
+from strew.protocol.publication import Publication
+from strew.store.disk import DiskStore
+from tests.agent.artifacts.test_holds import manifest_of, put_all
+
+
+def record_of(reference, artifact, version=1, name="app"):
+    facts = {"size_bytes": 1, "chunk_count": 1, "published_s": 1.0, "name": name}
+    return Publication(reference=reference, artifact=artifact, version=version, **facts)
+
+
+def index_of(*records):
+    names = NameIndex()
+    for record in records:
+        names.put(record)
+    return names
+
+
+def short(artifact):
+    return artifact.partition(":")[2][:8]
+
+
+A, B, C = (artifact_id_of(letter) for letter in (b"a", b"b", b"c"))
+
+
+@pytest.mark.parametrize("seed", range(10))
+async def test_each_file_has_the_last_version_that_is_followed_and_kept(tmp_path, seed):
+    rng, names, surplus, patterns = random.Random(seed), NameIndex(), frozenset(), ("a:*",)
+    files = {artifact_id_of(b"%d" % number): f"file{number % 3}" for number in range(9)}
+    wanted, before = Wanted(FlatPlaces(tmp_path)), {}
+    for version in range(1, 100):
+        move, reference = rng.random(), f"{rng.choice('ab')}:{rng.randrange(4)}"
+        if move < 0.6:
+            artifact = rng.choice(list(files))
+            names.put(record_of(reference, artifact, version, files[artifact]))
+        elif move < 0.75 and (known := names.get(reference)):
+            names.put(withdrawal_of(known, version - 1, 0.0))
+        elif move < 0.9:
+            surplus = frozenset(rng.sample(list(files), 2))
+        else:
+            patterns = rng.choice([("a:*",), ("b:*",), ("a:*", "b:*")])
+        moved = await wanted.update(FollowedNames(names, patterns), surplus)
+        expected = {
+            record.name: record
+            for record in sorted(names.present(), key=lambda record: record.version)
+            if f"{record.reference[0]}:*" in patterns and record.artifact not in surplus
+        }
+        assert wanted.by_place == expected
+        assert moved == {name for name in files.values() if before.get(name) != expected.get(name)}
+        assert set(filter(wanted.__contains__, files)) == {r.artifact for r in expected.values()}
+        assert wanted.places_of(files) == set(expected)
+        before = expected
+
+
+@pytest.mark.parametrize("is_withdrawn", [False, True])
+async def test_no_older_version_replaces_one_whose_name_is_not_known_again(tmp_path, is_withdrawn):
+    old, installed = record_of("app:1", A, 1), record_of("app:2", B, 5)
+    wanted, names = Wanted(FlatPlaces(tmp_path)), index_of(old)
+    followed = FollowedNames(names, ("app:*",))
+    await wanted.update(followed, ())
+    wanted.set_earlier({"app": InstalledEarlier(5, "app:2")})
+    assert await wanted.update(followed, ()) == {"app"} and not wanted.by_place
+    names.put(newer := record_of("app:3", C, 9))
+    assert await wanted.update(followed, ()) == {"app"} and wanted.by_place == {"app": newer}
+    names.remove("app:3"), names.put(record_of("app:2", C, 3))
+    assert await wanted.update(followed, ()) == {"app"} and not wanted.by_place
+    names.put(withdrawal_of(installed, 5, 0.0) if is_withdrawn else installed)
+    await wanted.update(followed, ())
+    assert wanted.by_place == {"app": old if is_withdrawn else installed}
+
+
+def test_a_version_counts_before_a_pointer_to_it(tmp_path):
+    records = [record_of("app:current", A, 1), record_of("app:1", A, 2)]
+    names = index_of(*records, record_of("app:previous", B, 3))
+    in_flat = [record.reference for record in FlatPlaces(tmp_path).names_at("app", names)]
+    assert in_flat == ["app:1", "app:current", "app:previous"]
+    assert list(VersionPlaces(tmp_path, None).names_at(A, names)) == records[::-1]
+
+
+@pytest.fixture
+def store(tmp_path):
+    with closing(DiskStore(tmp_path / "store")) as store:
+        yield store
+
+
+def install(store, folder):
+    manifest = manifest_of(store.folder, folder.name.encode())
+    folder.mkdir(parents=True)
+    store.begin(manifest, folder / "app")
+    put_all(store, manifest, folder.name.encode())
+    store.finish(manifest.id)
+    return manifest.id
+
+
+def test_a_tag_that_was_moved_gets_another_folder_while_the_first_is_taken(tmp_path, store):
+    releases = tmp_path / "into/app/releases"
+    first, places = install(store, releases / "1"), VersionPlaces(tmp_path / "into", store)
+
+    def folder_of(reference, artifact, under_way=()):
+        [place] = places.targets([record_of(reference, artifact)], under_way)
+        assert place.is_release and place.folder.parent == releases
+        return place.folder.name
+
+    assert places.upcoming(record_of("app:1", A)).folder.name == f"1-{short(A)}"
+    assert places.upcoming(record_of("app:2", A)).folder.name == "2"
+    assert folder_of("app:1", A) == f"1-{short(A)}"
+    assert folder_of("app:1", first) == folder_of("app:other", first) == "1"
+    assert folder_of("app:2", B) == "2"
+    assert folder_of("app:2", C, [B]) == f"2-{short(C)}"
+    assert folder_of("app:2", artifact_id_of(b"d")) == "2"
+    assert folder_of("app:current", B) == short(B)
+
+
+@pytest.mark.parametrize(("folder", "tag"), [("1", "1"), ("1-{}", "1"), ("{}", "current")])
+def test_a_release_is_overtaken_when_its_tag_names_another_artifact(tmp_path, store, folder, tag):
+    into, manifest = tmp_path / "into", manifest_of(tmp_path, b"data")
+    path = into / "org/app/releases" / folder.format(short(manifest.id)) / "app"
+    path.parent.mkdir(parents=True)
+    store.begin(manifest, path)
+    places, stored = VersionPlaces(into, store), store.find(manifest.id)
+    assert installed_tag(path, into, manifest.id) == tag.replace("current", "")
+    assert places.has(path) and not FlatPlaces(into).has(path)
+    for reference, artifact, expected in (
+        (f"org/app:{tag}", A, True),
+        (f"org/app:{tag}", manifest.id, False),
+        ("org/app:2", A, False),
+    ):
+        assert places.is_overtaken(stored, index_of(record_of(reference, artifact))) == expected
+
+
+@pytest.mark.parametrize("path", ["into/releases/1/app", "into/app/1/app", "other/app/releases/1"])
+def test_other_paths_are_in_no_release(tmp_path, path):
+    assert release_folder(tmp_path / path, tmp_path / "into") is None
+
+
+def test_only_folders_of_releases_are_removed_when_they_are_empty(tmp_path):
+    for folder in ("app/releases/1", "mine/old/1"):
+        (tmp_path / folder).mkdir(parents=True)
+        remove_unused_folders(tmp_path / folder / "app")
+    assert (tmp_path / "mine/old/1").exists() and not (tmp_path / "app").exists()

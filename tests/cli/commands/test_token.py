@@ -1,0 +1,184 @@
+"""`strew token`, joining by a token, and publishing with one: real processes."""
+
+from __future__ import annotations
+
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from strew.client.machine.key_lookup import KEY_FILE, keep_key, read_key
+from strew.fleet_key import FleetKey
+from strew.security.access.tokens import id_of, is_token
+from strew.security.audit import AUDIT_FILE
+from strew.security.vault import ADMIN_FILE
+from tests.support.machines import Fleet
+from tests.support.processes import Done, Running, call, environment, run, until
+
+SERVE_DATA = "home/.local/share/strew/serve"
+
+
+@pytest.fixture(scope="module")
+def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
+    with Fleet(tmp_path_factory.mktemp("tokens")) as fleet:
+        yield fleet
+
+
+def ask(fleet: Fleet, *words: str, **env: str) -> Done:
+    return call(*words, "--json", env=fleet.env | env, cwd=fleet.folder)
+
+
+def made(fleet: Fleet, *words: str) -> str:
+    done = ask(fleet, "token", "new", *words)
+    assert done.code == 0, done.out
+    token = str(done.final["token"])
+    assert is_token(token)
+    return token
+
+
+def joining(fleet: Fleet, token: str, data: str = "n1.data", **more: str) -> Running:
+    """A node that knows no fleet key, neither from its home nor from its environment."""
+    home = fleet.folder / f"{data}.home"
+    home.mkdir(exist_ok=True)
+    env = {**fleet.env, "HOME": str(home), "STREW_JOIN_TOKEN": token, **more}
+    words = ("node", "--join", fleet.at, "--follow", "app:*", "--into", "n1", "--data", data)
+    return Running(*words, "--listen", "127.0.0.1:0", env=env, cwd=fleet.folder)
+
+
+def test_a_machine_joins_by_a_token_fetches_and_needs_no_token_again(fleet: Fleet) -> None:
+    token = made(fleet, "--role", "join")
+    node = joining(fleet, token)
+    try:
+        node.event("listening")
+        kept = fleet.folder / "n1.data" / KEY_FILE
+        assert kept.stat().st_mode & 0o777 == 0o600
+        assert kept.read_text().strip() == fleet.key.text
+        (fleet.folder / "app.bin").write_bytes(b"first" * 1000)
+        pushed = ask(fleet, "push", "app.bin", "app:1")
+        node.event("transfer", artifact=pushed.final["artifact"])
+        assert node.stop() == 0
+        node = joining(fleet, token)
+        node.event("listening")
+    finally:
+        node.kill()
+    second = joining(fleet, token, data="n2.data")
+    try:
+        until(lambda: second.process.poll() is not None, "the second machine to be refused")
+        assert second.stop() == 6
+        [error] = [event for event in second.events if event["type"] == "error"]
+        assert "is used" in error["message"] and "strew token new" in error["hint"]
+    finally:
+        second.kill()
+    assert not (fleet.folder / "n2.data" / KEY_FILE).exists()
+
+
+def test_after_a_change_of_the_fleets_key_a_new_token_lets_a_machine_in(fleet: Fleet) -> None:
+    """Not the key that it kept, which was another fleet's or this one's before."""
+    data, old = fleet.folder / "n3.data", FleetKey(bytes(32))
+    keep_key(data / KEY_FILE, old)
+    for token in (made(fleet, "--role", "join"), "0" * 16 + "." + "A" * 43):
+        node = joining(fleet, token, data="n3.data", STREW_FLEET_KEY=old.text)
+        try:
+            node.event("listening")
+            assert node.stop() == 0
+        finally:
+            node.kill()
+        assert read_key(data / KEY_FILE) == fleet.key, "a key that holds is kept, whatever is given"
+
+
+def test_with_an_admin_token_goes_what_it_made_and_lists_say_what_that_is(fleet: Fleet) -> None:
+    first = made(fleet, "--role", "admin")
+    second = made(fleet, "--role", "read", "--token", first)
+    rows = {row["id"]: row for row in ask(fleet, "token", "ls").final["tokens"]}
+    assert rows[id_of(second)]["made_by"] == id_of(first)
+    shown = call("token", "ls", env=fleet.env, cwd=fleet.folder)
+    assert "MADE BY" in shown.out
+    assert ask(fleet, "token", "revoke", id_of(first), "--alone").final["also"] == []
+    assert ask(fleet, "token", "revoke", id_of(first)).final["also"] == [id_of(second)]
+
+
+def test_a_publisher_with_a_token_names_what_its_scope_allows(fleet: Fleet) -> None:
+    token = made(fleet, "--role", "publish", "--scope", "app:*", "--for", "10m")
+    (fleet.folder / "app.bin").write_bytes(b"first" * 1000)
+    assert ask(fleet, "push", "app.bin", "app:1", STREW_TOKEN=token).code == 0
+    refused = ask(fleet, "push", "app.bin", "other:1", "--token", token)
+    assert (refused.code, refused.final["code"]) == (6, "denied")
+    assert "can publish app:*, not other:1" in refused.final["message"]
+    listed = ask(fleet, "token", "ls").final["tokens"]
+    [row] = [row for row in listed if row["role"] == "publish"]
+    assert token not in str(listed) and (row["state"], row["scope"]) == ("live", "app:*")
+    assert ask(fleet, "token", "revoke", row["id"]).final["state"] == "revoked"
+    gone = ask(fleet, "push", "app.bin", "app:2", "--token", token)
+    assert gone.code == 6 and "was revoked" in gone.final["message"]
+    log = (fleet.folder / SERVE_DATA / AUDIT_FILE).read_text()
+    assert '"event":"publish"' in log and row["id"] in log
+    assert token.partition(".")[2] not in log and fleet.key.text not in log
+
+
+def test_revoking_the_token_in_use_says_how_to_get_another(fleet: Fleet) -> None:
+    token = made(fleet, "--role", "admin")
+    warning, ended = ask(fleet, "token", "revoke", token, "--token", token).events
+    assert ended["state"] == "revoked"
+    assert warning["type"] == "warning" and "admin.token within seconds" in warning["message"]
+
+
+def test_the_owner_of_the_data_folder_is_admin_and_nobody_else(
+    fleet: Fleet, tmp_path: Path
+) -> None:
+    admin = fleet.folder / SERVE_DATA / ADMIN_FILE
+    assert admin.stat().st_mode & 0o777 == 0o600
+    elsewhere = tmp_path / "elsewhere"
+    elsewhere.mkdir()
+    stranger = {"HOME": str(elsewhere)}
+    nobody = ask(fleet, "token", "ls", **stranger)
+    assert nobody.code == 9 and "admin token" in nobody.final["message"]
+    assert "--data" in nobody.final["hint"]
+    assert ask(fleet, "token", "ls", "--data", SERVE_DATA, **stranger).code == 0
+    assert ask(fleet, "token", "ls", "--token", str(admin), **stranger).code == 0
+    reader = made(fleet, "--role", "read")
+    refused = ask(fleet, "token", "ls", "--token", reader)
+    assert refused.code == 6 and "role read does not allow tokens" in refused.final["message"]
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "message"),
+    [
+        (("new", "--role", "king"), 2, "king"),
+        (("new",), 2, "--role"),
+        (("new", "--role", "join", "--scope", "app:*"), 2, "cannot have a scope"),
+        (("new", "--role", "join", "--for", "30d"), 2, "at most 7 days"),
+        (("new", "--role", "join", "--for", "0s"), 2, "greater than 0"),
+        (("new", "--role", "join", "--for", "soon"), 2, "not a duration"),
+        (("new", "--role", "publish", "--scope", "a b"), 2, "pattern"),
+        (("revoke", "../x"), 2, "not a token id"),
+        (("revoke", "f" * 16), 3, "unknown token"),
+        (("ls", "--token", "hunter2"), 2, "not a token"),
+    ],
+)
+def test_mistakes_are_one_line(
+    fleet: Fleet, words: tuple[str, ...], code: int, message: str
+) -> None:
+    done = ask(fleet, "token", *words)
+    assert done.code == code, done.out
+    assert message in done.final["message"] and "\n" not in done.final["message"]
+    assert "hunter2" not in done.out + done.err
+
+
+def test_a_host_that_was_allowed_is_served(tmp_path: Path) -> None:
+    with Fleet(tmp_path, "--allow-host", "strew.example.org") as fleet:
+        for name, status in (("strew.example.org:7300", 200), ("evil.example.org", 421)):
+            request = urllib.request.Request(f"http://{fleet.at}/healthz", headers={"Host": name})
+            try:
+                with urllib.request.urlopen(request, timeout=90) as answer:
+                    assert answer.status == status
+            except urllib.error.HTTPError as error:
+                assert error.code == status
+        assert '"status":421' in (fleet.folder / SERVE_DATA / AUDIT_FILE).read_text()
+
+
+def test_the_fleets_read_token_is_printed(tmp_path: Path) -> None:
+    key = FleetKey(b"k" * 32)
+    done = run("token", "read", env=environment(tmp_path, STREW_FLEET_KEY=key.text), cwd=tmp_path)
+    assert (done.code, done.out) == (0, key.viewer_token() + "\n")

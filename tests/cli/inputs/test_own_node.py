@@ -1,0 +1,81 @@
+"""Commands beside a node that was started by hand, with its fleet key in a variable."""
+
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from strew.client.machine.running_node import SOCKET_FILE, running_node
+from tests.support.members import Members, Process, make_file
+from tests.support.processes import Done, call, until
+
+pytestmark = pytest.mark.virtual
+
+
+@pytest.fixture
+def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
+    with Members(tmp_path_factory.mktemp("fleet")) as fleet:
+        tracker = fleet.tracker("tracker")
+        trusted = tracker.running.event("listening")["publisher"]
+        fleet.member("node", "--trust", trusted, by=[tracker.at], follow="app:*")
+        yield fleet
+
+
+@pytest.fixture
+def node(fleet: Members) -> Process:
+    return fleet.machines["node"]
+
+
+def typed(fleet: Members, *words: str) -> Done:
+    """Run a command as in another terminal, which lacks the fleet key."""
+    env = {name: value for name, value in fleet.env.items() if name != "STREW_FLEET_KEY"}
+    return call(*words, "--json", env=env, cwd=fleet.folder)
+
+
+def levels(done: Done) -> dict[str, str]:
+    return {finding["check"]: finding["level"] for finding in done.final["findings"]}
+
+
+def test_doctor_checks_the_running_node(fleet: Members) -> None:
+    found = levels(typed(fleet, "doctor"))
+    checks = ("fleet key", "tracker", "reached", "trust", "sharing", "target")
+    assert [found[check] for check in checks] == ["ok"] * len(checks)
+
+
+def test_doctor_says_what_it_cannot_check_without_a_key(fleet: Members, tmp_path: Path) -> None:
+    at = fleet.machines["tracker"].at
+    done = typed(fleet, "doctor", "--join", at, "--listen", "127.0.0.1:0", "--data", str(tmp_path))
+    assert levels(done)["reached"] == "warning"
+    assert "not checked" in done.out
+
+
+def test_verify_repairs_from_the_tracker_of_the_node(fleet: Members, node: Process) -> None:
+    file = make_file(fleet.folder / "1/app", 1000)
+    node.has(file, fleet.publish(file, "app:1", fleet.machines["tracker"]), within_s=60)
+    (node.into / "app").write_text("edited")
+    done = typed(fleet, "verify", str(node.into / "app"), "--repair", "--data", str(node.data))
+    assert done.code == 0 and done.final["repaired"]
+    until(lambda: node.shows(file), "the repaired file")
+
+
+def test_only_commands_that_read_take_the_fleet_of_the_node(fleet: Members) -> None:
+    assert typed(fleet, "ls").code == 0
+    assert typed(fleet, "rm", "app:1").code == 9
+    assert typed(fleet, "ls", "--fleet-key", "ab" * 32).code == 5
+
+
+@pytest.mark.real
+def test_the_key_is_told_only_for_the_secret_and_is_not_stored(
+    fleet: Members, node: Process
+) -> None:
+    told = running_node(node.data)
+    assert told is not None and told.settings.fleet_key == fleet.key.text
+    name, secret = (node.data / SOCKET_FILE).read_bytes().split()
+    assert (node.data / SOCKET_FILE).stat().st_mode & 0o077 == 0
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.connect(b"\0" + name)
+        connection.sendall(b"x" * len(secret))
+        assert connection.recv(1) == b""
+    files = [path for path in node.data.iterdir() if path.is_file()]
+    assert not any(fleet.key.text.encode() in path.read_bytes() for path in files)

@@ -1,0 +1,166 @@
+"""A user changes the source at each step of a copy. It may fail, but the source stays as the user
+left it, and no host gets a file that the source never had."""
+
+import os
+import random
+from pathlib import Path
+
+import pytest
+
+from strew.client import share
+from strew.client.copy import copying
+from strew.content.manifest import Manifest
+from strew.errors import DiskError, InputChangedError, UsageError
+from strew.store.chunks.copy import ReadableCopy
+from strew.store.chunks.placement import Files
+from strew.store.disk import DiskStore
+from strew.store.ingest import ingest, scanning
+from tests.cli.commands.test_cp import hosts as hosts
+from tests.support import sources
+from tests.support.processes import call
+
+STEPS = {
+    "listing": (scanning._Looking, "entry_of"),
+    "reading": (ingest.SourceStream, "readinto"),
+    "comparing": (scanning.ScannedInput, "check_unchanged"),
+    "recording": (DiskStore, "_add"),
+    "publishing": (share, "_publish"),
+    "ordering": (copying, "_order_for"),
+    "sending": (DiskStore, "reader"),
+    "reporting": (copying._Copying, "report"),
+}
+
+CHANGES = {
+    "grow": lambda path: path.write_bytes(b"longer" + path.read_bytes()),
+    "cut": lambda path: os.truncate(path, 1),
+    "rewrite": lambda path: path.write_bytes(path.read_bytes()[::-1]),
+    "remove": Path.unlink,
+    "replace": lambda path: (
+        path.with_name("new").write_text("saved") and path.with_name("new").replace(path)
+    ),
+    "make a folder": lambda path: path.unlink() or path.mkdir(),
+}
+
+
+def contents(folder):
+    files = (path for path in folder.rglob("*") if path.is_file())
+    return {str(path.relative_to(folder)): path.read_bytes() for path in files}
+
+
+def fill(folder, rng):
+    folder.mkdir(exist_ok=True)
+    for number in range(4):
+        (folder / f"file-{number}").write_bytes(rng.randbytes(rng.choice([20, 300_000])))
+    return sorted(folder.glob("file-*"))
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("step", STEPS)
+def test_a_source_that_changes_is_never_written_to(hosts, monkeypatch, step, seed):
+    rng, source, left = random.Random(f"{step} {seed}"), hosts.folder / "m", []
+    victims = rng.sample(fill(source, rng), 2)
+    before, original = contents(source), getattr(*STEPS[step])
+    is_dry_run = seed == 1 and step != "sending"
+
+    def changing(*arguments, **keywords):
+        if not left:
+            left.append(None)
+            for path in victims:
+                CHANGES[rng.choice(sorted(CHANGES))](path)
+            left[:] = sources.state_of(source), contents(source)
+        return original(*arguments, **keywords)
+
+    monkeypatch.setattr(*STEPS[step], changing)
+    words = ["cp", "m", "a:x", "--json", "--pack", "never", *["--dry-run"] * is_dry_run]
+    done = call(*words, *hosts.flags, env=hosts.env, cwd=hosts.folder)
+
+    assert left == [sources.state_of(source), contents(source)]
+    copied = contents(hosts.folder / "hosts/a/x/m")
+    if done.code:
+        assert done.final["code"] == InputChangedError.code and not copied
+        assert any(repr(str(path)) in done.final["message"] for path in victims)
+    else:
+        assert copied in ([{}] if is_dry_run else [before, left[1]])
+
+
+@pytest.mark.parametrize("is_reopened", [False, True])
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_store_repairs_a_changed_source_only_in_a_copy_of_its_own(tmp_path, change, is_reopened):
+    victim = fill(source := tmp_path / "m", random.Random(0))[1]
+    store, before = DiskStore(tmp_path / "data"), contents(source)
+    manifest: Manifest = store.ingest(source)
+    chunks = [store.read(manifest.id, index) for index in range(manifest.chunk_count)]
+    if is_reopened:
+        store.close()
+        store = DiskStore(tmp_path / "data")
+    CHANGES[change](victim)
+    left = sources.state_of(source)
+
+    with pytest.raises(InputChangedError, match=victim.name):
+        store.begin(manifest, source)
+    with pytest.raises(UsageError, match="takes no chunks"):
+        store.put(manifest.id, 0, chunks[0])
+    for index in store.begin(manifest, None).missing():
+        store.put(manifest.id, index, chunks[index])
+    assert contents(store.finish(manifest.id)) == before
+    store.uninstall(manifest.id)
+    store.close()
+    assert sources.state_of(source) == left
+
+
+def test_a_source_that_cannot_be_read_is_not_said_to_have_changed(tmp_path, monkeypatch):
+    (tmp_path / "file").write_text("text")
+    store = DiskStore(tmp_path / "data")
+    manifest = store.ingest(tmp_path / "file")
+
+    def fail(*arguments):
+        raise OSError(5, "Input/output error")
+
+    monkeypatch.setattr(os, "preadv", fail)
+    assert store.verify(manifest.id) == [0]
+    with pytest.raises(DiskError, match="file': Input/output error"):
+        store.require_source(manifest.id)
+    store.close()
+
+
+def test_the_types_of_a_source_have_no_means_to_write():
+    for name in ("write", "put", "put_verified", "open_writer", "advance", "copy_shared", "moving"):
+        assert not hasattr(ReadableCopy, name) and not hasattr(Files, name)
+
+
+def test_the_home_folder_can_be_copied_twice_without_the_folders_of_strew(hosts):
+    home = hosts.folder / "home"
+    (home / "large").write_bytes(random.Random(0).randbytes(5 << 20))
+    (home / "tmp").mkdir()
+    DiskStore(home / "node").close()
+    env = hosts.env | {"TMPDIR": str(home / "tmp")}
+    for _ in range(2):
+        done = call("cp", "home", "a:x", *hosts.flags, env=env, cwd=hosts.folder)
+        assert done.code == 0, done.err
+        assert list(contents(hosts.folder / "hosts/a/x/home")) == ["large"]
+    assert list(home.glob(".local/share/strew/client/scanned/*"))
+    for own in ("node", ".local/share/strew"):
+        assert f"{str(home / own)!r} is left out" in done.err
+    assert "strew-push" not in done.err
+    own = (f"{home}/.local", f"{home}/tmp/strew-push-")
+    sources.harmed[:] = (path for path in sources.harmed if not path.startswith(own))
+
+
+def test_a_second_copy_does_not_read_the_unchanged_source(hosts, monkeypatch):
+    (hosts.folder / "m/w.bin").write_bytes(random.Random(0).randbytes(8 << 20))
+    words = "cp", "m", "a:x", "--pack", "never", *hosts.flags
+    assert call(*words, env=hosts.env, cwd=hosts.folder).code == 0
+    read, preadv = [], os.preadv
+    monkeypatch.setattr(os, "preadv", lambda *given: read.append(preadv(*given)) or read[-1])
+    assert call(*words, env=hosts.env, cwd=hosts.folder).code == 0
+    assert sum(read) < 1 << 20
+
+
+def test_the_fixture_sees_a_write_by_strew_but_not_one_by_the_test(tmp_path):
+    kept, edited, *_ = fill(tmp_path / "m", random.Random(0))
+    watch = sources.Watch.of_command(["push", "--at", ".", "m", "app"], tmp_path)
+    edited.write_text("by the test")
+    DiskStore(tmp_path / "data").take(kept)
+    watch.end()
+    assert sources.harmed == [str(kept)]
+    sources.harmed.clear()

@@ -1,0 +1,55 @@
+"""The paths that `strew get` takes as its target, and those that it refuses."""
+
+import os
+import pty
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.store.merges import texts, write
+from tests.support.processes import PATIENCE_S, Running, call, environment, run
+
+
+@pytest.mark.long
+def test_delete_spares_what_the_sharer_has_left_out(tmp_path: Path) -> None:
+    files = {"sub/notes": "text", "sub/w.bin": "only copy"}
+    source, env = write(tmp_path / "top/m", files), environment(tmp_path / "home")
+    here = write(tmp_path / "here", {"w.bin": "old"})
+    share = ("share", "m", "--exclude", "*.bin", "--listen", "127.0.0.1")
+    sharer = Running(*share, env=env, cwd=source.parent)
+    try:
+        get = ("get", sharer.event("shared")["ticket"], "--delete")
+        for output in ((), ("-o", "."), ("-o", "m/sub")):
+            done = run(*get, *output, env=env, cwd=source.parent)
+            assert done.code == 2 and "which this ticket shares" in done.err
+        assert run(*get, "-o", ".", env=env, cwd=here).code == 0
+    finally:
+        sharer.stop()
+    assert texts(source) == files and texts(here) == {"sub/notes": "text"}
+
+
+@pytest.mark.parametrize("flag", ["--output", "--from"])
+def test_an_empty_value_is_not_the_default(tmp_path: Path, flag: str) -> None:
+    done = call("get", "app:1", "--delete", flag, "", env=environment(tmp_path), cwd=tmp_path)
+    assert done.code == 2 and f"{flag} is empty" in done.err
+
+
+@pytest.mark.long
+def test_a_terminal_is_asked_for_the_ticket(tmp_path: Path) -> None:
+    keyboard, terminal = pty.openpty()
+    os.write(keyboard, b"ticket+AQ\n\n")
+    try:
+        done = subprocess.run(
+            [sys.executable, "-m", "strew", "get", "-"],
+            stdin=terminal,
+            env=environment(tmp_path),
+            capture_output=True,
+            text=True,
+            timeout=PATIENCE_S,
+        )
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+    assert done.returncode == 2 and done.stderr.startswith("paste the ticket")

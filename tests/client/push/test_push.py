@@ -1,0 +1,184 @@
+"""`push` as release scripts use it: what it waits for, what it says, and what it leaves."""
+
+import hashlib
+import random
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from tests.cli.test_commands_end_to_end import Fleet
+from tests.support.processes import call, until
+
+
+@pytest.fixture(scope="module")
+def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
+    fleet = Fleet(tmp_path_factory.mktemp("pushes"))
+    yield fleet
+    fleet.stop()
+
+
+def make(fleet: Fleet, name: str, seed: int, size_bytes: int = 300_000) -> str:
+    (fleet.folder / name).write_bytes(random.Random(seed).randbytes(size_bytes))
+    return name
+
+
+def test_a_name_that_nobody_follows_is_a_warning(fleet: Fleet) -> None:
+    done = fleet.run("push", make(fleet, "typed.bin", 1), "ap:1", "--wait")
+    assert done.code == 0
+    assert "no node follows ap:1: check the name" in done.err
+
+
+def test_another_name_of_the_same_is_waited_for_on_its_followers(fleet: Fleet) -> None:
+    file = make(fleet, "named.bin", 2)
+    assert fleet.json("push", file, "app:named", "--wait")["nodes_done"] == 1
+    assert fleet.json("push", file, "ap:named", "--wait")["nodes_expected"] == 0
+    assert fleet.json("push", file, "app:again", "--wait")["nodes_done"] == 1
+    rows = [row for row in fleet.json("status")["transfers"] if row["name"] == file]
+    assert [(row["done"], row["total"], row["state"]) for row in rows] == [(1, 1, "done")]
+
+
+def test_a_name_before_the_path_is_reported(fleet: Fleet) -> None:
+    done = fleet.run("push", "app:1", make(fleet, "swapped.bin", 4))
+    assert done.code == 2
+    assert "the path comes first (strew push swapped.bin app:1)" in done.err
+    assert fleet.run("push", "missing.bin", "swapped.bin").code == 3  # named like another file
+
+
+def test_expect_takes_a_positive_number(fleet: Fleet) -> None:
+    assert fleet.json("push", make(fleet, "one.bin", 3), "app:one", "--expect", "1")["nodes_done"]
+    assert fleet.run("push", "one.bin", "app:one", "--expect", "0").code == 2
+
+
+def test_standard_input_is_published_under_the_last_part_of_its_name(fleet: Fleet) -> None:
+    done = subprocess.run(
+        [sys.executable, "-m", "strew", "push", "-", "app/tool:1", "-q", "--json"],
+        input=b"#!/bin/sh\n",
+        env=fleet.env,
+        cwd=fleet.folder,
+        capture_output=True,
+        check=True,
+    )
+    assert done.stderr == b""
+    assert fleet.json("show", "app/tool:1")["name"] == "tool"
+    assert fleet.run("push", "-").code == 2
+
+
+def test_standard_input_that_is_cut_is_not_published(
+    fleet: Fleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    content = b"the whole model"
+
+    def push(given: bytes, *words: str) -> int:
+        (tmp_path / "input").write_bytes(given)
+        with (tmp_path / "input").open() as stream:
+            monkeypatch.setattr(sys, "stdin", stream)
+            return call("push", "-", *words, env=fleet.env, cwd=fleet.folder).code
+
+    digest = hashlib.sha256(content).hexdigest()
+    for words in (("cut:1", "--size", str(len(content))), ("cut:2", "--digest", digest)):
+        assert push(content[:-1], *words) == 4
+        assert fleet.run("show", words[0]).code == 3
+        assert push(content, *words) == 0
+        assert fleet.run("push", str(tmp_path / "input"), *words).code == 2
+
+
+def test_what_may_not_be_pushed_is_not_read(fleet: Fleet) -> None:
+    large = fleet.folder / "large"
+    with large.open("wb") as file:
+        file.truncate(1 << 36)  # reading it would take a minute
+    scoped = fleet.json("token", "new", "--role", "publish", "--scope", "app:*")["token"]
+    refused = fleet.run("push", "large", "other:1", "--token", scoped, "--json")
+    assert (refused.code, refused.events[0]["type"]) == (6, "error")
+    lost = fleet.run("push", "large", "app:1", "--at", "127.0.0.1:1", "--json")
+    assert (lost.code, lost.events[0]["type"]) == (5, "error")
+
+
+@pytest.mark.virtual
+def test_a_machine_that_refuses_the_name_is_named(tmp_path: Path) -> None:
+    fleet = Fleet(tmp_path)
+    try:
+        key = fleet.json("key", "new", "other.key")["key"]
+        refusing = fleet.start(
+            *("node", "--join", fleet.at, "--follow", "app:*", "--into", "two"),
+            *("--data", "two.data", "--listen", "127.0.0.1:0", "--trust", key),
+        )
+        me = refusing.event("listening")
+        until(lambda: me["node"] in {n["id"] for n in fleet.json("status")["nodes"]}, "it to join")
+        done = fleet.run("push", make(fleet, "app.bin", 5), "app:1", "--wait", "--json")
+        assert done.code == 8
+        assert (done.final["nodes_done"], done.final["nodes_failed"]) == (1, 1)
+        (missing,) = done.final["missing"]
+        assert missing["node"] == me["node"]
+        assert "not signed" in missing["why"] and "strew key trust" in missing["remedy"]
+        seen = {node["id"]: node for node in fleet.json("status", "app:1")["nodes"]}[me["node"]]
+        assert (seen["state"], seen["why"]) == ("failed", missing["why"])
+    finally:
+        fleet.stop()
+
+
+@pytest.mark.virtual
+def test_a_node_that_reconnects_to_a_restarted_tracker_is_waited_for(tmp_path: Path) -> None:
+    fleet = Fleet(tmp_path)
+    try:
+        fleet.serve.stop()
+        fleet.started.remove(fleet.serve)
+        fleet.serve = fleet.start("serve", "--listen", fleet.at)
+        fleet.serve.event("listening")
+        done = fleet.json("push", make(fleet, "app.bin", 6), "app:1", "--wait")
+        assert (done["nodes_done"], done["nodes_expected"]) == (1, 1)
+    finally:
+        fleet.stop()
+
+
+def test_a_machine_that_is_away_is_named(fleet: Fleet) -> None:
+    node = fleet.start(
+        *("node", "--join", fleet.at, "--follow", "release:*", "--into", "two"),
+        *("--data", "two.data", "--listen", "127.0.0.1:0"),
+    )
+    me = node.event("listening")["node"]
+    until(lambda: me in {n["id"] for n in fleet.json("status")["nodes"]}, "it to join")
+    node.stop()
+    fleet.started.remove(node)
+    file = make(fleet, "release.bin", 8)
+    done = fleet.run("push", file, "release:1", "--wait", "--json")
+    assert (done.code, done.final["nodes_expected"]) == (0, 0)
+    (away,) = done.final["away"]
+    assert away["node"] == me
+    failed = fleet.run("push", file, "release:1", "--fail-if-away")
+    assert failed.code == 8
+    assert "1 machine that follows release:* is away: " in failed.err
+    assert f"({away['address']}), silent for " in failed.err
+    assert fleet.json("push", file, "other:1", "--fail-if-away")["away"] == []
+
+
+@pytest.mark.faults
+@pytest.mark.virtual
+def test_a_machine_that_dies_on_the_way_is_named(tmp_path: Path) -> None:
+    fleet = Fleet(tmp_path)
+    try:
+        dying = fleet.start(
+            *("node", "--join", fleet.at, "--follow", "app:*", "--into", "two", "--rate", "1M"),
+            *("--data", "two.data", "--listen", "127.0.0.1:0"),
+        )
+        me = dying.event("listening")["node"]
+        until(lambda: me in {n["id"] for n in fleet.json("status")["nodes"]}, "it to join")
+
+        def kill_when_it_downloads() -> None:
+            until(lambda: any((fleet.folder / "two").iterdir()), "its download to begin")
+            dying.kill()
+
+        with ThreadPoolExecutor(1) as pool:
+            killed = pool.submit(kill_when_it_downloads)
+            file = make(fleet, "app.bin", 7, 3_000_000)
+            done = fleet.run("push", file, "app:1", "--wait", "--json")
+            killed.result()
+        assert done.code == 8
+        assert [node["node"] for node in done.final["missing"]] == [me]
+        listed = fleet.json("status")["transfers"][0]
+        assert (listed["done"], listed["total"]) == (1, 2)
+    finally:
+        fleet.stop()

@@ -1,0 +1,198 @@
+"""A process keeps its identity through wrong clocks, full disks and lost files. All processes start
+from strew's entry point, in the virtual world."""
+
+import shutil
+import time
+import urllib.error
+import urllib.request
+
+import pytest
+
+from strew.security.certificates.holding import HeldCertificate
+from tests.end_to_end.access.test_enrolling import DAY_S, TRACKER, Computer, computers, push
+from tests.virtual.disks import used_bytes
+
+pytestmark = pytest.mark.virtual
+
+__all__ = ["computers"]
+
+
+def lock(tracker: Computer, *nodes: Computer) -> None:
+    """Start and lock a fleet, whose nodes join by token."""
+    tracker.serve()
+    token = tracker.token("--uses=9")
+    for node in nodes:
+        node.node(STREW_JOIN_TOKEN=token)
+    tracker.admin("lock")
+    time.sleep(2)
+
+
+def skip(seconds: float, computers: list[Computer]) -> None:
+    for machine in computers[0].world.network.machines.values():
+        machine.skip(seconds)
+
+
+def readiness(computer: Computer, port: int = 7301) -> int:
+    try:
+        with urllib.request.urlopen(f"http://{computer.machine.host}:{port}/readyz") as answer:
+            return answer.status
+    except urllib.error.HTTPError as error:
+        error.close()
+        return error.code
+
+
+def test_a_tracker_with_a_full_disk_renews_from_memory(computers: list[Computer]) -> None:
+    tracker, one, *_ = computers
+    lock(tracker, one)
+    push(tracker, 1, one)
+    before = (tracker.data / "tls/own.pem").read_bytes()
+    tracker.machine.disk.size_bytes = used_bytes(tracker.machine) // 2
+    for _ in range(3):
+        skip(5 * DAY_S, computers)
+        time.sleep(15)
+    assert (tracker.data / "tls/own.pem").read_bytes() == before and one.certified
+    assert tracker.said("certificate in trouble") and readiness(tracker, 7300) == 200
+    assert "app:1" in tracker.run("ls")
+    tracker.stop()
+    tracker.machine.disk.size_bytes = None
+    tracker.serve()
+    tracker.machine.disk.size_bytes = used_bytes(tracker.machine) // 2
+    skip(5 * DAY_S, computers)
+    time.sleep(3)
+    tracker.machine.disk.size_bytes = None
+    time.sleep(3)
+    assert HeldCertificate(tracker.data).is_valid() and not HeldCertificate(tracker.data).is_due()
+
+
+def test_a_node_that_boots_with_an_old_date_works_once_its_clock_is_set(
+    computers: list[Computer],
+) -> None:
+    tracker, one, *_ = computers
+    lock(tracker, one)
+    one.stop()
+    one.machine.epoch_s -= 400 * DAY_S
+    one.node()
+    assert one.said("the clock of this machine says") and readiness(one) == 503
+    one.machine.epoch_s += 400 * DAY_S
+    time.sleep(20)
+    assert readiness(one) == 200
+    push(tracker, 1, one)
+
+
+@pytest.mark.parametrize("credential", ["fleet key", "join token"])
+def test_an_ended_credential_keeps_the_machines_of_a_clock_that_was_ahead(
+    computers: list[Computer], credential: str
+) -> None:
+    tracker, one, *_ = computers
+    for computer in (tracker, one):
+        computer.machine.epoch_s += 7200
+    tracker.serve()
+    token = tracker.token("--uses=9", "--for=1d")
+    is_key = credential == "fleet key"
+    one.node(**{"STREW_FLEET_KEY": tracker.key} if is_key else {"STREW_JOIN_TOKEN": token})
+    for computer in (tracker, one):
+        computer.machine.epoch_s -= 7200
+    time.sleep(10)
+    tracker.admin("lock")
+    tracker.admin("token", "revoke", token[:16])
+    skip(6 * DAY_S, computers)
+    time.sleep(15)
+    push(tracker, 1, one)
+
+
+def test_a_restored_tracker_evicts_whom_it_has_let_in_with_a_revoked_token(
+    computers: list[Computer],
+) -> None:
+    """Its clock is behind, so the dates say that the intruder came before the revocation."""
+    tracker, one, intruder, *_ = computers
+    lock(tracker, one)
+    token = tracker.token("--uses=9", "--for=1d")
+    tracker.stop()
+    backup = shutil.copytree(tracker.data, tracker.data.with_name("backup"))
+    tracker.serve()
+    skip(100, computers)
+    time.sleep(5)
+    tracker.admin("token", "revoke", token[:16])
+    for computer in (tracker, one):
+        computer.stop()
+    shutil.rmtree(tracker.data)
+    shutil.copytree(backup, tracker.data)
+    tracker.machine.epoch_s -= 100
+    tracker.serve()
+    intruder.node(STREW_JOIN_TOKEN=token)
+    assert intruder.certified
+    one.node()
+    time.sleep(40)
+    assert intruder.said("was evicted") and readiness(intruder) == 503
+    push(tracker, 1, one)
+    assert not (intruder.into / "app").exists()
+
+
+def test_an_instance_stays_if_its_tracker_had_an_old_date_for_a_moment(
+    computers: list[Computer],
+) -> None:
+    tracker, one, *_ = computers
+    lock(tracker)
+    token = tracker.token("--ephemeral")
+    one.node(STREW_JOIN_TOKEN=token)
+    tracker.admin("token", "revoke", token[:16])
+    tracker.machine.epoch_s -= 40 * DAY_S
+    tracker.stop()
+    tracker.serve()
+    time.sleep(15)
+    tracker.machine.epoch_s += 40 * DAY_S
+    time.sleep(60)
+    assert not one.said("away for too long")
+    push(tracker, 1, one)
+
+
+def test_a_node_gets_back_what_it_can_prove_and_names_what_it_cannot(
+    computers: list[Computer],
+) -> None:
+    tracker, one, *_ = computers
+    lock(tracker, one)
+    peer = one.certified.digits
+    shutil.rmtree(one.data / "tls")
+    time.sleep(2)
+    assert one.certified.digits == peer, "a running node writes its files again"
+    for name in ("tls/own.pem", "tls/ca.pem", "node.id"):
+        one.stop()
+        (one.data / name).write_text("damaged")
+        one.node()
+        assert one.certified.digits == peer == (one.data / "node.id").read_text().strip()
+        assert HeldCertificate(one.data).pem is not None and readiness(one) == 200
+    one.stop()
+    for name in ("tls/own.key", "fleet.key"):
+        (one.data / name).rename(one.data / "aside")
+        assert name in one.run(*one.node_words(), code=9)
+        (one.data / "aside").rename(one.data / name)
+    (one.data / "tls/own.key").unlink()
+    one.node(STREW_JOIN_TOKEN=tracker.token())
+    push(tracker, 1, one)
+
+
+def test_a_tracker_that_has_lost_a_secret_names_it_and_does_not_start(
+    computers: list[Computer],
+) -> None:
+    tracker, *_ = computers
+    lock(tracker)
+    tracker.stop()
+    for name in ("authority.key", "publisher.key", "fleet.key"):
+        (tracker.data / name).rename(tracker.data / "aside")
+        assert f"has lost '{tracker.data / name}'" in tracker.admin("serve", code=9)
+        (tracker.data / "aside").rename(tracker.data / name)
+    tracker.serve()
+    (tracker.data / "authority.key").unlink()
+    tracker.lines.clear()
+    time.sleep(2)
+    assert tracker.said("has lost"), "it tells while the file can still be restored"
+
+
+def test_a_node_beside_a_locked_tracker_uses_its_join_token(computers: list[Computer]) -> None:
+    tracker, *_ = computers
+    lock(tracker)
+    data = tracker.data.with_name("node")
+    words = ("node", f"--join={TRACKER}", f"--data={data}")
+    node = tracker.start(*words, STREW_FLEET_KEY=tracker.key, STREW_JOIN_TOKEN=tracker.token())
+    time.sleep(4)
+    assert node.is_alive and HeldCertificate(data).is_valid(), tracker.lines

@@ -1,0 +1,195 @@
+"""Whatever ends in a fleet renews itself, or is announced in time. The clocks skip over the quiet
+days."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from strew.api.formats.lifetimes import DAY_S
+from strew.security.certificates.own import files_in
+from strew.security.key_files import publisher_key
+from tests.end_to_end.access.test_locking import FIRST, Host, get, with_key
+from tests.fleets.checkers.views_asking import Metrics
+from tests.support.processes import until
+from tests.virtual.world import World
+
+pytestmark = pytest.mark.virtual
+
+
+@pytest.fixture
+def world(virtual: World) -> World:
+    return virtual
+
+
+def skip(world: World, days: float) -> None:
+    """Let days pass, and then some seconds in which the processes notice it."""
+    for machine in {id(machine): machine for machine in world.network.machines.values()}.values():
+        machine.skip(days * DAY_S)
+    time.sleep(20)
+
+
+def text_of(host: Host, *words: str) -> str:
+    process = host.world.start_strew(host.machine, words, host.env, host.home)
+    assert process.wait(120) == 0, process.stderr.read()
+    return process.stdout.read()
+
+
+def findings(host: Host, check: str) -> list[tuple[str, str]]:
+    done = host.run("doctor", f"--data={host.data}", f"--listen={host.machine.host}:7300")
+    found = done.final["findings"]
+    assert done.code == any(finding["level"] == "failed" for finding in found)
+    return [(f["level"], f["detail"]) for f in found if f["check"] == check]
+
+
+def scraped(first: Host, token: str) -> Metrics:
+    status, text = get("/metrics", token, files_in(first.data).ca.read_text())
+    assert status == 200, text
+    return Metrics(text)
+
+
+def test_signatures_renew_themselves_after_the_first_tracker_has_died(world: World) -> None:
+    """No node installs anything or runs a hook for that. Another publisher's is announced."""
+    first = with_key(world, "first").start("serve")
+    second = with_key(world, "second")
+    second.start("serve", f"--join={FIRST}", f"--sign-with={first.data / 'publisher.key'}")
+    at = second.env["STREW_AT"] = f"{second.machine.host}:7300"
+    node = with_key(world, "node")
+    follow = (f"--join={FIRST},{at}", "--follow=secret-app:*", "--into=in")
+    node.start("node", *follow, "--run=echo $STREW_TAG >> hooks")
+    time.sleep(5)
+    assert [first.push(tag, size=10).code for tag in (1, 2)] == [0, 0]
+    first.result("key", "new", "own.key")
+    first.result("push", "secret-file", "other:1", "--sign-with=own.key")
+    time.sleep(10)
+    installed = (node.home / "in/secret-file").stat()
+
+    skip(world, 190)
+    first.stop()
+    skip(world, 170)
+    status = second.result("status")
+    [end] = [end for end in status["expiries"] if end["what"] == "signature"]
+    assert end["name"] == "other:1" and 4 * DAY_S < end["left_s"] < 5 * DAY_S
+    assert "the signature of other:1 ends in 4 days; push" in text_of(second, "status")
+    skip(world, 200)
+
+    assert (node.home / "hooks").read_text().split() == ["1", "2"]
+    now = (node.home / "in/secret-file").stat()
+    assert (now.st_ino, now.st_mtime_ns) == (installed.st_ino, installed.st_mtime_ns)
+    new = with_key(world, "new", STREW_AT=at)
+    new.machine.epoch_s = second.machine.epoch_s
+    new.result("get", "secret-app:1", "-o", "old")
+    assert new.run("get", "other:1", "-o", "other").code == 4
+    new.start("node", *follow)
+    until(lambda: new.has(2), "a new machine to install the newest version")
+
+
+def test_tokens_and_their_uses_are_announced_and_a_scope_hides_their_names(world: World) -> None:
+    first = with_key(world, "first").start("serve")
+    first.result("lock")
+    ci = first.token("publish", "--name=secret-ci")
+    first.token("publish", "--name=job", "--for=1d")
+    image = first.token("join", "--name=secret-image", "--uses=2", "--for=90d")
+    everything, narrow = (first.token("read", f"--scope={scope}") for scope in ("*", "app:*"))
+    for name in ("a", "b"):
+        Host(world, name, STREW_JOIN_TOKEN=image).join()
+    assert "token secret-image has had 2 of 2 uses" in text_of(first, "status")
+    assert [level for level, _ in findings(first, "quota")] == ["warning"]
+    assert scraped(first, everything).value("strew_quota_used_ratio", what="uses") == 1
+    first.token("join", "--name=secret-image", "--uses=2", "--for=90d")
+    assert not scraped(first, everything).fires("StrewQuotaNearlySpent")
+    skip(world, 23)
+
+    said = text_of(first, "status")
+    assert "token secret-ci ends in 6 days; make a new one" in said
+    assert "job" not in said and "certificate" not in said
+    assert findings(first, "lifetime") == [("warning", f"{FIRST}: token secret-ci ends in 6 days")]
+    metrics = scraped(first, everything)
+    assert 6 * DAY_S < metrics.value("strew_expiry_seconds", name=ci[:16]) < 7 * DAY_S
+    assert metrics.value("strew_quota_used_ratio", what="tokens") == 0.004  # without admin.token
+    assert metrics.value("strew_certificate_trouble") == 0
+    own = scraped(first, narrow).samples("strew_expiry_seconds", what="token")
+    assert [labels["name"] for labels, _ in own] == [narrow[:16]]
+    authority = files_in(first.data).ca.read_text()
+    for token in (everything, narrow):
+        for path in ("/metrics", "/api/v1/state"):
+            assert "secret-" not in get(path, token, authority)[1]
+
+    first.token("publish", "--name=secret-ci", "--for=90d")
+    assert "token" not in text_of(first, "status")
+
+
+def test_a_machine_that_cannot_take_part_says_why(world: World) -> None:
+    first = with_key(world, "first").start("serve")
+    first.result("lock")
+    token = first.token("join", "--uses=3")
+    early, evicted, left = (
+        Host(world, name, STREW_JOIN_TOKEN=token).join() for name in ("early", "evicted", "left")
+    )
+
+    def ready(host: Host) -> tuple[int, str]:
+        return get("/readyz", at=f"{host.machine.host}:7300")
+
+    time.sleep(5)
+    assert {ready(host) for host in (first, early, evicted, left)} == {(200, "ready\n")}
+    first.result("evict", evicted.machine.host)
+    early.stop()
+    early.machine.epoch_s -= 40 * DAY_S
+    early.start()
+    time.sleep(40)
+    assert ready(early) == ready(evicted) == (503, "no usable certificate\n")
+    [(level, detail)] = findings(early, "ready")
+    assert level == "failed" and "clock" in detail
+    assert "no strew process" not in str(findings(early, "sharing"))
+    [(level, detail)] = findings(evicted, "ready")
+    assert level == "failed" and "evicted" in detail
+    said = text_of(first, "status")
+    assert "unknown" not in said and "on 1 machine (early): the clock of this machine" in said, said
+    early.machine.epoch_s += 40 * DAY_S
+    until(lambda: ready(early)[0] == 200, "the node to be back after its clock was set")
+
+    for host in (first, early, evicted):
+        host.stop()
+    skip(world, 5.1)
+    assert ready(left)[0] == 200
+    [(level, detail)] = findings(left, "identity")
+    assert level == "failed" and "was not renewed" in detail and "ends in 45 hours" in detail
+    assert [level for level, _ in findings(left, "access")] == ["warning"]
+
+
+def test_a_tracker_with_a_full_disk_is_ready_and_announces_its_trouble(world: World) -> None:
+    first = with_key(world, "first").start("serve")
+    first.result("lock")
+    read = first.token("read", "--scope=*")
+    first.machine.disk.failing = 1.0
+    skip(world, 5)
+    assert get("/readyz") == (200, "ready\n")
+    assert scraped(first, read).fires("StrewCertificateTrouble")
+    assert "certificate trouble on 1 machine (first)" in text_of(first, "status")
+    first.machine.disk.failing = 0.0
+    until(lambda: not scraped(first, read).fires("StrewCertificateTrouble"), "no trouble", 600)
+
+
+def test_a_hand_made_certificate_and_its_ca_are_announced(world: World) -> None:
+    first, node = with_key(world, "first"), with_key(world, "node")
+    first.result("key", "ca", "ca")
+    skip(world, 3625)
+    for host, name, days in ((first, "first", 20), (node, "node", 24)):
+        flags = ("--ca=ca", f"--host={host.machine.host}", f"--for={days}d")
+        first.result("key", "issue", name, *flags)
+        files = {"CA": "ca/ca.pem", "CERT": f"{name}.pem", "KEY": f"{name}.key"}
+        host.env |= {f"STREW_TLS_{key}": str(first.home / file) for key, file in files.items()}
+        host.env["STREW_PROFILE"] = "strict"
+    first.start("serve")
+    node.join(f"--trust={publisher_key(first.data).public.text}")
+    skip(world, 14)
+    said = text_of(first, "status")
+    assert "hand-made certificate on 2 machines (first, node): the first ends in 5 days" in said
+    assert "the hand-made authority ends in 10 days" in said
+    assert [level for level, _ in findings(first, "lifetime")] == ["warning", "ok"]
+
+    first.result("evict", "node")
+    time.sleep(10)
+    assert [level for level, _ in findings(node, "ready")] == ["failed", "failed"]
+    assert "evicted from its fleet" in "".join(node.service.stderr.lines)

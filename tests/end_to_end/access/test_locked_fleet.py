@@ -1,0 +1,260 @@
+"""What the users of a locked fleet are told when something is refused, lost or left open."""
+
+from __future__ import annotations
+
+import datetime
+import shutil
+import ssl
+import time
+import urllib.request
+
+import msgspec
+import pytest
+
+from strew import clocks
+from strew.agent.fleet.saved_names import NAMES_FILE
+from strew.discovery.announce.naming import withdrawal_of
+from strew.discovery.gossip.protocol import Named
+from strew.protocol.records import Eviction, Revocation, Spent
+from strew.security.certificates.authority import Authority
+from strew.security.trust.keys import member_key
+from strew.security.trust.signing import Signatory
+from strew.security.vault import Vault
+from tests.end_to_end.access.test_locking import FIRST, KEY, Host, get, started, with_key
+from tests.support.processes import until
+from tests.virtual.world import World
+
+pytestmark = pytest.mark.virtual
+
+
+def locked(world: World) -> Host:
+    tracker = with_key(world, "tracker").start("serve")
+    tracker.result("lock")
+    return tracker
+
+
+def joined(tracker: Host, name: str, *flags: str) -> Host:
+    host = Host(tracker.world, name, STREW_JOIN_TOKEN=tracker.token("join")).join(*flags)
+    until(lambda: host.state == "locked", "the node to hear of the lock", 10)
+    return host
+
+
+def failed_checks(host: Host) -> str:
+    done = host.run("doctor")
+    assert done.code == 1, done.out
+    return str([finding for finding in done.final["findings"] if finding["level"] == "failed"])
+
+
+def test_a_lock_lists_tokens_of_earlier_versions_and_their_refusal_says_why(virtual: World) -> None:
+    tracker = with_key(virtual, "tracker")
+    tracker.as_released()
+    vault = Vault(tracker.data)
+    vault.own_admin_token()
+    vault.revoke(vault.make("publish")[0].id)
+    publish, join = vault.make("publish")[1], vault.make("join")[1]
+    read = vault.make("read", scope="*")[1]
+    tracker.start("serve").token("publish")
+    listed = tracker.result("lock", "--dry-run")["shut_out"]
+    assert [each["name"] for each in listed] == [token[:16] for token in (publish, join, read)]
+    assert tracker.run("lock").code == 9
+    tracker.result("lock", "--force")
+    for done in (
+        with_key(virtual, "builder", STREW_TOKEN=publish).push(1),
+        Host(virtual, "reader", STREW_TOKEN=read).run("get", "secret-app:1"),
+        Host(virtual, "new", STREW_JOIN_TOKEN=join).run("node", f"--join={FIRST}"),
+    ):
+        assert done.code == 6 and "earlier version" in done.out, done.out
+
+
+def test_a_script_that_still_has_the_fleet_key_downloads_with_its_token(virtual: World) -> None:
+    tracker = locked(virtual)
+    joined(tracker, "node")
+    assert tracker.push(1).code == 0
+    reader = with_key(virtual, "reader", STREW_TOKEN=tracker.token("read", "--scope=*"))
+    done = reader.run("get", "secret-app:1")
+    assert done.code == 0, done.out
+
+
+def test_a_mistyped_join_token_is_named(virtual: World) -> None:
+    mistyped = locked(virtual).token("join")[:-1] + "_"
+    done = Host(virtual, "new", STREW_JOIN_TOKEN=mistyped).run("node", f"--join={FIRST}")
+    assert done.code == 6 and "mistyped" in done.out
+
+
+def test_only_a_node_that_has_joined_starts_without_its_token_file(virtual: World) -> None:
+    tracker, host = locked(virtual), Host(virtual, "a")
+    file = host.home / "join.token"
+    flag = "--join-token=./join.token"
+    assert "does not exist" in host.run("node", f"--join={FIRST}", flag).out
+    file.write_text(tracker.token("join"))
+    host.join(flag).stop()
+    file.unlink()
+    host.start()
+    time.sleep(5)
+    assert tracker.push(1).code == 0 and host.has(1)
+
+
+def test_those_who_were_shut_out_are_told_so(virtual: World) -> None:
+    tracker = locked(virtual)
+    host, token = joined(tracker, "a"), tracker.token("publish")
+    builder = with_key(virtual, "builder", STREW_TOKEN=token)
+    assert builder.push(1).code == 0
+    tracker.result("token", "revoke", token[:16])
+    tracker.result("evict", "10.1.0.2")
+    time.sleep(3)
+    refused = builder.push(2)
+    assert refused.code == 6 and "revoked" in refused.out, refused.out
+    assert "evicted" in failed_checks(host)
+
+
+def test_an_eviction_names_earlier_installations(virtual: World) -> None:
+    tracker = locked(virtual)
+    host = joined(tracker, "a")
+    joined(tracker, "b")
+    earlier = (host.data / "node.id").read_text().strip()
+    host.stop()
+    shutil.rmtree(host.data)
+    host.env["STREW_JOIN_TOKEN"] = tracker.token("join")
+    host.start()
+    time.sleep(5)
+    assert tracker.result("evict", "10.1.0.2")["earlier"] == [earlier]
+    assert tracker.result("evict", "--off", earlier)["earlier"] == []
+
+
+def test_a_copied_data_folder_gets_the_right_advice(virtual: World) -> None:
+    host, clone = joined(locked(virtual), "a"), Host(virtual, "clone")
+    host.stop()
+    shutil.copytree(host.data, clone.data)
+    host.start()
+    time.sleep(2)
+    clone.join()
+    log = clone.service.stderr.lines
+    [line, *_] = until(lambda: [x for x in log if "access denied" in x], "the warning", 120)
+    assert "folder of its own" in line and "folder of its own" in failed_checks(clone)
+
+
+@pytest.mark.parametrize("days", [-10, 1])
+def test_a_wrong_clock_is_named(virtual: World, monkeypatch: pytest.MonkeyPatch, days: int) -> None:
+    token, certify = locked(virtual).token("join"), Authority.certify
+    ahead = datetime.timedelta(days=days)
+    monkeypatch.setattr(
+        Authority, "certify", lambda *given: certify(*given[:4], given[4] + ahead, *given[5:])
+    )
+    node = Host(virtual, "a", STREW_JOIN_TOKEN=token).join()
+    time.sleep(5)
+    assert node.service.is_alive, "it waits for its clock"
+    node.stop()
+    assert "the clock of this machine says" in node.service.stderr.read()
+
+
+def test_plain_payload_is_shown(virtual: World) -> None:
+    tracker = with_key(virtual, "tracker").start("serve")
+    plain = with_key(virtual, "a").join("--plain-payload")
+    with_key(virtual, "b").join()
+    time.sleep(5)
+    found = plain.run("doctor").out
+    assert "plain-payload" in found and "traffic is encrypted" not in found
+    tracker.result("lock")
+    status = virtual.start_strew(tracker.machine, ["status"], tracker.env, tracker.home)
+    assert status.wait(60) == 0
+    [line] = [line for line in status.stdout.read().splitlines() if "in clear" in line]
+    assert "1 machine" in line and "plain-payload" in line
+
+
+def test_the_names_in_a_certificate_are_accepted_as_hosts(virtual: World) -> None:
+    locked(virtual)
+    context = ssl.create_default_context(cadata=get("/api/v1/authority")[1])
+    for name in ("node.strew.internal", "tracker.strew.internal"):
+        request = urllib.request.Request(f"https://{FIRST}/healthz", headers={"Host": name})
+        with urllib.request.urlopen(request, timeout=10, context=context) as answer:
+            assert answer.status == 200
+
+
+def test_a_push_at_the_tracker_is_credited_to_it_and_hooks_get_no_join_token(
+    virtual: World,
+) -> None:
+    tracker = locked(virtual)
+    seen = tracker.home / "environment"
+    joined(tracker, "a", f"--run=env > {seen}")
+    assert tracker.push(1).code == 0
+    until(lambda: seen.exists() and "STREW_TAG" in seen.read_text(), "the hook", 10)
+    assert "STREW_JOIN_TOKEN" not in seen.read_text()
+    [change] = tracker.result("show", "secret-app", "--history")["changes"]
+    assert (change["token"], change["token_name"]) == ("", "tracker")
+
+
+def test_an_evicted_node_that_restarts_at_once_is_not_listed_again(virtual: World) -> None:
+    tracker, one, gone = started(virtual, "serve")
+    peer = (gone.data / "node.id").read_text().strip()
+    tracker.result("lock")
+    time.sleep(6)
+    gone.stop()
+    tracker.result("evict", peer)
+    gone.start()  # its key for UDP is still accepted
+    time.sleep(60)
+    for host in (tracker, one):
+        assert peer not in str(host.result("status", f"--at={host.machine.host}:7300"))
+
+
+def test_a_version_from_the_future_ends_with_the_trust_in_its_key(virtual: World) -> None:
+    tracker, one, ahead = started(virtual, "serve")
+    ahead.machine.epoch_s += 86_400
+    assert ahead.push(1, f"--at={ahead.machine.host}:7300").code == 0 and one.has(1)
+    ahead.stop()
+    tracker.result("lock", "--force")
+    until(lambda: one.state == "locked", "the node to hear of the lock", 5)
+    one.stop()
+    one.start()
+    time.sleep(5)
+    assert tracker.push(2).code == 0
+    assert (one.home / "in/secret-file").read_bytes() == (tracker.home / "secret-file").read_bytes()
+
+
+def test_a_node_refuses_older_versions_also_after_a_lock_and_says_so(virtual: World) -> None:
+    tracker, one = with_key(virtual, "tracker").start("serve"), with_key(virtual, "a").join()
+    time.sleep(5)
+    assert tracker.push(1).code == 0
+    tracker.stop()
+    backup = shutil.copytree(tracker.data, tracker.home / "backup")
+    tracker.start()
+    time.sleep(5)
+    assert tracker.push(2).code == 0
+    tracker.result("lock")
+    time.sleep(5)
+    for host in (one, tracker):
+        host.stop()
+    (one.data / NAMES_FILE).unlink()
+    tracker.data = backup
+    tracker.start("serve", "--profile=strict")
+    log = one.start().service.stderr.lines
+    time.sleep(30)
+    assert one.has(2) and any("has a later date" in line for line in log), log
+    one.stop()
+    (one.home / "in/secret-file").unlink()  # as the hint says
+    one.start()
+    until(lambda: one.has(1), "the older version", 60)
+
+
+def test_what_the_fleet_key_has_signed_before_a_lock_shuts_out_nobody(virtual: World) -> None:
+    tracker, one, other = started(virtual, "serve")
+    token, peer = tracker.token("publish"), (one.data / "node.id").read_text().strip()
+    other.stop()
+    sign = Signatory([member_key(KEY)], 0.0).sign_withdrawal
+    records = [
+        Named(sign(withdrawal_of(record, 0, clocks.unix_s())), ())
+        for record in (Eviction(peer), Revocation(token[:16], Spent(True)))
+    ]
+    (other.data / NAMES_FILE).write_bytes(msgspec.json.encode(records))
+    other.start()
+    time.sleep(10)
+    assert "strew.evicted" in (tracker.data / NAMES_FILE).read_text()
+    tracker.result("lock", "--force")
+    time.sleep(5)
+    pushed = with_key(virtual, "builder", STREW_TOKEN=token).push(1)
+    assert pushed.code == 0 and one.has(1), pushed.out
+
+
+def test_a_machine_that_joins_a_locked_fleet_is_locked_before_it_listens(virtual: World) -> None:
+    host = Host(virtual, "a", STREW_JOIN_TOKEN=locked(virtual).token("join"))
+    host.machine.delay_s = 0.1
+    assert host.join().state == "locked"

@@ -1,0 +1,160 @@
+"""What was taken away stays so after a backup of the tracker is restored. All processes start from
+strew's entry point, in the virtual world."""
+
+import shutil
+import time
+import urllib.error
+import urllib.request
+
+import msgspec
+import pytest
+
+from strew import clocks
+from strew.agent.fleet.saved_names import NAMES_FILE
+from strew.discovery.announce.naming import withdrawal_of
+from strew.discovery.gossip.protocol import Named
+from strew.fleet_key import FleetKey
+from strew.protocol.records import Revocation, Spent
+from strew.security.access.tokens import id_of
+from strew.security.trust.keys import member_key
+from strew.security.trust.signing import Signatory
+from tests.end_to_end.access.test_enrolling import TRACKER, Computer
+from tests.end_to_end.access.test_enrolling import computers as computers
+
+pytestmark = pytest.mark.virtual
+
+
+def back_up(tracker: Computer) -> None:
+    tracker.stop()
+    shutil.copytree(tracker.data, tracker.data.with_name("backup"))
+    tracker.serve()
+
+
+def restore(tracker: Computer, after_s: float = 0.0) -> None:
+    """The tracker is still starting when this returns."""
+    tracker.stop()
+    time.sleep(after_s)
+    shutil.rmtree(tracker.data)
+    shutil.copytree(tracker.data.with_name("backup"), tracker.data)
+    tracker.service = tracker.start("serve", "--listen=0.0.0.0:7300", f"--data={tracker.data}")
+
+
+def states(tracker: Computer) -> dict[str, tuple[str, int]]:
+    listed = tracker.result("token", "ls")["tokens"]
+    return {token["name"]: (token["state"], token["joined"]) for token in listed if token["name"]}
+
+
+def test_tokens_stay_revoked_and_used_from_the_first_request(computers: list[Computer]) -> None:
+    tracker, one, two, three, laptop = computers
+    tracker.serve()
+    one.node(STREW_JOIN_TOKEN=tracker.token())
+    lost, kept = (tracker.token(f"--name={name}", role="publish") for name in ("lost", "kept"))
+    once, image = tracker.token("--name=once"), tracker.token("--name=image", "--uses=5")
+    back_up(tracker)
+    two.node(STREW_JOIN_TOKEN=once)
+    three.node(STREW_JOIN_TOKEN=image)
+    tracker.admin("token", "revoke", id_of(lost))
+    time.sleep(3)
+    for node in (two, three):
+        node.stop()
+    one.stop()
+    one.node()  # it has the records on its disk
+    (laptop.machine.folder / "app.txt").write_text("stolen")
+    one.machine.delay_s = 0.3  # so that the request is there before the node's answer
+    restore(tracker, after_s=100)  # the node tries only every 30 s by then
+    time.sleep(0.3)
+    push, key = ("push", "app.txt", "app:1", f"--at={TRACKER}"), {"STREW_FLEET_KEY": one.key}
+    assert "was revoked" in laptop.run(*push, code=6, STREW_TOKEN=lost, **key)
+    laptop.run(*push, code=0, STREW_TOKEN=kept, **key)
+    assert states(tracker) == {
+        "lost": ("revoked", 0),
+        "kept": ("live", 0),
+        "once": ("used", 1),
+        "image": ("live", 1),
+    }
+
+
+def test_a_node_that_was_off_ends_the_token_and_what_it_has_made(computers: list[Computer]) -> None:
+    tracker, one, *_ = computers
+    tracker.serve()
+    one.node(STREW_JOIN_TOKEN=tracker.token())
+    admin = tracker.token("--name=admin", role="admin")
+    tracker.token("--name=before", f"--token={admin}", role="read")
+    back_up(tracker)
+    tracker.admin("token", "revoke", id_of(admin), "--alone")
+    time.sleep(5)
+    one.stop()
+    restore(tracker)
+    time.sleep(1)
+    tracker.token("--name=after", f"--token={admin}", role="read")
+    one.node()
+    time.sleep(10)
+    assert states(tracker) == {
+        "admin": ("revoked", 0),
+        "before": ("live", 0),
+        "after": ("revoked", 0),
+    }
+
+
+@pytest.mark.parametrize("command", ["evict", "revoke"])
+def test_a_backup_may_be_restored_as_soon_as_access_is_taken(
+    computers: list[Computer], command: str
+) -> None:
+    tracker, one, gone, *_ = computers
+    tracker.serve("--profile=strict")
+    token = tracker.token("--name=image", "--uses=5")
+    for node in (one, gone):
+        node.node(STREW_JOIN_TOKEN=token)
+    back_up(tracker)
+    time.sleep(10.3)
+    one.machine.delay_s = 0.05
+    words = (
+        ("evict", gone.machine.host) if command == "evict" else ("token", "revoke", id_of(token))
+    )
+    tracker.admin(*words)
+    assert tracker.service is not None
+    tracker.service.kill()
+    restore(tracker)
+    time.sleep(1)
+    assert states(tracker)["image"][0] == "revoked"
+
+
+def test_a_backup_from_before_the_lock_lets_no_fleet_key_publish(computers: list[Computer]) -> None:
+    tracker, one, *_ = computers
+    tracker.serve()
+    one.node(STREW_JOIN_TOKEN=tracker.token())
+    publisher = FleetKey.parse(tracker.key).publish_token()
+    back_up(tracker)
+    time.sleep(5)
+    tracker.admin("lock")
+    time.sleep(5)
+    one.machine.delay_s = 0.2  # so that the request is there before the node's answer
+    restore(tracker, after_s=100)
+    time.sleep(0.3)
+    headers = {"Authorization": f"Bearer {publisher}"}
+    url = f"http://{TRACKER}/api/v1/names/app/1"
+    with pytest.raises(urllib.error.HTTPError) as refused:
+        urllib.request.urlopen(urllib.request.Request(url, None, headers, method="DELETE"), None, 9)
+    with refused.value:
+        assert "is locked" in refused.value.read().decode()
+
+
+def test_the_fleet_key_revokes_no_token(computers: list[Computer]) -> None:
+    tracker, one, *_ = computers
+    tracker.serve()
+    revocation = Revocation(id_of(tracker.token("--name=ci", role="publish")), Spent(True))
+    one.node(STREW_FLEET_KEY=tracker.key)
+    one.stop()
+    record = withdrawal_of(revocation, 0, clocks.unix_s())
+    signed = Signatory([member_key(FleetKey.parse(tracker.key))], 0.0).sign_withdrawal(record)
+    (one.data / NAMES_FILE).write_bytes(msgspec.json.encode([Named(signed, ())]))
+    one.node(STREW_FLEET_KEY=tracker.key)
+    time.sleep(10)
+    assert signed.reference in (tracker.data / NAMES_FILE).read_text()
+    assert states(tracker) == {"ci": ("live", 0)}
+
+
+def test_a_name_that_does_not_fit_the_history_is_refused(computers: list[Computer]) -> None:
+    for name in ("two words", "a,b", "x" * 33):
+        said = computers[0].admin("token", "new", "--role=read", f"--name={name}", code=2)
+        assert "at most 32" in said

@@ -1,0 +1,97 @@
+"""A staged version must not go live on a machine that was away when it was pushed."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.support.members import Members, Process, make_file
+from tests.support.processes import Done, until
+
+pytestmark = pytest.mark.virtual
+
+RELEASES = ("--layout", "releases")
+
+
+def push(fleet: Members, at: Process, tag: int, *flags: str) -> Done:
+    path = make_file(fleet.folder / "input/app.bin", 100, seed=tag)
+    return fleet.call("push", str(path), f"app:{tag}", "--at", at.at, *flags)
+
+
+def stop(node: Process, first: Process) -> None:
+    node.running.stop()
+    until(lambda: first.api.json("nodes?away=1"), "the node to be away")
+
+
+@pytest.mark.parametrize("has_tracker", [True, False])
+def test_staging_refuses_while_a_flat_machine_is_away(tmp_path: Path, has_tracker: bool) -> None:
+    with Members(tmp_path) as fleet:
+        first = fleet.tracker("first") if has_tracker else fleet.member("first")
+        fleet.member("good", *RELEASES, by=[first.at], follow="app:*")
+        flat = fleet.member("flat", by=[first.at], follow="app:*")
+        fleet.all_know()
+        assert push(fleet, first, 1, "--wait").code == 0
+        stop(flat, first)
+        staged = push(fleet, first, 2, "--stage")
+        waves = fleet.call("activate", "app:1", "--waves", "50%,100%", "--at", first.at)
+        for done, flag in ((staged, "--stage"), (waves, "--waves")):
+            assert done.code == 9 and flat.at in done.final["message"], done.out
+            assert "strew forget" in done.final["hint"] and done.final["hint"].endswith(flag)
+        assert not first.names("app:2")
+        assert fleet.call("forget", flat.at, "--at", first.at).code == 0
+        assert push(fleet, first, 2, "--stage").code == 0
+
+
+@pytest.mark.parametrize(("layout", "code"), [("flat", 9), ("releases", 0), (None, 0)])
+@pytest.mark.parametrize("stops_first", ["node", "tracker"])
+def test_the_layout_outlives_a_restart_of_the_tracker(
+    tmp_path: Path, layout: str | None, code: int, stops_first: str
+) -> None:
+    """A node that stops after its tracker is not away yet: the tracker still expects it back."""
+    with Members(tmp_path) as fleet:
+        serve = fleet.tracker("serve")
+        node = fleet.member("node", "--layout", layout or "flat", by=[serve.at], follow="app:*")
+        until(lambda: node.port in serve.nodes(), "the node to join")
+        if stops_first == "node":
+            stop(node, serve)
+        serve.running.stop()
+        node.running.stop()
+        if layout is None:  # as an earlier version has saved it
+            [file] = serve.data.rglob("followers")
+            saved = json.loads(file.read_text())
+            for follower in saved.values():
+                del follower["layout"], follower["deployment"]
+            file.write_text(json.dumps(saved))
+        serve.start()
+        done = push(fleet, serve, 1, "--stage")
+        assert done.code == code, done.out
+        assert ("layout is unknown" in done.out + done.err) == (layout is None)
+
+
+def test_commands_count_only_the_machines_and_hooks_of_their_name(tmp_path: Path) -> None:
+    """One build has two names, and the hook of one of them fails."""
+    flags = (*RELEASES, "--run", 'test "$STREW_NAME" = prod')
+    with Members(tmp_path) as fleet:
+        serve = fleet.tracker("serve")
+        followed = {"test": "test:*", "prod": "prod:*", "both": "*"}
+        nodes = {
+            name: fleet.member(name, *flags, by=[serve.at], follow=pattern)
+            for name, pattern in followed.items()
+        }
+        until(lambda: all(node.port in serve.nodes() for node in nodes.values()), "the nodes")
+        path = str(make_file(tmp_path / "input/app.bin", 100))
+
+        def run(*words: str) -> Done:
+            return fleet.call(*words, "--at", serve.at)
+
+        failed = run("push", path, "test:2", "--wait")
+        assert (failed.code, failed.final["nodes_failed"]) == (8, 2), failed.out
+        for words in (("push", path, "prod:2", "--stage", "--wait"), ("activate", "prod:2")):
+            done = run(*words)
+            assert done.code == 0, done.out
+        assert [(wave["active"], wave["machines"]) for wave in done.final["waves"]] == [(2, 2)]
+        status = run("status", "prod:2").final
+        assert (status["total"], status["done"], status["failed"]) == (2, 2, 0)
+        assert nodes["test"].port not in [node["port"] for node in status["nodes"]]
+        until(lambda: run("status", "test:2").final["failed"] == 2, "both failures")
+        assert run("status", "test:2").final["total"] == 2

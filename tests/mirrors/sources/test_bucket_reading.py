@@ -1,0 +1,467 @@
+"""Real stores are read through a relay, which can change or break each of their answers."""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import os
+import random
+import re
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing
+from dataclasses import dataclass, field, replace
+from functools import cache, partial
+from itertools import product
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import aiohttp
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+from multidict import CIMultiDict
+from yarl import URL
+
+from strew.content.selection import EVERYTHING, Selection
+from strew.errors import DeniedError, NotFoundError, StrewError, UsageError
+from strew.limits.backoff import Backoff
+from strew.mirrors.sources import buckets, object_stores, retries
+from strew.mirrors.sources.buckets import Buckets
+from strew.mirrors.sources.kept import SAMPLED_ONE_IN
+from strew.mirrors.sources.remote import Remote
+from strew.mirrors.sources.upstream import Allowed
+from tests.mirrors.sources.test_buckets import KEYS, az, endpoint, gs
+from tests.mirrors.sources.test_cloud_settings import own_environment
+from tests.mirrors.sources.test_resuming import node_in
+
+__all__ = ["az", "endpoint", "gs", "own_environment"]
+
+LARGE = random.Random(1).randbytes(400_000)
+FILES = {"a b+%41é": b"odd", "empty": b"", "sub/c": b"c" * 2000, "w.bin": LARGE}
+
+Real = tuple[Any, dict[str, str]]
+
+Tree = dict[str, bytes | None]
+"""The bytes of each file by its path; None for a folder without files."""
+
+
+@dataclass
+class Answer:
+    status: int
+    headers: CIMultiDict[str] = field(default_factory=CIMultiDict)
+    body: bytes = b""
+    is_cut: bool = False
+
+
+Change = Callable[[web.BaseRequest, Answer], Answer]
+
+
+def refusal(status: int, code: str) -> Answer:
+    return Answer(status, body=f"<Error><Code>{code}</Code><Message>Why</Message></Error>".encode())
+
+
+class Relay:
+    """Answers with what `change` makes of the answer of the store."""
+
+    def __init__(self, session: aiohttp.ClientSession) -> None:
+        self.store = URL()
+        self.seen: list[tuple[str, str, str]] = []
+        self.change: Change = lambda _, answer: answer
+        self._session = session
+
+    async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        self.seen.append(self.name_of(request))
+        url = URL(f"{self.store.origin()}{request.raw_path}", encoded=True)
+        async with self._session.request(request.method, url, headers=request.headers) as real:
+            answer = Answer(real.status, CIMultiDict(real.headers), await real.read())
+        answer = self.change(request, answer)
+        answer.headers.popall("Transfer-Encoding", None)
+        response = web.StreamResponse(status=answer.status, headers=answer.headers)
+        if request.method == "HEAD":
+            answer.body = b""
+        else:
+            response.content_length = len(answer.body)
+        assert request.transport is not None
+        if answer.body or not answer.is_cut:
+            await response.prepare(request)
+            await response.write(answer.body[: len(answer.body) // (2 if answer.is_cut else 1)])
+        if answer.is_cut:
+            request.transport.close()
+        return response
+
+    @staticmethod
+    def name_of(request: web.BaseRequest) -> tuple[str, str, str]:
+        return request.method, request.raw_path, request.headers.get("Range", "")
+
+
+class Bucket(NamedTuple):
+    """`prefix` is this test's own. `store` writes to the bucket."""
+
+    scheme: str
+    prefix: str
+    store: Any
+    relay: Relay
+
+    def put(self, files: dict[str, bytes], **more: Any) -> None:
+        for path, content in files.items():
+            self.store.put(f"{self.prefix}/{path}", content, **more)
+
+    def address(self, below: str = "") -> str:
+        return f"{self.scheme}://data/{self.prefix}{below}"
+
+    async def read(self, below: str = "", selection: Selection = EVERYTHING) -> tuple[Tree, Remote]:
+        async with aclosing(Buckets(Allowed(["127.0.0.1"]))) as reader:
+            remote = await reader.remote(self.address(below), selection)
+            async with aclosing(remote), aclosing(remote.read()) as pieces:
+                content = b"".join([piece async for piece in pieces])
+        tree: Tree = {}
+        for entry in remote.entries:
+            if entry.kind == "file":
+                tree[entry.path], content = content[: entry.size_bytes], content[entry.size_bytes :]
+            elif not any(other.path.startswith(f"{entry.path}/") for other in remote.entries):
+                tree[entry.path] = None
+        assert not content
+        return tree, remote
+
+    def list_also(self, keys: dict[str, int]) -> None:
+        """Add keys with these sizes to the list of S3, as MinIO does not store them."""
+        rows = "".join(
+            f"<Contents><Key>{self.prefix}/{key}</Key><Size>{size_bytes}</Size></Contents>"
+            for key, size_bytes in keys.items()
+        )
+
+        def change(_request: web.BaseRequest, answer: Answer) -> Answer:
+            end = b"</ListBucketResult>"
+            answer.body = answer.body.replace(end, rows.encode() + end)
+            return answer
+
+        self.relay.change = change
+
+
+@pytest.fixture
+def real(request: pytest.FixtureRequest, gs: Real, az: Real) -> tuple[str, Any, dict[str, str]]:
+    """MinIO stands for both S3 and Google."""
+    scheme = getattr(request, "param", "s3")
+    return scheme, *(az if scheme == "az" else gs)
+
+
+@pytest.fixture
+async def bucket(
+    real: tuple[str, Any, dict[str, str]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Bucket]:
+    scheme, store, variables = real
+    monkeypatch.setattr(retries, "BACKOFF", Backoff(first_s=0.001, max_s=0.001))
+    async with aiohttp.ClientSession(auto_decompress=False) as session:
+        relay = Relay(session)
+        async with RawTestServer(relay.handle) as server:
+            [(name, text)] = variables.items()
+            relay.store = URL(re.findall("http://[^/;]+", text)[0])
+            url = f"http://127.0.0.1:{server.port}"
+            os.environ[name] = text.replace(str(relay.store), url)
+            os.environ.update({f"AWS_{key.upper()}": value for key, value in KEYS.items()})
+            os.environ["AWS_ENDPOINT_URL"] = url
+            yield Bucket(scheme, tmp_path.name, store, relay)
+
+
+def page_for(real: Answer) -> Answer:
+    """The login page of a proxy, which happens to be as long as the real answer."""
+    length = real.headers.get("Content-Length", "6")
+    headers = CIMultiDict({"Content-Type": "text/html", "ETag": '"5f-6"', "Content-Length": length})
+    return Answer(200, headers, b"<html>".ljust(int(length)))
+
+
+each_store = pytest.mark.parametrize("real", ["s3", "gs", "az"], indirect=True)
+
+FAULTS: dict[str, tuple[Callable[[Answer], Answer], str]] = {
+    "refused": (lambda _: refusal(403, "AccessDenied"), "answered 403"),
+    "expired": (lambda _: refusal(400, "ExpiredToken"), "answered 400"),
+    "busy": (lambda _: refusal(503, "SlowDown"), "answered 503"),
+    "failed": (lambda _: Answer(500, body=b"<html>"), "answered 500"),
+    "page": (page_for, "is not valid"),
+    "cut": (lambda real: replace(real, is_cut=True), "broke off|ServerDisconnected"),
+}
+"""What becomes of an answer, and how a message names that."""
+
+
+@dataclass
+class Fault:
+    """Breaks the answer to one request. If it `lasts`, all later ones for that URL break too."""
+
+    request: tuple[str, str, str]
+    broken: Callable[[Answer], Answer]
+    lasts: bool
+    has_begun: bool = False
+
+    def change(self, request: web.BaseRequest, answer: Answer) -> Answer:
+        name = Relay.name_of(request)
+        if self.has_begun:
+            return self.broken(answer) if self.lasts and name[:2] == self.request[:2] else answer
+        self.has_begun = name == self.request
+        return self.broken(answer) if self.has_begun else answer
+
+
+@each_store
+async def test_each_request_fails_in_turn(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The folder has an empty object of its own name, and its list has several pages."""
+    monkeypatch.setattr(object_stores, "PAGE_KEYS", 2)
+    monkeypatch.setattr(buckets, "access_to", cache(buckets.access_to))  # botocore starts slowly
+    bucket.put(FILES)
+    relay, failures = bucket.relay, 0
+
+    def with_marker(
+        request: web.BaseRequest, answer: Answer, then: Change = lambda _, answer: answer
+    ) -> Answer:
+        if request.method == "HEAD":
+            answer = Answer(200, CIMultiDict({"Content-Length": "0", "ETag": '"0"'}))
+        return then(request, answer)
+
+    relay.change = with_marker
+    assert (await bucket.read())[0] == FILES
+    requests = list(relay.seen)
+    assert len(requests) >= 7
+    for (name, (broken, cause)), failing, lasts in product(FAULTS.items(), requests, (False, True)):
+        fault = Fault(failing, broken, lasts)
+        relay.change = partial(with_marker, then=fault.change)
+        try:
+            assert (await bucket.read())[0] == FILES, (name, failing)
+        except StrewError as error:
+            failures += 1
+            assert re.search(cause, error.message), (name, failing, error)
+            assert bucket.address() in error.message and "127.0.0.1" in error.message
+            assert lasts or name in ("refused", "expired"), (name, failing, error)
+        assert fault.has_begun
+    assert failures >= len(FAULTS) * (len(requests) - 1)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        b"",
+        b"<html><body>Please log in</body></html>",
+        b"<Error><Code>InternalError</Code></Error>",
+        b"<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>",
+        b"<ListBucketResult><NextContinuationToken>1</NextContinuationToken></ListBucketResult>",
+        b"<ListBucketResult><Contents><Key>other</Key><Size>1</Size></Contents></ListBucketResult>",
+    ],
+)
+async def test_what_is_no_whole_list_does_not_make_a_marker_a_file(
+    bucket: Bucket, body: bytes
+) -> None:
+    bucket.put({"m": b""})
+    assert (await bucket.read("/m"))[0] == {"m": b""}
+    bucket.relay.change = lambda request, answer: (
+        Answer(200, body=body) if request.query else answer
+    )
+    with pytest.raises(StrewError, match=r"cannot list.*not valid|does not end"):
+        await bucket.read("/m")
+
+
+@each_store
+async def test_marks_are_those_under_which_released_versions_have_stored_files(
+    bucket: Bucket,
+) -> None:
+    """They were made of what obstore gives."""
+
+    def digest(objects: list[Any]) -> str:
+        marks = ((o["path"], o["size"], o["e_tag"], str(o["last_modified"])) for o in objects)
+        return hashlib.sha256("".join(map(repr, marks)).encode()).hexdigest()
+
+    bucket.put(FILES)
+    listed = bucket.store.list(bucket.prefix).collect()
+    assert (await bucket.read("/"))[1].mark.endswith(digest(listed))
+    single = bucket.store.head(f"{bucket.prefix}/w.bin")
+    assert (await bucket.read("/w.bin"))[1].mark.endswith(digest([single]))
+
+
+async def test_headers_that_strew_does_not_need_may_be_anything(bucket: Bucket) -> None:
+    bucket.put({"a": b"1"}, attributes={"Content-Disposition": 'attachment; filename="Ü.txt"'})
+    assert (await bucket.read())[0] == (await bucket.read("/a"))[0] == {"a": b"1"}
+
+
+async def test_a_key_that_ends_with_a_slash_is_a_folder_whatever_its_size(bucket: Bucket) -> None:
+    bucket.put({"sub/a": b"1"})
+    bucket.list_also({"": 0, "sub/": 5, "alone/": 5})
+    tree, remote = await bucket.read("/")
+    assert tree == {"sub/a": b"1", "alone": None}
+    assert "alone/' (and 1 more) stands for a folder" in remote.warnings[0]
+
+
+@pytest.mark.parametrize("real", ["az"], indirect=True)
+async def test_a_folder_of_data_lake_is_never_a_file(bucket: Bucket) -> None:
+    bucket.put({"full": b"", "void": b""}, attributes={"hdi_isfolder": "true"})
+    bucket.put({"full/a": b"1"})
+    assert (await bucket.read())[0] == {"full/a": b"1", "void": None}
+    assert (await bucket.read("/full"))[0] == {"a": b"1"}
+    with pytest.raises(NotFoundError, match="nothing is at"):
+        await bucket.read("/void")
+
+
+@pytest.mark.parametrize(
+    ("key", "pattern"), [("logs//a", "logs/"), ("logs/../a", "logs"), ("a/b", "a/"), ("b%0A", "b*")]
+)
+async def test_a_bad_key_counts_only_if_it_is_selected(
+    bucket: Bucket, key: str, pattern: str
+) -> None:
+    bucket.put({"a": b"1"})
+    bucket.list_also({key: 1})
+    with pytest.raises(UsageError, match="cannot send") as refused:
+        await bucket.read()
+    assert "--exclude" in refused.value.hint
+    tree, remote = await bucket.read("", Selection.of(None, pattern))
+    assert tree == {"a": b"1"} and not remote.warnings
+
+
+async def test_a_selection_has_a_mark_and_warnings_of_its_own(bucket: Bucket) -> None:
+    bucket.put({"a": b"1", "b": b"2"})
+    bucket.list_also({"logs//a": 1})
+    (first, one), (second, two) = [
+        await bucket.read("", Selection.of((pattern, "typo"), "logs")) for pattern in "ab"
+    ]
+    assert (first, second) == ({"a": b"1"}, {"b": b"2"}) and one.mark != two.mark
+    assert [warning[:24] for warning in one.warnings] == ["--include 'typo' matches"]
+    with pytest.raises(NotFoundError, match="is selected"):
+        await bucket.read("", Selection.of("typo", None))
+
+
+@pytest.mark.parametrize("below", ["/../other", "/./a", "/.."])
+async def test_an_address_cannot_lead_out_of_its_bucket(bucket: Bucket, below: str) -> None:
+    with pytest.raises(UsageError, match="a key must be"):
+        await bucket.read(below)
+    assert not bucket.relay.seen
+
+
+async def test_credentials_for_one_folder_need_no_slash(bucket: Bucket) -> None:
+    def change(request: web.BaseRequest, answer: Answer) -> Answer:
+        is_inside = f"{bucket.prefix}/m/" in request.query.get("prefix", request.path)
+        return answer if is_inside else refusal(403, "AccessDenied")
+
+    bucket.relay.change = change
+    with pytest.raises(DeniedError, match=r"cannot read .* 403"):  # not "nothing is at"
+        await bucket.read("/m")
+    with pytest.raises(DeniedError, match=r"cannot read .* 403; cannot list .*AccessDenied: Why"):
+        await bucket.read("/other")
+    bucket.put({"m/a": b"1"})
+    tree, remote = await bucket.read("/m")
+    assert tree == {"a": b"1"} and "answered 403; the folder" in remote.warnings[0]
+
+
+@pytest.mark.parametrize("real", ["az"], indirect=True)
+async def test_a_folder_does_not_replace_an_object_that_may_not_be_read(bucket: Bucket) -> None:
+    bucket.put({"m": b"file", "m/a": b"1"})
+    assert (await bucket.read("/m"))[0] == {"m": b"file"}
+    bucket.relay.change = lambda request, answer: (
+        Answer(403) if request.method == "HEAD" else answer
+    )
+    with pytest.raises(DeniedError, match="answered 403"):
+        await bucket.read("/m")
+
+
+@pytest.mark.parametrize("has_ranges", [False, True])
+async def test_a_store_that_answers_a_range_with_200(bucket: Bucket, has_ranges: bool) -> None:
+    def change(_request: web.BaseRequest, answer: Answer) -> Answer:
+        if answer.status == 206:
+            answer.status = 200
+            if not has_ranges:
+                del answer.headers["Content-Range"]
+                answer.body = LARGE
+        return answer
+
+    bucket.put({"w": LARGE})
+    bucket.relay.change = change
+    assert (await bucket.read("/"))[0] == {"w": LARGE}
+    assert (len(bucket.relay.seen) > 2) == has_ranges
+
+
+@pytest.mark.parametrize("real", ["gs"], indirect=True)
+async def test_an_object_that_google_would_unpack_arrives_as_it_is_stored(bucket: Bucket) -> None:
+    packed = gzip.compress(LARGE)
+
+    def change(request: web.BaseRequest, answer: Answer) -> Answer:
+        if request.query:
+            return answer
+        answer.headers["x-goog-stored-content-encoding"] = "gzip"
+        if "gzip" not in request.headers["Accept-Encoding"]:
+            return Answer(200, body=LARGE)
+        answer.headers["Content-Encoding"] = "gzip"
+        return answer
+
+    bucket.put({"w": packed})
+    bucket.relay.change = change
+    assert (await bucket.read("/"))[0] == (await bucket.read("/w"))[0] == {"w": packed}
+
+
+async def test_an_object_that_is_replaced_after_the_listing_is_refused(bucket: Bucket) -> None:
+    def change(request: web.BaseRequest, answer: Answer) -> Answer:
+        if request.query:
+            bucket.put({"a": b"2"})
+        return answer
+
+    bucket.put({"a": b"1"})
+    bucket.relay.change = change
+    with pytest.raises(StrewError, match="changed while it was read"):
+        await bucket.read("/")
+
+
+@each_store
+async def test_the_page_of_a_proxy_is_no_object(bucket: Bucket) -> None:
+    bucket.put(FILES)
+    bucket.relay.change = lambda _, real: page_for(real)
+    with pytest.raises(StrewError, match="without the headers of an object store"):
+        await bucket.read()
+
+
+async def test_an_empty_object_becomes_a_file_with_a_warning(bucket: Bucket) -> None:
+    bucket.put({"empty": b""})
+    [warning] = (await bucket.read("/empty"))[1].warnings
+    assert "so it becomes an empty file" in warning
+
+
+@each_store
+async def test_the_next_push_reads_only_unfinished_and_changed_objects(
+    bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = {name: random.Random(name).randbytes(128 << 10) for name in "abcd"}
+    bucket.put(files)
+    busy = refusal(500, "InternalError")
+    bucket.relay.change = lambda request, real: busy if request.path.endswith("/d") else real
+    async with node_in(tmp_path / "data", monkeypatch) as node:
+        assert "answered 500" in (await node.push(bucket.address("/"))).reason
+    bucket.put(changed := {"b": b"changed"})
+    bucket.relay.change, bucket.relay.seen = lambda _, real: real, []
+    async with node_in(tmp_path / "data", monkeypatch) as node:
+        assert await node.published(bucket.address("/")) == b"".join((files | changed).values())
+    read = bytes_asked_for(bucket.relay, 128 << 10)
+    assert read.keys() == set("abcd") and read["a"] == read["c"] == (128 << 10) // SAMPLED_ONE_IN
+
+
+async def test_an_object_that_changes_during_a_push_costs_no_other_one(
+    bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(request: web.BaseRequest, real: Answer) -> Answer:
+        return refusal(500, "InternalError") if request.path.endswith("/e") else real
+
+    def change(request: web.BaseRequest, real: Answer) -> Answer:
+        if request.path.endswith("/b"):
+            real.headers["ETag"] = '"another"'
+        return real
+
+    files = {name: random.Random(name).randbytes(200_000) for name in "abcde"}
+    bucket.put(files)
+    async with node_in(tmp_path / "data", monkeypatch) as node:
+        for bucket.relay.change, reason in ((fail, "answered 500"), (change, "changed")):
+            assert reason in (await node.push(bucket.address("/"))).reason
+        bucket.relay.change, bucket.relay.seen = lambda _, real: real, []
+        assert await node.published(bucket.address("/")) == b"".join(files.values())
+    read = bytes_asked_for(bucket.relay, 200_000)
+    assert read["a"] == read["c"] == 200_000 // SAMPLED_ONE_IN
+
+
+def bytes_asked_for(relay: Relay, size_bytes: int) -> Counter[str]:
+    """How much was requested of each object, if all have this size."""
+    asked = Counter[str]()
+    for _, path, span in relay.seen:
+        if "prefix=" not in path:
+            first, _, last = span.removeprefix("bytes=").partition("-")
+            asked[path.rpartition("/")[2]] += int(last or size_bytes - 1) + 1 - int(first or 0)
+    return asked

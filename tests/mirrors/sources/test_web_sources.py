@@ -1,0 +1,260 @@
+"""A push reads what curl reads: with one request where ranges fail, and with a login."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import itertools
+import math
+import subprocess
+from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing
+from email.utils import formatdate
+from http.server import BaseHTTPRequestHandler
+from pathlib import Path
+
+import pytest
+
+from strew.errors import InputChangedError, UnavailableError
+from strew.limits.backoff import Backoff
+from strew.mirrors.sources.netrc import login_for
+from strew.mirrors.sources.remote import Remote
+from strew.mirrors.sources.retries import SourceRefused
+from strew.mirrors.sources.signed_urls import valid_for_s
+from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
+from strew.mirrors.sources.urls import Urls
+from tests.mirrors.pulls import request
+from tests.mirrors.sources.test_source import LATER, LONG_AGO, NEW, OLD, joined
+from tests.mirrors.test_url import saved_by
+from tests.mirrors.web_server import Source
+from tests.support.members import Members
+from tests.support.programs import program
+
+LOGIN = "Basic " + base64.b64encode(b"me:secret").decode()
+
+
+@pytest.fixture
+def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Source]:
+    for module in ("retries", "source"):
+        monkeypatch.setattr(f"strew.mirrors.sources.{module}.BACKOFF", Backoff(0.0, 0.0))
+    with Source({"/file": OLD}) as server:
+        yield server
+
+
+@pytest.fixture
+async def urls() -> AsyncIterator[Urls]:
+    upstream = Upstream(Allowed(["127.0.0.1"]))
+    yield Urls(upstream)
+    await upstream.close()
+
+
+@pytest.fixture(autouse=True)
+def netrc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (path := tmp_path / "netrc").write_text("machine 127.0.0.1 login me password secret")
+    monkeypatch.setenv("NETRC", str(path))
+    return path
+
+
+async def read(urls: Urls, url: str) -> tuple[bytes, Remote]:
+    async with aclosing(await urls.remote(url_from(url))) as remote:
+        return await joined(remote.read()), remote
+
+
+def balance(server: Source, *copies: tuple[bytes, dict[str, str]]) -> None:
+    """Answer each request with the next of these copies."""
+    turns, server.has_etag = itertools.cycle(range(len(copies))), False
+    for number, (content, headers) in enumerate(copies):
+        server.files[f"/{number}"], server.more[f"/{number}"] = content, headers
+    server.before = lambda asked: setattr(asked, "path", f"/{next(turns)}")
+
+
+# --- one request ----------------------------------------------------------------------------------
+
+
+async def test_one_strong_etag_with_two_times_is_one_version(server: Source, urls: Urls) -> None:
+    balance(server, *((OLD, {"ETag": '"1"', "Last-Modified": at}) for at in (LONG_AGO, LATER)))
+    content, remote = await read(urls, server.url("/file"))
+    assert (content, remote.warnings_of_reading, server.sent_bytes) == (OLD, (), len(OLD))
+
+
+@pytest.mark.parametrize("size_bytes", [100_000, len(OLD)])
+async def test_servers_with_their_own_etags_are_read_with_one_request(
+    server: Source, urls: Urls, size_bytes: int
+) -> None:
+    file = OLD[:size_bytes]
+    balance(server, *((file, {"ETag": f'"{n}"', "Last-Modified": LATER}) for n in range(99)))
+    content, remote = await read(urls, server.url("/file"))
+    assert content == file
+    assert "different ETags or times, so it was read with one" in remote.warnings_of_reading[0]
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [(NEW, LONG_AGO), (OLD[:-1], LONG_AGO), (OLD[:-1] + b"!", formatdate(4e9, usegmt=True))],
+    ids=["beginning", "size", "written meanwhile"],
+)
+async def test_a_file_that_changes_is_still_refused(
+    server: Source, urls: Urls, changed: tuple[bytes, str]
+) -> None:
+    later = (changed[0], {"ETag": '"2"', "Last-Modified": changed[1]})
+    balance(server, (OLD, {"ETag": '"1"', "Last-Modified": LONG_AGO}), *[later] * 99)
+    with pytest.raises(InputChangedError):
+        await read(urls, server.url("/file"))
+
+
+def test_bytes_of_another_etag_are_not_kept_for_the_first(server: Source, tmp_path: Path) -> None:
+    first, other = (OLD, {"ETag": '"1"'}), (OLD[:-1] + b"!", {"ETag": '"2"'})
+    with Members(tmp_path) as fleet:
+        at, artifacts = fleet.tracker("serve", "--mirror-upstream", "127.0.0.1").at, set()
+        for copies in ([first, *[other] * 99], [first]):
+            balance(server, *copies)
+            artifacts.add(
+                fleet.call("push", server.url("/file"), "a:1", "--at", at).final["artifact"]
+            )
+    assert len(artifacts) == 2
+
+
+def test_a_push_says_that_it_has_read_with_one_request(server: Source, tmp_path: Path) -> None:
+    balance(server, (OLD, {"ETag": '"1"'}), (OLD, {"ETag": '"2"'}))
+    with Members(tmp_path) as fleet:
+        at = fleet.tracker("serve", "--mirror-upstream", "127.0.0.1").at
+        done = fleet.call("push", server.url("/file"), "a:1", "--at", at)
+    warnings = [event["message"] for event in done.events if event["type"] == "warning"]
+    assert done.code == 0 and "so it was read with one request" in "".join(warnings)
+
+
+async def test_a_source_that_refuses_later_ranges(server: Source, urls: Urls) -> None:
+    def refuse(asked: BaseHTTPRequestHandler) -> None:
+        if not asked.headers.get("Range", "bytes=0-").startswith("bytes=0-"):
+            asked.path = "/guarded"
+
+    server.before, server.guarded = refuse, {"/guarded": ()}
+    content, remote = await read(urls, server.url("/file"))
+    assert content == OLD
+    assert "answered 401 to a range" in remote.warnings_of_reading[0]
+
+
+@pytest.mark.parametrize(("lifetime_s", "is_soon"), [(60, True), (3600, False)])
+async def test_the_rest_is_requested_at_once_before_a_link_expires(
+    server: Source, urls: Urls, lifetime_s: int, is_soon: bool
+) -> None:
+    path = f"/file?X-Amz-Expires={lifetime_s}&X-Amz-Signature=1"
+    server.files[path] = OLD
+    content, remote = await read(urls, server.url(path))
+    assert (content, server.sent_bytes, remote.is_unconfirmed) == (OLD, len(OLD), False)
+    assert (len(server.requests) == 2) == bool(remote.warnings_of_reading) == is_soon
+
+
+@pytest.mark.parametrize(
+    ("query", "left_s"),
+    [
+        ("X-Amz-Date=19700101T000100Z&X-Amz-Expires=60", 20),
+        ("X-Goog-Date=19700101T000100Z&X-Goog-Expires=60", 20),
+        ("Expires=120&Signature=a", 20),
+        ("se=1970-01-01T00%3A02%3A00Z&sig=a", 20),
+        ("se=1970-01-01", math.inf),
+        ("Expires=soon", math.inf),
+    ],
+)
+def test_when_a_link_expires(query: str, left_s: float) -> None:
+    assert valid_for_s(url_from(f"https://example.org/?{query}"), 100.0) == left_s
+
+
+# --- failures -------------------------------------------------------------------------------------
+
+
+async def test_a_body_that_ends_with_its_source_is_not_complete(server: Source, urls: Urls) -> None:
+    server.has_length, server.has_ranges, server.cuts = False, False, [1000]
+    server.limiting = (502, {})
+    server.before = lambda _: setattr(server, "limited", len(server.requests))
+    with pytest.raises(SourceRefused, match="502"):
+        await read(urls, server.url("/file"))
+
+
+async def test_a_failed_connection_has_the_reason_of_the_system(server: Source, urls: Urls) -> None:
+    server.stop()
+    with pytest.raises(UnavailableError, match="cannot be read: Connection refused"):
+        await read(urls, server.url("/file"))
+
+
+# --- logins ---------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "machine other login a password b\nmachine 127.0.0.1\n\tlogin me\n\tpassword secret\n",
+        "machine 127.0.0.1 login first password 1\nmachine 127.0.0.1 login second password 2\n",
+        "# machine 127.0.0.1 login no password no\nMACHINE 127.0.0.1 Password a#b Login me\n",
+        "machine 127.0.0.1 login domain\\me password caf\u00e9\r\n",
+        'machine 127.0.0.1 login me password "two \\"words\\""\n',
+        "machine other login a password b\ndefault login any password one\n",
+        "macdef init\nmachine 127.0.0.1 login no password no\n\ndefault login me password it\n",
+        "machine other login a password b\n",
+    ],
+)
+def test_the_file_is_read_as_curl_reads_it(server: Source, netrc: Path, text: str) -> None:
+    netrc.write_bytes(text.encode())
+    url = server.url("/file")
+    curl = [program("curl"), "-q", "-sI", "--noproxy", "*", "--netrc-file", str(netrc), url]
+    subprocess.run(curl, check=True, capture_output=True, timeout=60)
+    sent = server.requests[0][2].get("Authorization", "")
+    assert login_for(url_from(url), Allowed(["127.0.0.1"])).header == sent
+
+
+@pytest.mark.parametrize(
+    ("url", "listed", "is_sent"),
+    [
+        ("https://files.example.org/", "*.example.org", True),
+        ("http://files.example.org/", "files.example.org", False),
+        ("http://files.example.org:81/", "http://files.example.org:81", True),
+        ("http://files.example.org:82/", "http://files.example.org:81", False),
+        ("https://other.example.org/", "*.example.org", False),
+        ("https://other.example.org/", "other.example.org", True),
+    ],
+)
+def test_a_publisher_cannot_choose_who_gets_a_password(
+    netrc: Path, url: str, listed: str, is_sent: bool
+) -> None:
+    netrc.write_text(
+        "machine files.example.org login me password secret default login me password secret"
+    )
+    assert login_for(url_from(url), Allowed([listed])).header == (LOGIN if is_sent else "")
+
+
+async def test_a_login_does_not_follow_a_redirect(server: Source, urls: Urls) -> None:
+    with Source({"/stored": OLD}) as other:
+        server.guarded, server.redirects["/file"] = {"/": (LOGIN,)}, other.url("/stored")
+        assert (await read(urls, server.url("/file")))[0] == OLD
+    assert len(other.requests) > 1
+    assert not any("Authorization" in headers for *_, headers in other.requests)
+
+
+async def test_a_wrong_login_does_not_get_the_form(server: Source, urls: Urls, netrc: Path) -> None:
+    def admit(asked: BaseHTTPRequestHandler) -> None:
+        asked.path = "/guarded" if "Authorization" in asked.headers else "/form"
+
+    server.before, server.guarded, server.files["/form"] = admit, {"/guarded": ()}, b"<form>"
+    with pytest.raises(SourceRefused) as refused:
+        await read(urls, server.url("/file"))
+    assert refused.value.for_command().hint.startswith(f"the login was that in {netrc};")
+
+
+async def test_a_file_that_cannot_be_read_is_named(server: Source, urls: Urls, netrc: Path) -> None:
+    await asyncio.to_thread(netrc.unlink)
+    reason = f"{netrc} cannot be read: No such file or directory"
+    assert reason in (await read(urls, server.url("/file")))[1].warnings[0]
+    server.guarded = {"/": (LOGIN,)}
+    with pytest.raises(SourceRefused) as refused:
+        await read(urls, server.url("/file"))
+    assert reason in refused.value.for_command().hint
+
+
+def test_only_a_push_has_the_login(server: Source, netrc: Path, tmp_path: Path) -> None:
+    server.guarded, url = {"/": (LOGIN,)}, server.url("/file")
+    with Members(tmp_path) as fleet:
+        fleet.env["NETRC"] = str(netrc)
+        tracker = fleet.tracker("serve", "--mirror", "url", "--mirror-upstream", "127.0.0.1")
+        assert fleet.call("push", url, "a:1", "--at", tracker.at).code == 0
+        assert [request(tracker, f"/url/{url}", way).status for way in ("GET", "HEAD")] == [401] * 2
+        assert LOGIN.split()[1] not in saved_by(tracker)

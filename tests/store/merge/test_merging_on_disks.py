@@ -1,0 +1,133 @@
+"""Merges by a user without privileges, into folders that cannot be renamed and onto other disks."""
+
+import errno
+import os
+import random
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from strew.content.selection import Selection
+from strew.errors import DiskError, NoRoomError, UsageError
+from tests.store.merges import merge, picture, texts, write
+from tests.store.test_other_disks import refuse
+from tests.support.users import OTHER, OWNER, ROOT_ONLY, as_user, entered_by_all
+
+pytestmark = ROOT_ONLY
+
+
+@pytest.fixture
+def top(tmp_path: Path) -> Path:
+    """It has the user's source `s/m`, and root's folder `srv` with the user's empty `m`."""
+    top = entered_by_all(tmp_path / "top")
+    write(top / "s/m", {"a": "1", "sub/b": "2"})
+    (top / "srv/m").mkdir(parents=True)
+    merge(top / "s/m", top / "first")  # imports all, as the user may not read the checkout
+    for path in (top / "srv/m", top / "s", *(top / "s").rglob("*")):
+        os.chown(path, OWNER, OWNER)
+    return top
+
+
+@pytest.fixture
+def mount() -> Iterator[Callable[..., None]]:
+    points = []
+
+    def mounted(point: Path, size: str = "4m") -> None:
+        point.mkdir(exist_ok=True)
+        options = f"uid={OWNER},size={size},mode=755"
+        subprocess.run(["mount", "-t", "tmpfs", "-o", options, "none", point], check=True)
+        points.append(point)
+
+    yield mounted
+    for point in reversed(points):
+        subprocess.run(["umount", "--lazy", point], check=True)
+
+
+def three_versions(source: Path, target: Path, aside: Path) -> None:
+    write(target, {"a": "mine", "log": "mine"})
+    merge(write(source, {"large": random.Random(1).randbytes(1 << 20)}), target, share=0.5)
+    assert texts(target) == {"a": "mine", "log": "mine"}
+    assert merge(source, target).fetched_bytes < 700_000
+    (source / "large").unlink()
+    done = merge(write(source, {"sub/b": "new"}), target)
+    assert (done.merged.kept_files, done.notes.count("\n")) == (1, 0)
+    assert texts(target) == {"a": "1", "sub/b": "new", "log": "mine"}
+    assert texts(aside / ".before-strew/1") == {"m/a": "mine"}
+    assert (aside / ".before-strew/2/m/large").read_bytes() == random.Random(1).randbytes(1 << 20)
+    assert not list(target.glob(".*.part"))
+
+
+def test_a_folder_whose_parent_is_not_writable(top: Path) -> None:
+    target = top / "srv/m"
+
+    def work() -> None:
+        three_versions(top / "s/m", target, aside=target)
+        merge(target, top / "s/onward")
+        assert sorted(os.listdir(top / "s/onward")) == ["a", "log", "sub"]
+
+    assert as_user(OWNER, work) == 0 and os.listdir(top / "srv") == ["m"]
+
+
+@pytest.mark.parametrize("point", ["m", "m/sub"])
+def test_a_mount_point(top: Path, mount: Callable[..., None], point: str) -> None:
+    os.chown(top / "srv", OWNER, OWNER)
+    mount(top / "srv" / point)
+    aside = top / ("srv/m" if point == "m" else "srv")
+    assert as_user(OWNER, lambda: three_versions(top / "s/m", top / "srv/m", aside)) == 0
+
+
+def test_a_disk_without_hard_links_or_attributes(top: Path, monkeypatch) -> None:
+    refuse(monkeypatch, "link setxattr getxattr", errno.EOPNOTSUPP)
+    three_versions(top / "s/m", top / "srv/m", aside=top / "srv")
+    assert len(list(top.glob("srv/.*.mark"))) == 1
+
+
+@pytest.mark.parametrize("added", [{}, {"log": "mine"}])
+def test_read_only_folders_are_updated_and_stay_so(top: Path, added: dict[str, str]) -> None:
+    source, target = top / "s/m", top / "srv/m/m"
+
+    def work() -> None:
+        write(target, added)
+        for text in ("2", "3", "4"):
+            write(source, {"sub/b": text})
+            for folder in (source, source / "sub"):
+                folder.chmod(0o555)
+            assert merge(source, target).notes == ""
+            assert picture(source).items() <= picture(target).items()
+
+    assert as_user(OWNER, work) == 0 and os.listdir(target.parent) == ["m"]
+
+
+def test_what_belongs_to_another_user_is_refused_before_any_change(top: Path) -> None:
+    os.chown(write(top / "srv/m/sub", {"b": "theirs"}), OTHER, OTHER)
+    write(top / "srv/tmp", {"a": "theirs"}).chmod(0o1777)
+    (top / "srv/m/lost").mkdir(0o700)
+    (top / "srv/link").symlink_to("m")
+    os.lchown(top / "srv/link", OTHER, OTHER)
+
+    def work() -> None:
+        with pytest.raises(DiskError, match="belongs to another user"):
+            merge(top / "s/m", top / "srv/m")
+        with pytest.raises(DiskError, match="/tmp/a': it belongs to another user"):
+            merge(top / "s/m", top / "srv/tmp")
+        with pytest.raises(DiskError, match="/lost': this user may not read it"):
+            merge(top / "s/m", top / "srv/m", deletes="all")
+        with pytest.raises(UsageError, match="another user's link"):
+            merge(top / "s/m", top / "srv/link")
+
+    assert as_user(OWNER, work) == 0 and sorted(os.listdir(top / "srv/m")) == ["lost", "sub"]
+
+
+def test_an_update_without_room_says_how_to_go_on(top: Path, mount: Callable[..., None]) -> None:
+    source, target, rng = top / "s/m", top / "srv/m", random.Random(1)
+    mount(target, "3m")
+    merge(write(source, {name: rng.randbytes(500_000) for name in "wxyz"}), target)
+    write(source, {name: rng.randbytes(500_000) for name in "wxyz"})
+    with pytest.raises(NoRoomError) as refusal:
+        merge(source, target)
+    assert "a part at a time with --include" in refusal.value.hint
+    for part in ("[wx]", "[yz]"):
+        assert merge(source, target, selection=Selection.of(part, None)).notes == ""
+    assert merge(source, target).fetched_bytes == 0 and picture(target) == picture(source)
