@@ -18,6 +18,23 @@ FUNCTION_MAX_LINES = 80
 NAMES_FORBIDDEN = {"util", "utils", "helper", "helpers", "common", "manager", "base", "misc"}
 """A thing without a name of the field has not been understood yet."""
 
+RESERVED_WORDS = {
+    "stripe|striped|striping": ("strew/swarm/",),
+    "seal|sealed|sealer|sealing": ("strew/store/chunks/seals.py",),
+    "turn|turning": ("strew/api/server/loop_turns.py",),
+    "way": ("strew_experiments/lab/ways.py",),
+    "plan|planned|planner|planning": ("strew/swarm/", "strew/node/", "strew/protocol/messages.py"),
+    "place|placed": (
+        "strew/agent/install/places.py",
+        "strew/api/formats/places.py",
+        "strew/cli/inputs/stores.py",
+        "strew/store/chunks/",
+    ),
+    "room": ("strew/store/system/room.py", "strew/lifecycle/messages.py", "strew/errors.py"),
+}
+"""Words with one meaning (docs/architecture.md#terms), and the code that deals with that
+meaning."""
+
 CORES = (
     "errors.py",
     "fleet_key.py",
@@ -135,6 +152,18 @@ def test_functions_fit_on_a_screen() -> None:
 def test_modules_have_names_of_the_field() -> None:
     names = [name_of(path) for path in MODULES]
     assert not [name for name in names if NAMES_FORBIDDEN & set(re.split(r"[/_.]", name))]
+
+
+def test_reserved_words_name_modules_and_classes_of_one_subject() -> None:
+    names = [
+        (name_of(path), name)
+        for path in MODULES
+        for name in (name_of(path), *re.findall(r"^ *class (\w+)[(:]", path.read_text(), re.M))
+    ]
+    for forms, owners in RESERVED_WORDS.items():
+        word = re.compile(rf"((?<![A-Za-z])({forms})|{forms.title()})s?(?![a-z])")
+        uses = [(module, name) for module, name in names if word.search(name)]
+        assert not [(module, name) for module, name in uses if not module.startswith(owners)]
 
 
 def test_modules_say_what_they_are_for() -> None:
