@@ -13,9 +13,10 @@ from typing import Any, NamedTuple
 import pytest
 
 from strew.agent.observe.tracing import trace_id_of
+from tests.client.get.test_download_without_node import outsider_of
 from tests.discovery.announce.makers import artifact_id
 from tests.support.machines import Fleet
-from tests.support.members import make_file
+from tests.support.members import Members, make_file
 from tests.support.processes import call, environment, until
 
 trace_service = pytest.importorskip("opentelemetry.proto.collector.trace.v1.trace_service_pb2")
@@ -176,6 +177,17 @@ def test_what_is_no_collectors_address_is_refused(tmp_path: Path, text: str) -> 
     home.mkdir()
     done = call("node", "--otlp-endpoint", text, "--json", env=environment(home), cwd=tmp_path)
     assert done.code in (2, 9) and "collector" in done.final["message"]
+
+
+def test_a_download_with_a_read_token_has_a_span(tmp_path: Path, collector: Collector) -> None:
+    with Members(tmp_path) as fleet:
+        serve = fleet.tracker("serve")
+        home, env = outsider_of(fleet, serve)
+        (tmp_path / "model").write_bytes(b"weights")
+        artifact = fleet.call("push", "model", "model:1", "--at", serve.at).final["artifact"]
+        env["STREW_OTLP_ENDPOINT"] = collector.at
+        assert call("get", "model:1", "-o", "got", env=env, cwd=home).code == 0
+    assert len(collector.transfers(trace_id_of(artifact, 0))) == 1
 
 
 def test_another_version_is_another_trace() -> None:

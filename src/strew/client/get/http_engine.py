@@ -2,30 +2,39 @@
 and no swarm. The runner and the steps are those that a node uses."""
 
 import asyncio
+import secrets
 from functools import partial
 from typing import Never
 
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.store_steps import StoreSteps
 from strew.agent.artifacts.transfer import Transfer
+from strew.agent.observe.tracing import Tracing, tracing_of
 from strew.client.chunks.reader import Supply
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import Peer
 from strew.lifecycle.messages import Terms
+from strew.net.ports.accepting import raise_descriptor_limit
+from strew.protocol.messages import PeerId
+from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
-from strew.tasks import uninterrupted
+from strew.tasks import in_thread, uninterrupted
 
 
 class HttpEngine:
     """Fills a store with chunks that are read over HTTP."""
 
-    def __init__(self, store: DiskStore) -> None:
+    def __init__(self, store: DiskStore, settings: Settings) -> None:
+        raise_descriptor_limit()
+        self._tracing = tracing_of(settings, PeerId(secrets.token_hex(16)))
         self._store = store
         self._exchange = _NoPeers()
         self.artifacts = Artifacts(self, store, self._exchange)
-        self.artifacts.connect(StoreSteps(self, store), _NoFleet(), lambda artifact: frozenset())
+        self.artifacts.connect(
+            StoreSteps(self, store), _NoFleet(self._tracing), lambda artifact: frozenset()
+        )
 
     def now(self) -> float:
         """Return the time of the event loop."""
@@ -33,7 +42,12 @@ class HttpEngine:
 
     async def aclose(self) -> None:
         """Stop the download and wait for its threads. Its data stays, to be resumed."""
-        await uninterrupted(self.artifacts.aclose())
+        await uninterrupted(self._close())
+
+    async def _close(self) -> None:
+        await self.artifacts.aclose()
+        if self._tracing is not None:
+            await in_thread(self._tracing.close)
 
     async def fill(self, transfer: Transfer, supply: Supply) -> Never:
         """Store the missing chunks of a transfer, again whenever it resumes after a pause. Raises
@@ -89,7 +103,10 @@ class _NoPeers:
 
 
 class _NoFleet:
-    """The runner's `Reporter`. A process that is no member has nobody to report to."""
+    """The runner's `Reporter`. It tells only a collector of traces, if there is one."""
+
+    def __init__(self, tracing: Tracing | None) -> None:
+        self._tracing = tracing
 
     def began(self, transfer: Transfer) -> None: ...
 
@@ -99,6 +116,8 @@ class _NoFleet:
 
     def has_all_chunks(self, transfer: Transfer) -> None: ...
 
-    def ended(self, transfer: Transfer) -> None: ...
+    def ended(self, transfer: Transfer) -> None:
+        if self._tracing is not None:
+            self._tracing.transfer_ended(transfer, asyncio.get_running_loop().time())
 
     def found(self, transfer: Transfer) -> None: ...

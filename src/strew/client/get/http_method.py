@@ -73,7 +73,7 @@ class HttpMethod(SuppliedMethod["HttpEngine"], frozen=True, kw_only=True):
         with without_collection():
             from strew.client.get.http_engine import HttpEngine
 
-        return aclosing(HttpEngine(store))
+        return aclosing(HttpEngine(store, self.access.settings))
 
     async def wish(self, engine: HttpEngine, target: Place, show: Show) -> Wish:
         return want(engine.artifacts, self.manifest, target)

@@ -15,7 +15,7 @@ from strew.protocol.publication import Publication, is_withdrawn
 
 OPERATIONS: Final = frozenset(("healthz", "readyz", "node", "gossip", "manifest", "swarm", "files"))
 """The allowed operations, by `op` of strew.security.access.routes. `node` tells only the node's id.
-The last two are for those who fetch some of the files."""
+The last two are for those who fetch some of the files. Only the sharer has the route `swarm`."""
 
 
 @dataclass(slots=True)
