@@ -1,1 +1,2 @@
-"""The node as a program: settings, actions executed with asyncio, its HTTP API."""
+"""A node as a process. Begin at `roles`, which builds on `parts`, `process`, `origin` and
+`member`."""

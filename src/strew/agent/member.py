@@ -58,8 +58,8 @@ if TYPE_CHECKING:
 
 HAND_OVER_MAX_S = 15.0
 """Timeout for passing on chunks that only this node has, when it is stopped. Lower: more of them
-are missing until it is back; higher: the service manager waits longer (systemd kills after 90
-s)."""
+are missing until it is back; higher: the service manager waits longer. The units and the chart kill
+the process after 60 s."""
 
 HAND_OVER_CHECK_S = 0.05
 
@@ -103,7 +103,10 @@ def member_certificate(core: Core, trackers: Trackers) -> CertificateSource:
 
 class MemberProcess(OriginProcess, ABC):
     """A lasting member of a fleet. `tokens` gets the shared key from trackers, unless the process
-    has the authority in its `custody` from the start."""
+    has the authority in its `custody` from the start.
+
+    Besides the abstract methods, a role may override `_fleet_service`, `_handlers`, `_drop` and
+    `_restore_holds`."""
 
     def __init__(
         self,
@@ -141,7 +144,7 @@ class MemberProcess(OriginProcess, ABC):
             self.gate.callers,
             self._vault,
             custody,
-            self._establish,
+            self._establish_authority,
         )
         self._evict_certificate = CertificateEviction(
             core.peer,
@@ -169,7 +172,7 @@ class MemberProcess(OriginProcess, ABC):
     # --- what each role decides ------------------------------------------------------------------
 
     @abstractmethod
-    async def _establish(self) -> None:
+    async def _establish_authority(self) -> None:
         """Make an authority if the fleet has none and this process may. Raises StrewError."""
 
     @abstractmethod
@@ -220,7 +223,7 @@ class MemberProcess(OriginProcess, ABC):
         """Make the authority that a new token should pin. A token works without one too, until the
         fleet is locked."""
         try:
-            await self._establish()
+            await self._establish_authority()
         except UnavailableError as error:
             _log.warning("a new token pins no authority", reason=error.message, hint=error.hint)
 

@@ -149,7 +149,8 @@ class OriginProcess(Process):
         self.protection.on_change.append(self._name_events.trust_changed)
 
     def _fleet_service(self, guard: Guard) -> FleetService:
-        """Build what answers for the fleet."""
+        """Build what answers for the fleet. The constructor calls this, so a subclass sets what its
+        override reads before it calls that constructor."""
         return self._service_by_gossip(guard)
 
     def _service_by_gossip(

@@ -64,6 +64,7 @@ class Core:
 
     The process has the id of its hand-made certificate, else `peer`, else a random one. Its parts
     save what the next start needs in `folder`. `names` makes its view of the published names.
+    `settings` are those of the start: a reload does not change them.
     """
 
     def __init__(
@@ -130,8 +131,8 @@ class Storage:
 class Network:
     """The parts that talk to peers and trackers.
 
-    Without `gossiping` the process has no UDP port. `certificate` makes the source of a certificate
-    that must be kept valid. `tokens` is told when trackers have new read tokens.
+    Without `gossiping` the process has no UDP port. `certificate_source` makes the source of a
+    certificate that must be kept valid. `tokens` is told when trackers have new read tokens.
     """
 
     def __init__(
@@ -140,13 +141,13 @@ class Network:
         storage: Storage,
         gossiping: Gossiping | None,
         trackers: tuple[Address, ...] = (),
-        certificate: Callable[[Trackers], CertificateSource | None] = lambda trackers: None,
+        certificate_source: Callable[[Trackers], CertificateSource | None] = lambda trackers: None,
         tokens: KnownTokens | None = None,
         confinement: Confinement | None = None,
     ) -> None:
         self.gossiping = gossiping
         self._build_links(core, storage, trackers, confinement)
-        self._build_announces(core, storage, trackers, certificate, tokens)
+        self._build_announces(core, storage, trackers, certificate_source, tokens)
 
     def _build_links(
         self,
@@ -199,7 +200,7 @@ class Network:
         core: Core,
         storage: Storage,
         addresses: tuple[Address, ...],
-        certificate: Callable[[Trackers], CertificateSource | None],
+        certificate_source: Callable[[Trackers], CertificateSource | None],
         tokens: KnownTokens | None,
     ) -> None:
         """Build the client of the trackers, and what it tells them of this machine. That includes
@@ -229,7 +230,7 @@ class Network:
         )
         self.keeper: IdentityKeeper = IdentityKeeper(
             protection,
-            certificate(trackers),
+            certificate_source(trackers),
             announce_soon,
             lambda: trackers.hears_others,
             lambda: SPREAD_PER_NODE_S * trackers.fleet_size,

@@ -57,13 +57,18 @@ class Membership(NamedTuple):
     admits: Admits
     incarnation: int = 0
     is_member: bool = True
+    """Whether it takes part in gossip. Otherwise it only asks the hash table."""
     has_dht: bool = True
     limited: bool = True
+    """Whether its announces have a rate limit. Those to its own tracker have none."""
 
 
 class Process:
     """A node that moves the chunks of artifacts, and acts on no name. `on_transfer` is called for
-    each new transfer. Enter `listening`, and then `join`."""
+    each new transfer.
+
+    Enter `listening`, which calls `_load` and opens the ports. Then call `join`, which ends with
+    `_start_tasks`. The end of `listening` calls `stop`, and that calls `_save`."""
 
     def __init__(
         self, core: Core, storage: Storage, network: Network, on_transfer: OnTransfer | None = None

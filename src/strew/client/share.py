@@ -37,7 +37,7 @@ from strew.client.push.local_input import (
 )
 from strew.client.push.notice import UploadNotice
 from strew.client.push.request import Push, is_path
-from strew.client.push.tracker_steps import HandedOver, HandOver, Pushing
+from strew.client.push.tracker_steps import Deliver, Delivered, Pushing
 from strew.client.remote_sources import check_scheme, is_address
 from strew.client.share_request import Share
 from strew.client.tickets.fleet import NAME, TicketFleet, all_interfaces, fleet_settings, hosts_of
@@ -139,13 +139,13 @@ async def _serving_files(
             process.artifacts.hold(manifest.id)  # it has no name yet
             async with last_push(own, f"/{manifest.name}", local, push, kept, out) as last:
                 last.attach(process.packs)
-                hand_over = partial(_already_stored, manifest)
-                yield process, await _publish(hand_over, process, vault, out), last
+                deliver = partial(_already_stored, manifest)
+                yield process, await _publish(deliver, process, vault, out), last
 
 
-async def _already_stored(manifest: Manifest, node: NodeClient, notice: UploadNotice) -> HandedOver:
-    """Hand over an artifact that is in the node's own store, which takes no upload."""
-    return HandedOver(manifest.id, manifest.raw, 0)
+async def _already_stored(manifest: Manifest, node: NodeClient, notice: UploadNotice) -> Delivered:
+    """Deliver an artifact that is in the node's own store, which takes no upload."""
+    return Delivered(manifest.id, manifest.raw, 0)
 
 
 @asynccontextmanager
@@ -153,7 +153,7 @@ async def _serving_address(
     address: str, push: Push, fleet: TicketFleet, folder: Path, out: Listener
 ) -> AsyncIterator[tuple[Process, ArtifactId, LastPush | None]]:
     """Run the sharer's node with a mirror, and have it read and publish what is at an address."""
-    from strew.client.push.sources import hand_over_address
+    from strew.client.push.sources import deliver_address
     from strew.mirrors.service import Mirrors  # takes long to import
 
     async with AsyncExitStack() as stack:
@@ -168,8 +168,8 @@ async def _serving_address(
             ) as process,
             mirrors.running(process),
         ):
-            hand_over = partial(hand_over_address, address, push, None, Deadline(), out)
-            yield process, await _publish(hand_over, process, vault, out), None
+            deliver = partial(deliver_address, address, push, None, Deadline(), out)
+            yield process, await _publish(deliver, process, vault, out), None
 
 
 async def _local_path(request: Share, own: Settings, folder: Path, out: Listener) -> Path:
@@ -190,17 +190,15 @@ async def _local_path(request: Share, own: Settings, folder: Path, out: Listener
         return Path(got.outcome.path)
 
 
-async def _publish(
-    hand_over: HandOver, process: Process, vault: Vault, out: Listener
-) -> ArtifactId:
+async def _publish(deliver: Deliver, process: Process, vault: Vault, out: Listener) -> ArtifactId:
     """Push to the node of this process. No machine has the ticket yet, so the push has no steps
     that activate a version or warn of machines."""
     _, token = await in_thread(vault.make, "publish")
     settings = structs.replace(process.settings, at=(own_address(process),), token=token)
     priority = PriorityRequest(background=False, pack=settings.pack)
     async with connected(settings, waits=for_restart(out)) as node:
-        pushed = await Pushing(PushDestination(node, NAME, None, out), hand_over, priority).run()
-    return pushed.handed.artifact
+        pushed = await Pushing(PushDestination(node, NAME, None, out), deliver, priority).run()
+    return pushed.delivered.artifact
 
 
 def own_address(process: Process) -> Address:

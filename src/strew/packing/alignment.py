@@ -3,6 +3,8 @@
 An *anchor* is a pair of offsets that correspond: the start or end of a file that both versions have
 under one path, or of a chunk that both have. A chunk lies between two anchors, and its predecessor
 is taken to lie between their counterparts. Only manifests are read.
+
+Each file that changes its position in the order of names costs about a third of a chunk.
 """
 
 from __future__ import annotations

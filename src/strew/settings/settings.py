@@ -1,8 +1,9 @@
 """The declarations of all settings: meaning, unit, default, limits, and the effect of changes.
 
-Each field of `Settings` carries its `Setting`, from which flags, environment variables, keys of the
-file and `strew config explain` are generated. The key is the same everywhere: `rate-up` in the
-file, `--rate-up`, `STREW_RATE_UP`. strew.settings.config decides which source takes precedence."""
+Each field of `Settings` carries its `Setting`, which gives its environment variable, its key in the
+file and its help text. Its flag is listed by hand in strew.cli.inputs.flags. The key is the same
+everywhere: `rate-up` in the file, `--rate-up`, `STREW_RATE_UP`. strew.settings.config decides which
+source takes precedence."""
 
 from pathlib import Path
 from typing import Annotated, Literal, get_args

@@ -1,1 +1,1 @@
-"""What this process reports about itself: metrics, samples, traces and recordings."""
+"""What this process reports: facts of its machine, metrics, samples, traces and recordings."""

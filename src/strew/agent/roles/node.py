@@ -66,6 +66,7 @@ class NodeStorage(OriginStorage):
         hooks = Hooks(settings, core.driver, core.metrics, core.store.notes)
         if settings.follow:
             core.driver.tell(DeploymentChanged(hooks.deployment))
+        # the pods and the versions need each other
         self.pods = OwnPods(lambda: versions.on_use_changed(), hooks.report_volumes)
         versions: Versions = Versions(
             settings.data, settings.keep, settings.keep_for_s, settings.follow, self.pods
@@ -131,7 +132,7 @@ class NodeProcess(MemberProcess):
         folder = self.settings.data_folder
         return self._service_by_gossip(guard, folder, lambda: self._tokens.tokens)
 
-    async def _establish(self) -> None:
+    async def _establish_authority(self) -> None:
         """Do nothing, because only trackers have the authority."""
 
     def _is_elsewhere(self, node: str, source: str, reached: str) -> bool:

@@ -7,7 +7,7 @@ from types import MappingProxyType
 from strew.agent.artifacts.versions import Versions
 from strew.agent.install.installer import NoInstaller
 from strew.agent.origin import OriginProcess, OriginStorage
-from strew.agent.roles.receiver import ticket_core, ticket_guard, ticket_membership, ticket_network
+from strew.agent.roles.ticket import ticket_core, ticket_guard, ticket_membership, ticket_network
 from strew.api.server.gate import Handler
 from strew.fleet_key import FleetKey
 from strew.security.access.confinement import Confinement

@@ -66,7 +66,7 @@ async def open_tracker_process(
     core = member_core(settings, store, key, trusting, custody.holding, names)
     storage = _storage(core, tracker)
     certificate = partial(_certificate, core, custody)
-    network = Network(core, storage, core.gossiping(seeds), certificate=certificate)
+    network = Network(core, storage, core.gossiping(seeds), certificate_source=certificate)
     process = TrackerProcess(core, storage, network, on_transfer, tracker, custody)
     connections = ClientConnections(CLIENTS_TRACKER_MAX)
     async with process.listening(process.application(pages), connections):
@@ -80,6 +80,7 @@ async def open_tracker_process(
 def _storage(core: Core, tracker: Tracker) -> OriginStorage:
     """Build a storage that removes old versions for the whole fleet, unless pods use them."""
     settings = core.settings
+    # the pods and the versions need each other
     pods = PodsOfFleet(
         lambda: versions.on_use_changed(),
         core.driver,
@@ -197,7 +198,9 @@ class TrackerProcess(MemberProcess):
             is_locked=lambda: self.protection.is_locked,
             publish=self._locking.tell_of_issuer,
         )
-        self.keeper.also = lambda: custody.problem() or fellows.problem() or self.trusting.problem()
+        self.keeper.other_problem = lambda: (
+            custody.problem() or fellows.problem() or self.trusting.problem()
+        )
         return fellows
 
     def _handlers(self) -> dict[str, Handler]:
@@ -206,7 +209,7 @@ class TrackerProcess(MemberProcess):
 
     # --- the authority ---------------------------------------------------------------------------
 
-    async def _establish(self) -> None:
+    async def _establish_authority(self) -> None:
         if self._fellows is not None and self.issuer is None:
             await self._fellows.establish()
             await self.keeper.look()

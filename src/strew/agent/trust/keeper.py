@@ -126,7 +126,7 @@ class IdentityKeeper:
         self._logged, self._remind_s = "", math.inf
         self._rng = random.Random()
         self._looking = asyncio.Lock()
-        self.also: Callable[[], StrewError | None] = lambda: None
+        self.other_problem: Callable[[], StrewError | None] = lambda: None
         """A further problem to report, which does not keep the process from working."""
         if source is not None and source.pem is not None and protection.keyring is not None:
             self._presented = source.pem
@@ -178,7 +178,7 @@ class IdentityKeeper:
             return failure
         if own is not None and is_needed and self._failures:
             return _wrong_clock(own)  # by this clock, even a new certificate is due
-        return self._of_files or self.also()
+        return self._of_files or self.other_problem()
 
     async def run(self) -> Never:
         """Look every second, until cancelled."""

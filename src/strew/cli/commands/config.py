@@ -6,13 +6,13 @@ from typing import Annotated
 
 from strew.cli.call import command_app, usage
 from strew.cli.inputs.flags import (
-    AgentFlags,
     ClientFlags,
     ConfigFlags,
     DataFlags,
     FleetFlags,
     FollowFlags,
     JoinFlags,
+    NodeFlags,
     RateFlags,
     StoreFlags,
     configuration,
@@ -45,7 +45,7 @@ def show(
     fleet: FleetFlags = FleetFlags(),
     follow: FollowFlags = FollowFlags(),
     store: StoreFlags = StoreFlags(),
-    agent: AgentFlags = AgentFlags(),
+    agent: NodeFlags = NodeFlags(),
     out: Output = Output(),
 ) -> None:
     """Show the value of every setting of a node, from flags, environment and file."""

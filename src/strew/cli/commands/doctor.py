@@ -12,13 +12,13 @@ from strew.cli.checks.mirror import check_images
 from strew.cli.checks.network import check_network
 from strew.cli.checks.node import check_node
 from strew.cli.inputs.flags import (
-    AgentFlags,
     ClientFlags,
     ConfigFlags,
     FleetFlags,
     FollowFlags,
     JoinFlags,
     MirrorFlags,
+    NodeFlags,
     StoreFlags,
     Text,
     read_flag,
@@ -64,7 +64,7 @@ def doctor(
     fleet: FleetFlags = FleetFlags(),
     follow: FollowFlags = FollowFlags(),
     store: StoreFlags = StoreFlags(),
-    agent: AgentFlags = AgentFlags(),
+    agent: NodeFlags = NodeFlags(),
     mirrors: MirrorFlags = MirrorFlags(),
     out: Output = Output(),
 ) -> int:

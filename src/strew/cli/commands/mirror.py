@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Annotated
 
 from strew.cli.call import command_app, usage
-from strew.cli.inputs.flags import ConfigFlags, NodeFlags, Text, TlsFlags, flag
+from strew.cli.inputs.flags import ConfigFlags, MirrorInstallFlags, Text, TlsFlags, flag
 from strew.cli.inputs.local_node import looked_at, node_configuration
 from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import EXIT_BY_SIGNAL, stop_signal
@@ -66,7 +66,7 @@ async def install(
             "Keep running; remove the mirror whenever the node does not answer, and at the end.",
         ),
     ] = False,
-    node: NodeFlags = NodeFlags(),
+    node: MirrorInstallFlags = MirrorInstallFlags(),
     tls: TlsFlags = TlsFlags(),
     file: ConfigFlags = ConfigFlags(),
     out: Output = Output(),

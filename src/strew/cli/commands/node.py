@@ -11,12 +11,12 @@ from strew.agent.trust.trusting import open_trusting
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import joining_key
 from strew.cli.inputs.flags import (
-    AgentFlags,
     ConfigFlags,
     FleetFlags,
     FollowFlags,
     JoinFlags,
     MirrorFlags,
+    NodeFlags,
     RateFlags,
     StoreFlags,
 )
@@ -61,7 +61,7 @@ async def node(
     follow: FollowFlags = FollowFlags(),
     store: StoreFlags = StoreFlags(),
     rates: RateFlags = RateFlags(),
-    agent_flags: AgentFlags = AgentFlags(),
+    agent_flags: NodeFlags = NodeFlags(),
     mirrors: MirrorFlags = MirrorFlags(),
     file: ConfigFlags = ConfigFlags(),
     out: Output = Output(),

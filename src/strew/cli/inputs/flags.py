@@ -273,7 +273,7 @@ class TokenFlags(TlsFlags):
 
 @_settings_group
 class FleetFlags(TlsFlags):
-    """The flags for members of a fleet: `strew node` and `strew serve`."""
+    """The flags for the keys and the trust of `strew node` and `strew serve`."""
 
     fleet_key: Annotated[Text, setting("fleet-key")] = None
     trust: Annotated[Texts, setting("trust")] = None
@@ -345,7 +345,7 @@ class ProcessFlags(SiteFlags):
 
 
 @_settings_group
-class AgentFlags(ProcessFlags):
+class NodeFlags(ProcessFlags):
     """The flags for `strew node`."""
 
     join_token: Annotated[Text, setting("join-token")] = None
@@ -372,7 +372,7 @@ class MirrorFlags:
 
 
 @_settings_group
-class NodeFlags:
+class MirrorInstallFlags:
     """The flags for `strew mirror install`: the settings of the node that runtimes must know."""
 
     listen: Annotated[Text, setting("listen")] = None
@@ -400,7 +400,7 @@ FlagGroup = (
     | DataFlags
     | SiteFlags
     | MirrorFlags
-    | NodeFlags
+    | MirrorInstallFlags
 )
 
 

@@ -2,6 +2,9 @@
 
 It reports by the events of `--json`, and serves the other hosts until its input ends. It keeps no
 store. What an interrupted download has received stays beside the target, and the next run resumes.
+
+`strew gc` does not find the parts of a host that was killed while it received a folder that
+contains its data folder. Hosts that share a home folder may leave an empty data folder there.
 """
 
 import asyncio

@@ -89,7 +89,7 @@ class Host(Awaited):
         if isinstance(result, StrewError):
             self.has_failed, self.code = True, result.code
             self.why, self.remedy = result.message, result.hint
-            self.notes = [note for note in self.notes if note not in _OLDER]
+            self.notes = tuple(note for note in self.notes if note not in _OLDER)
         else:
             self.is_done, self.outcome = True, result
             self.notes += result.notes

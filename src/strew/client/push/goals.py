@@ -11,7 +11,7 @@ from strew.client.fleet.of_name import with_failed_hooks, without_hooks
 from strew.client.naming import publish
 from strew.client.push.destination import PushDestination
 from strew.client.push.notice import UploadNotice
-from strew.client.push.tracker_steps import HandedOver, PushStep
+from strew.client.push.tracker_steps import Delivered, PushStep
 from strew.client.release.history import save_history, save_result
 from strew.client.release.rollout import PushActivation, activate_pushed
 from strew.client.release.wave_progress import WAIT_FOR_ALL, WaveProgress
@@ -64,7 +64,7 @@ class ActivationGoal(PushGoal):
         """Whether the version is still to be activated."""
 
     async def before_name(
-        self, tracker: NodeClient, handed: HandedOver, notice: UploadNotice
+        self, tracker: NodeClient, delivered: Delivered, notice: UploadNotice
     ) -> None:
         """Save the history, with the result of the version that is active now."""
         to, change = self._to, partial(replace, staging=False, trial=False)
@@ -100,7 +100,7 @@ class StagingGoal(PushGoal):
     """The machines put the version on their disks, for a later `strew activate`."""
 
     async def before_name(
-        self, tracker: NodeClient, handed: HandedOver, notice: UploadNotice
+        self, tracker: NodeClient, delivered: Delivered, notice: UploadNotice
     ) -> None:
         """Save the history, which says from now on that versions are staged."""
         to, change = self._to, partial(replace, staging=True)
@@ -123,12 +123,12 @@ class ImageGoal(PushGoal):
         self._to_count = to_count
 
     async def before_name(
-        self, tracker: NodeClient, handed: HandedOver, notice: UploadNotice
+        self, tracker: NodeClient, delivered: Delivered, notice: UploadNotice
     ) -> None:
         """Publish the user's own name for the image."""
         to, name = self._to, self._second_name
         if name is not None:
-            await publish(tracker, name, handed.artifact, handed.raw, to.signatory, to.out)
+            await publish(tracker, name, delivered.artifact, delivered.raw, to.signatory, to.out)
 
     async def after_wait(self, awaited: int, *, has_failed: bool) -> None:
         """Warn if the tracker has overlooked mirrors."""

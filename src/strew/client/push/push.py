@@ -32,8 +32,8 @@ from strew.client.push.reporting import (
     OriginTraffic,
 )
 from strew.client.push.request import Push, is_id, name_to_publish
-from strew.client.push.sources import ImageSource, hand_over_address, hand_over_stored, local_source
-from strew.client.push.tracker_steps import HandOver, Pushed, Pushing
+from strew.client.push.sources import ImageSource, deliver_address, deliver_stored, local_source
+from strew.client.push.tracker_steps import Deliver, Pushed, Pushing
 from strew.client.release.rollout import require_staging
 from strew.client.release.waves import WaveRule
 from strew.client.remote_sources import check_scheme, is_address
@@ -150,14 +150,14 @@ async def _staging_goal(to: PushDestination) -> StagingGoal:
 
 async def _open_source(
     request: Push, settings: Settings, to: PushDestination, limit: Deadline, stack: AsyncExitStack
-) -> tuple[HandOver, NamesakeWarning]:
+) -> tuple[Deliver, NamesakeWarning]:
     """Open the source of a request in `stack`, and choose the warning that fits its file names."""
     source = request.source
     if isinstance(source, str) and is_id(source):
-        return partial(hand_over_stored, _artifact(source), to.out), NamesakeWarning(to)
+        return partial(deliver_stored, _artifact(source), to.out), NamesakeWarning(to)
     if isinstance(source, str) and is_address(source):
         warning = ModelNamesakeWarning if source.lower().startswith("hf://") else NamesakeWarning
-        return partial(hand_over_address, source, request, to.signatory, limit, to.out), warning(to)
+        return partial(deliver_address, source, request, to.signatory, limit, to.out), warning(to)
     return await stack.enter_async_context(local_source(request, settings, to)), NamesakeWarning(to)
 
 
@@ -208,27 +208,27 @@ def _artifact(text: str) -> ArtifactId:
 
 def _facts_of(pushed: Pushed) -> dict[str, Any]:
     """The fields for --json."""
-    publication, handed = pushed.name.publication, pushed.handed
+    publication, delivered = pushed.name.publication, pushed.delivered
     return {
         "artifact": publication.artifact,
         "reference": publication.reference,
         "size_bytes": publication.size_bytes,
         "chunks": publication.chunk_count,
-        "new_bytes": handed.new_bytes,
-        "saved_bytes": handed.saved_bytes,
+        "new_bytes": delivered.new_bytes,
+        "saved_bytes": delivered.saved_bytes,
     }
 
 
 def _report_published(pushed: Pushed, out: Listener) -> dict[str, Any]:
     """Print the publication. Returns the fields of the result."""
-    publication, handed, facts = pushed.name.publication, pushed.handed, _facts_of(pushed)
+    publication, delivered, facts = pushed.name.publication, pushed.delivered, _facts_of(pushed)
     out.event("published", **facts)
     out.line(f"{publication.reference} {publication.artifact}")
-    sent = format_size(handed.new_bytes - handed.saved_bytes)
-    reused_bytes = 0 if handed.is_by_id else publication.size_bytes - handed.new_bytes
+    sent = format_size(delivered.new_bytes - delivered.saved_bytes)
+    reused_bytes = 0 if delivered.is_by_id else publication.size_bytes - delivered.new_bytes
     out.note(
         f"published {format_size(publication.size_bytes)} in "
         f"{counted(publication.chunk_count, 'chunk')}, {sent} uploaded"
-        f"{savings(reused_bytes, handed.saved_bytes)}"
+        f"{savings(reused_bytes, delivered.saved_bytes)}"
     )
     return facts

@@ -9,7 +9,7 @@ from strew.api.formats.values import CheckReport, SwarmNode
 from strew.client.output.text import counted
 from strew.client.push.destination import PushDestination
 from strew.client.push.notice import UploadNotice
-from strew.client.push.tracker_steps import HandedOver, PushStep
+from strew.client.push.tracker_steps import Delivered, PushStep
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.errors import UnavailableError
@@ -80,12 +80,12 @@ class OriginTraffic(PushStep):
         """What the origin had sent of this artifact before this push."""
 
     async def before_name(
-        self, tracker: NodeClient, handed: HandedOver, notice: UploadNotice
+        self, tracker: NodeClient, delivered: Delivered, notice: UploadNotice
     ) -> None:
         if self._origin is None:
             self._origin = tracker.address
             if notice.given_s is None:
-                self._earlier_bytes = await _sent_bytes(tracker, handed.artifact)
+                self._earlier_bytes = await _sent_bytes(tracker, delivered.artifact)
 
     async def sent_bytes(self, artifact: ArtifactId, nodes: Iterable[SwarmNode]) -> int:
         """Read the payload from the origin's own counter, which is the newest. If the origin has

@@ -1,4 +1,4 @@
-"""How each kind of source reaches a tracker. Each is a `HandOver` once it has its arguments."""
+"""How each kind of source reaches a tracker. Each is a `Deliver` once it has its arguments."""
 
 import secrets
 from collections.abc import AsyncIterator
@@ -20,7 +20,7 @@ from strew.client.push.last_push import LastPush, last_push
 from strew.client.push.local_input import LocalInput, ingested, spool_input, without_own_folders
 from strew.client.push.notice import UploadNotice
 from strew.client.push.request import Push
-from strew.client.push.tracker_steps import HandedOver, HandOver
+from strew.client.push.tracker_steps import Deliver, Delivered
 from strew.client.push.upload import UPLOADING, is_intact_at, upload
 from strew.client.remote_sources import Import, name_in
 from strew.content.digest import ArtifactId
@@ -35,9 +35,9 @@ from strew.store.system.textfile import expanded
 from strew.tasks import Tasks, in_detached_thread
 
 
-async def hand_over_stored(
+async def deliver_stored(
     artifact: ArtifactId, out: Listener, tracker: NodeClient, notice: UploadNotice
-) -> HandedOver:
+) -> Delivered:
     """Check an artifact that the tracker knows already. Copies on other machines are enough. Raises
     NotFoundError if its files were deleted everywhere."""
     known = await tracker.artifact(artifact)
@@ -50,10 +50,10 @@ async def hand_over_stored(
             f"origin {tracker.address} has no intact copy of {known.artifact}: {notice.name} "
             "depends on the copies of other machines (push the files to give the origin a copy)"
         )
-    return HandedOver(known.artifact, await tracker.manifest(known.artifact), 0, is_by_id=True)
+    return Delivered(known.artifact, await tracker.manifest(known.artifact), 0, is_by_id=True)
 
 
-async def hand_over_address(
+async def deliver_address(
     address: str,
     request: Push,
     signatory: Signatory | None,
@@ -61,7 +61,7 @@ async def hand_over_address(
     out: Listener,
     tracker: NodeClient,
     notice: UploadNotice,
-) -> HandedOver:
+) -> Delivered:
     """Have the tracker read the artifact from an address, and spread it meanwhile."""
     path = Path(request.file_name or name_in(address))
     await check(tracker, notice.name, path, 0, signatory)
@@ -85,7 +85,7 @@ async def hand_over_address(
                 await notice.give(manifest)
     read.warn(out)
     new_bytes = read.report.size_bytes if read.report.is_new else 0
-    return HandedOver(artifact, await tracker.manifest(artifact), new_bytes)
+    return Delivered(artifact, await tracker.manifest(artifact), new_bytes)
 
 
 class ImageSource:
@@ -102,7 +102,7 @@ class ImageSource:
         self.digest = ""
         """The digest of the image, once the tracker has described it."""
 
-    async def __call__(self, tracker: NodeClient, notice: UploadNotice) -> HandedOver:
+    async def __call__(self, tracker: NodeClient, notice: UploadNotice) -> Delivered:
         for name in filter(None, (notice.name, self._second_name)):
             await check_name(tracker, name, self._to.signatory)
         read = Import(
@@ -114,13 +114,13 @@ class ImageSource:
             out=self._to.out,
         )
         artifact, self.digest = await read.finish(), read.report.digest
-        return HandedOver(artifact, await tracker.manifest(artifact), 0)
+        return Delivered(artifact, await tracker.manifest(artifact), 0)
 
 
 @asynccontextmanager
 async def local_source(
     request: Push, settings: Settings, to: PushDestination
-) -> AsyncIterator[HandOver]:
+) -> AsyncIterator[Deliver]:
     """Read a path or standard input, which can be uploaded while the context is open."""
     tracker, name, signatory, out = to.tracker, to.name, to.signatory, to.out
 
@@ -156,10 +156,10 @@ async def local_source(
             async with ingested(path, folder / "store", out, kept) as ingest:
                 await early.aclose()
                 async with last_push(settings, name.name, ingest, request, kept) as last:
-                    yield partial(_hand_over_local, settings, ingest, last, notice.given_s, out)
+                    yield partial(_deliver_local, settings, ingest, last, notice.given_s, out)
 
 
-async def _hand_over_local(
+async def _deliver_local(
     settings: Settings,
     source: LocalInput,
     last: LastPush,
@@ -167,9 +167,9 @@ async def _hand_over_local(
     out: Listener,
     tracker: NodeClient,
     notice: UploadNotice,
-) -> HandedOver:
+) -> Delivered:
     """Upload the artifact from this machine. `begun_s` is when the file began to travel unhashed
     (`head_start`), by the event loop's clock."""
     uploaded = await upload(settings, tracker, source, out, notice, last)
     notice.given_s = begun_s or notice.given_s
-    return HandedOver(source.manifest.id, source.manifest.raw, *uploaded)
+    return Delivered(source.manifest.id, source.manifest.raw, *uploaded)

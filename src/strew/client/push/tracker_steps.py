@@ -16,7 +16,7 @@ from strew.content.digest import ArtifactId
 _T = TypeVar("_T")
 
 
-class HandedOver(NamedTuple):
+class Delivered(NamedTuple):
     """What a tracker stores now. `new_bytes` were sent to it, or read by it, and packing kept
     `saved_bytes` of them off the link."""
 
@@ -29,15 +29,15 @@ class HandedOver(NamedTuple):
     """Whether no files were offered, so that none of their bytes count as reused."""
 
 
-HandOver = Callable[[NodeClient, UploadNotice], Awaitable[HandedOver]]
+Deliver = Callable[[NodeClient, UploadNotice], Awaitable[Delivered]]
 """Has a tracker store the artifact of a push. It may give the notice meanwhile."""
 
 
 class Pushed(NamedTuple):
-    """A published name, and what was handed over for it."""
+    """A published name, and what was delivered for it."""
 
     name: PublishedName
-    handed: HandedOver
+    delivered: Delivered
 
 
 class PushStep:
@@ -45,7 +45,7 @@ class PushStep:
     again after an outage, also with another tracker."""
 
     async def before_name(
-        self, tracker: NodeClient, handed: HandedOver, notice: UploadNotice
+        self, tracker: NodeClient, delivered: Delivered, notice: UploadNotice
     ) -> None:
         """Act when the tracker stores the artifact, and the name is not yet published."""
 
@@ -61,12 +61,12 @@ class Pushing:
     def __init__(
         self,
         destination: PushDestination,
-        hand_over: HandOver,
+        deliver: Deliver,
         priority: PriorityRequest,
         steps: Sequence[PushStep] = (),
     ) -> None:
         self.destination = destination
-        self._hand_over = hand_over
+        self._deliver = deliver
         self._priority = priority
         self._steps = steps
         self._pushed: Pushed | None = None
@@ -99,10 +99,10 @@ class Pushing:
         to = self.destination
         notice = UploadNotice(tracker, to.name, to.signatory, self._priority)
         try:
-            handed = await self._hand_over(tracker, notice)
+            delivered = await self._deliver(tracker, notice)
         finally:
             self._begun_s = self._begun_s or notice.given_s
-        artifact, raw = handed.artifact, handed.raw
+        artifact, raw = delivered.artifact, delivered.raw
         await notice.before_sending(artifact)
         if self._priority.background and notice.is_priority_refused:
             to.out.warn(f"{tracker.address} is an earlier release: --background has no effect")
@@ -110,10 +110,10 @@ class Pushing:
             await keep_published(tracker, self._pushed.name.publication, raw, to.signatory)
         else:
             for step in self._steps:
-                await step.before_name(tracker, handed, notice)
+                await step.before_name(tracker, delivered, notice)
             begun_s = self._begun_s if notice.given_s is not None else None
             name = await publish(tracker, to.name, artifact, raw, to.signatory, to.out, begun_s)
-            self._pushed = Pushed(name, handed)
+            self._pushed = Pushed(name, delivered)
         # machines have heard of the version, so the push must not end unfinished
         await waiting.retrying(partial(self._conclude, tracker, notice, artifact), (NoAnswerError,))
         return self._pushed

@@ -64,7 +64,8 @@ class Readiness:
         self, version: str, quorum: Share, rules: Sequence[WaveRule]
     ) -> PartialError | None:
         """Why the rollout cannot begin: the quorum is not met, or no machine of a wave has the
-        version. Raises UsageError if a wave has no machines at all, or an earlier one covers it."""
+        version. Raises UsageError if a wave has no machines at all, or an earlier one covers it.
+        The caller may wait for a returned refusal to end, so raise what waiting cannot cure."""
         selected = [(rule, rule.select(self.nodes)[1]) for rule in rules]
         require_growth(rules, len(self.nodes))
         needed = quorum.least(self.total)

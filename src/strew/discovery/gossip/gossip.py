@@ -13,7 +13,11 @@ download and which peers to connect to.
 If this process misses a deadline, the timeouts of suspects are extended by that time. If that is
 seconds, it was suspended, and an exchange fetches what was missed.
 
-While this node has a sponsor (strew.node.resting), it only answers. Its rumours leave as `News`."""
+While this node has a sponsor (strew.node.resting), it only answers. Its rumours leave as `News`.
+
+A Ping from another address than its sender names is answered without rumours. If that sender is new
+and has no `nat`, only an exchange or another member admits it.
+"""
 
 import math
 import random

@@ -7,6 +7,8 @@ Each chunk is still verified by itself, and what fails is repaired chunk by chun
 Each hop waits for a whole run, so runs are shorter in a deeper tree. A run goes down the tree of
 the entry that gets it, whatever the stripes of its chunks. A plan of several groups has no runs,
 because each chunk has its own way from group to group.
+
+A machine whose rate limit falls must first finish the runs that it has begun.
 """
 
 from __future__ import annotations
