@@ -56,7 +56,7 @@ class PushStep:
 
 
 class Pushing:
-    """Hands an artifact over to a tracker and publishes its name, with `steps` in their order."""
+    """Delivers an artifact to a tracker and publishes its name, with `steps` in their order."""
 
     def __init__(
         self,
@@ -74,7 +74,7 @@ class Pushing:
         """When the first notice was given, by the event loop's clock."""
 
     async def run(self) -> Pushed:
-        """Hand the artifact over and publish its name. A later call brings the present tracker to
+        """Deliver the artifact and publish its name. A later call brings the present tracker to
         the same state."""
         to = self.destination
         attempt = partial(to.at_one_tracker, self._run_at)
