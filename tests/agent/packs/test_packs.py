@@ -92,7 +92,7 @@ async def test_chunks_are_packed_once_and_the_next_version_is_a_patch(fleet, pac
 @pytest.mark.parametrize(("tag", "name"), [(1, "app"), (2, "app-2")])
 async def test_the_manifest_of_the_next_version_is_a_patch(fleet, monkeypatch, tag, name):
     bases = []
-    monkeypatch.setattr("strew.api.handlers.fleet.PACKED_FROM_BYTES", 0)
+    monkeypatch.setattr("strew.api.handlers.manifests.PACKED_FROM_BYTES", 0)
     monkeypatch.setattr("strew.agent.links.manifests.NEAR_BYTES_MAX", 1)
     monkeypatch.setattr(
         "strew.api.client.client.unpacked",
