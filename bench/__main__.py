@@ -11,7 +11,6 @@ from contextlib import closing
 from pathlib import Path
 
 from bench.cases import (
-    fallback,
     floor,
     head_start,
     in_fleet,
@@ -34,6 +33,14 @@ from bench.harness.scratch import Bench, NoRoomError
 from strew.errors import UsageError
 from strew.settings.quantity import parse_size
 
+
+def _fallback(bench: Bench) -> Iterable[Figure]:
+    """Run the case `fallback`. It alone needs the test tools, which `make figures` does without."""
+    from bench.cases import fallback
+
+    return fallback.run(bench)
+
+
 CASES: dict[str, Callable[[Bench], Iterable[Figure]]] = {
     "startup": startup.run,
     "floor": floor.run,
@@ -49,7 +56,7 @@ CASES: dict[str, Callable[[Bench], Iterable[Figure]]] = {
     "update": update.run,
     "memory": memory.run,
     "python": python.run,
-    "fallback": fallback.run,
+    "fallback": _fallback,
     "ingest": scripts.ingest,
     "announce": scripts.announce,
     "attacks": scripts.attacks,

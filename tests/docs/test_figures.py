@@ -3,6 +3,7 @@
 import json
 import shutil
 import subprocess
+import sys
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -130,3 +131,9 @@ def test_only_the_committed_source_is_measured(tmp_path: Path, changed: str, ref
     (tmp_path / changed).write_text("changed")
     with pytest.raises(FiguresError, match=refusal):
         conditions()
+
+
+def test_the_measurements_need_no_test_tools():
+    """They run where strew is installed as a user installs it."""
+    code = "import sys; sys.modules['tests'] = None; import bench.__main__, bench.networks.packing"
+    assert subprocess.run([sys.executable, "-c", code], cwd=ROOT).returncode == 0
