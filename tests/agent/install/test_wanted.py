@@ -139,11 +139,11 @@ def test_a_release_is_overtaken_when_its_tag_names_another_artifact(tmp_path, st
     assert installed_tag(path, into, manifest.id) == tag.replace("current", "")
     assert places.has(path) and not FlatPlaces(into).has(path)
     for reference, artifact, expected in (
-        (f"org/app:{tag}", A, True),
-        (f"org/app:{tag}", manifest.id, False),
-        ("org/app:2", A, False),
+        (f"org/app:{tag}", A, A),
+        (f"org/app:{tag}", manifest.id, None),
+        ("org/app:2", A, None),
     ):
-        assert places.is_overtaken(stored, index_of(record_of(reference, artifact))) == expected
+        assert places.successor(stored, index_of(record_of(reference, artifact))) == expected
 
 
 @pytest.mark.parametrize("path", ["into/releases/1/app", "into/app/1/app", "other/app/releases/1"])

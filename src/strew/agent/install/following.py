@@ -40,6 +40,7 @@ from strew.content.paths import display_name
 from strew.content.reference import parse_name
 from strew.errors import DiskError, IntegrityError, StrewError
 from strew.lifecycle.holds import TARGET_RANK, HoldKind
+from strew.lifecycle.states import LifeState
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.node import Obtain
@@ -250,17 +251,26 @@ class Follower:
 
     def keeps(self, stored: StoredArtifact) -> bool:
         """Whether a surplus artifact stays in the folder for now: a newer version will take its
-        place, or it is active."""
-        if self._activator is not None:
-            return stored.path is not None and self._activator.is_linked(
-                stored.artifact, stored.path
-            )
+        place or its chunks, or it is active."""
         # by the names as they are now: the caller may have seen them before the next `check`
         names = self._followed()
+        if self._activator is not None:
+            if stored.path is not None and self._activator.is_linked(stored.artifact, stored.path):
+                return True
+            successor = self._places.successor(stored, names)
+            return successor is not None and self._is_coming(successor)
         return names.awaits_successor(stored.artifact) or any(
             record.artifact != stored.artifact and not self._versions.is_unwanted(record.artifact)
             for record in self._places.names_at(stored.name, names)
         )
+
+    def _is_coming(self, artifact: ArtifactId) -> bool:
+        """Whether a version with a followed name is yet to be installed, and does not wait for
+        disk space."""
+        transfer = self._artifacts.running.get(artifact)
+        if transfer is not None and transfer.state in (LifeState.CLEARING, LifeState.PAUSED):
+            return False
+        return not (self._versions.is_unwanted(artifact) or self._placed({artifact}))
 
     def why_unwanted(self, stored: StoredArtifact) -> str:
         """Why the followed NAMEs no longer keep an installed version; empty if one does, or if
@@ -273,7 +283,7 @@ class Follower:
             return ""
         if names.was_withdrawn(artifact):
             return WAS_REMOVED
-        is_overtaken = self._places.is_overtaken(stored, names)
+        is_overtaken = self._places.successor(stored, names) is not None
         return "its tag was given to another artifact" if is_overtaken else ""
 
     def wants(self, artifact: ArtifactId) -> bool:
@@ -415,7 +425,8 @@ class Follower:
         return late is not None
 
     def _placed(self, artifacts: Collection[ArtifactId]) -> set[ArtifactId]:
-        """The artifacts that the store's index has in the folder. To be called in a thread."""
+        """The artifacts that the store's index has in the folder. For many artifacts, call it in a
+        thread."""
         placed = set()
         for artifact in artifacts:
             with contextlib.suppress(StrewError):

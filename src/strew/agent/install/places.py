@@ -57,8 +57,8 @@ class Places(Protocol):
         """Where `targets` will most likely install the version that a notice names. The place is
         not reserved. Call this in a thread."""
 
-    def is_overtaken(self, stored: StoredArtifact, names: FollowedNames) -> bool:
-        """Whether another artifact has the name under which this one was installed beside it."""
+    def successor(self, stored: StoredArtifact, names: FollowedNames) -> ArtifactId | None:
+        """The other artifact that has the name under which this one was installed beside it."""
 
 
 class FlatPlaces:
@@ -90,8 +90,8 @@ class FlatPlaces:
     def upcoming(self, notice: Publication) -> Followed:
         return Followed(self._into, notice)
 
-    def is_overtaken(self, stored: StoredArtifact, names: FollowedNames) -> bool:
-        return False  # it is replaced in its place
+    def successor(self, stored: StoredArtifact, names: FollowedNames) -> ArtifactId | None:
+        return None  # it is replaced in its place
 
 
 class VersionPlaces:
@@ -194,16 +194,16 @@ class VersionPlaces:
         self._begun.pop((artifact, folder.parent), None)
         return None
 
-    def is_overtaken(self, stored: StoredArtifact, names: FollowedNames) -> bool:
+    def successor(self, stored: StoredArtifact, names: FollowedNames) -> ArtifactId | None:
         folder = release_folder(stored.path, self._into) if stored.path is not None else None
         if folder is None or stored.kind != "installed":
-            return False
+            return None
         name = folder.parent.parent.relative_to(os.path.realpath(self._into))
         tag = folder.name
         if stored.artifact.removeprefix(ARTIFACT_ID_PREFIX)[:DIGEST_CHARS] == tag:
             tag = CURRENT  # it got here because it was active, or the one before
         record = names.get(f"{name}:{tag}") or names.get(f"{name}:{tag[: -DIGEST_CHARS - 1]}")
-        return record is not None and record.artifact != stored.artifact
+        return None if record is None or record.artifact == stored.artifact else record.artifact
 
 
 def _has_version(folder: Path, artifact: ArtifactId) -> bool | None:
