@@ -627,7 +627,6 @@ def test_the_deployment_of_the_guide_is_valid() -> None:
     validating.validate(deployment, KUBERNETES[0], strict=True)
 
 
-@pytest.mark.long
 def test_init_containers_give_a_pod_several_models_that_all_can_read(
     example: Path, tmp_path: Path
 ) -> None:

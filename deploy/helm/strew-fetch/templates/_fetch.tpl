@@ -36,10 +36,12 @@ Pod Security `restricted` admits the container. Example: deploy/helm/example.
       mkdir -p "$STREW_DATA" && (umask 22 && mkdir -p "$into") || exit
       test -e "$done.begun" || touch "$done.begun"
       finish() {
-        if test -e "$into/.before-strew" && grep -qsx "$POD" "$STREW_DATA"/fetched-*; then
-          echo "$REFERENCE has replaced another artifact of this pod: give each a folder of its own"
-          exit 2
-        fi
+        for other in $(grep -lsx "$POD" "$STREW_DATA"/fetched-*); do
+          if test "$(cat "$other.path")" -ef "$(cat "$done.path")"; then
+            echo "$REFERENCE has replaced another artifact of this pod: give each a folder of its own"
+            exit 2
+          fi
+        done
         # Files have their published modes, and the pod's programs are other users.
         find "$into" -mindepth 1 -name '.*strew*' -prune -o \
           -cnewer "$done.begun" ! -type l -exec chmod a+rX {} + && echo "$POD" > "$done"
@@ -48,7 +50,7 @@ Pod Security `restricted` admits the container. Example: deploy/helm/example.
       own="{{ empty .tokenSecret | ternary "--at" "--from" }}=$MACHINE:{{ .port | default 7301 }}"
       source=$own
       while :; do
-        strew get "$REFERENCE" -o "$into/" ${source:+"$source"} &
+        strew get "$REFERENCE" -o "$into/" ${source:+"$source"} > "$done.path" &
         wait $!
         code=$?
         case $code in
