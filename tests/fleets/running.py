@@ -8,6 +8,7 @@ import os
 import pickle
 import shutil
 import signal
+import sys
 import tempfile
 import threading
 import time
@@ -38,6 +39,10 @@ from tests.virtual.loops import hashed_by_address
 from tests.virtual.world import World, import_strew, virtual_world
 
 EPOCH_S = 1_800_000_000.0
+VERSION = "0.2.0"
+"""Machines report their version. With that of the source, each commit would give a seed another
+course."""
+
 LOOK_EVERY_S = 0.5
 STUCK_S = 120
 """So much processor time without a turn of another thread means a loop that never waits."""
@@ -178,6 +183,9 @@ def _run_here(
 ) -> None:
     outcome, began_s = Outcome(), process_time()
     os.chdir(folder)
+    for name, module in sys.modules.items():
+        if name.partition(".")[0] == "strew" and "__version__" in vars(module):
+            module.__version__ = VERSION
     with virtual_world(scenario.seed, folder, EPOCH_S) as world:
         try:
             _watch_processor(world)
