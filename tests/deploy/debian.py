@@ -1,5 +1,6 @@
 """A Debian system in a folder, where shipped files are tried as on a machine of their own."""
 
+import fcntl
 import os
 import shutil
 import subprocess
@@ -30,19 +31,25 @@ def pristine(cache: pytest.Cache, packages: Sequence[str] = ("python3", "rpm")) 
         pytest.skip("debootstrap is not installed")
     included = ",".join(packages)
     root = cache.mkdir("debian") / f"{RELEASE}-{zlib.crc32(included.encode()):08x}"
-    if not root.exists():
-        unfinished = root.with_suffix(".part")
-        shutil.rmtree(unfinished, ignore_errors=True)
-        command = ["debootstrap", "--variant=minbase", f"--include={included}", RELEASE, unfinished]
-        done = subprocess.run(
-            [*OWN_MOUNTS, *command, *own_archive()],
-            capture_output=True,
-            text=True,
-            timeout=MAKE_WITHIN_S,
-        )
-        assert done.returncode == 0, done.stdout[-2000:] + done.stderr
-        unfinished.rename(root)
+    with root.with_suffix(".lock").open("w") as lock:  # tests in other processes need it too
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not root.exists():
+            _bootstrap(root, included)
     return root
+
+
+def _bootstrap(root: Path, included: str) -> None:
+    unfinished = root.with_suffix(".part")
+    shutil.rmtree(unfinished, ignore_errors=True)
+    command = ["debootstrap", "--variant=minbase", f"--include={included}", RELEASE, unfinished]
+    done = subprocess.run(
+        [*OWN_MOUNTS, *command, *own_archive()],
+        capture_output=True,
+        text=True,
+        timeout=MAKE_WITHIN_S,
+    )
+    assert done.returncode == 0, done.stdout[-2000:] + done.stderr
+    unfinished.rename(root)
 
 
 def own_archive() -> list[str]:
