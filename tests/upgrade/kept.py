@@ -199,8 +199,7 @@ def main(version: str, commit: str) -> None:
         source.mkdir()
         command = ["git", "archive", "--format=tar", commit, "src/strew"]
         found = subprocess.run(command, capture_output=True, check=True).stdout
-        with tarfile.open(fileobj=io.BytesIO(found)) as archive:
-            archive.extractall(source, filter="data")
+        subprocess.run(["tar", "-xC", source], input=found, check=True)
         without = [f"strew/{name}" for name in NOT_NEEDED]
         pack(source / "src", HERE / f"strew-{version}.tar.xz", *without)
         wrapped = released(Path(scratch, "released"), version)
