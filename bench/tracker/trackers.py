@@ -10,6 +10,7 @@ Needs PostgreSQL's programs; the server runs in a temporary folder.
 import argparse
 import asyncio
 import json
+import logging
 import resource
 import secrets
 import subprocess
@@ -19,8 +20,6 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-
-import structlog
 
 from bench.tracker.announce import (
     KEY,
@@ -50,7 +49,7 @@ async def serve(folder: Path, url: str) -> None:
     from strew.agent.data_folder import open_tracker
     from strew.api.server.server import application
 
-    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
+    logging.basicConfig()
     with ExitStack() as stack:
         database = None
         if url:

@@ -30,7 +30,6 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 import aiohttp
-import structlog
 from aiohttp import web
 
 from bench.tracker import catalogue
@@ -371,10 +370,7 @@ def main() -> None:
     parser.add_argument("--at", nargs="+", choices=KINDS, default=KINDS)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    structlog.configure(
-        wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING),
-        logger_factory=structlog.PrintLoggerFactory(sys.stderr),
-    )
+    logging.basicConfig()
     sizes = catalogue.Sizes(options.names, options.machines, options.artifacts)
     if options.nodes:
         found = asyncio.run(measure(options.nodes, options.trackers))
