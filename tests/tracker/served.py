@@ -58,7 +58,7 @@ async def served(
     """A tracker over state in memory, until the block ends."""
     state = MemoryState()
     tracker = Tracker(state, KEY, clock or SteadyClock(), random.Random(1), keys=keys)
-    handlers = tracker.handlers() | HealthHandlers([tracker.metrics], lambda: "").handlers()
+    handlers = tracker.handlers() | HealthHandlers(tracker.metrics, lambda: "").handlers()
     app = application(tracker.gate, handlers, tracker.running, tracker.feed)
     async with listening(app) as address, aiohttp.ClientSession() as session:
         yield Served(state, tracker, NodeClient(session, address, KEY), session, address)

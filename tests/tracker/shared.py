@@ -65,7 +65,7 @@ async def sharing(url: str, folder: Path, host: str = "127.0.0.1") -> AsyncItera
     clients.open()
     try:
         async with open_tracker(folder, KEY, guard, database=database, host=host) as tracker:
-            health = HealthHandlers([tracker.metrics], lambda: "")
+            health = HealthHandlers(tracker.metrics, lambda: "")
             handlers = tracker.handlers(clients) | health.handlers()
             app = application(tracker.gate, handlers, tracker.running, tracker.feed)
             async with listening(app) as address, aiohttp.ClientSession() as session:

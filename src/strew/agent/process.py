@@ -194,7 +194,7 @@ class Process:
         records = PackedAnswers(self._network.links.record_maker, uplink).records
         files = FileHandlers(self.store, uplink, self.key, self.streams.arrival, reading, records)
         return {
-            **HealthHandlers([metrics.registry], self._why_not_ready, metrics.refreshes).handlers(),
+            **HealthHandlers(metrics.registry, self._why_not_ready, metrics.refreshes).handlers(),
             **PeerHandlers(self._peer_requests, gate).handlers(),
             **files.handlers(),
         }

@@ -29,14 +29,14 @@ class HealthHandlers:
 
     def __init__(
         self,
-        registries: Sequence[CollectorRegistry],
+        registry: CollectorRegistry,
         why_not_ready: Callable[[], str],
         refreshes: Sequence[Callable[[], Coroutine[Any, Any, None]]] = (),
     ) -> None:
         """`why_not_ready` gives a cause, and may add details in further lines. `refreshes` are
         called before metrics are collected, for what takes long to read."""
         self._refreshes = refreshes
-        self._registries = registries
+        self._registry = registry
         self._why_not_ready = why_not_ready
 
     def handlers(self) -> dict[str, Handler]:
@@ -57,7 +57,7 @@ class HealthHandlers:
 
     async def _metrics(self, _request: web.Request) -> web.Response:
         await together(refresh() for refresh in self._refreshes)
-        body = b"".join(map(generate_latest, self._registries))
+        body = generate_latest(self._registry)
         return web.Response(body=body, headers={"Content-Type": METRICS_TYPE})
 
 
