@@ -123,7 +123,7 @@ def undisturbed_s(started: Callable[[Path], AbstractContextManager[Races]]) -> f
         virtual_world(0, Path(folder), time.time()),
         started(Path(folder)) as races,
     ):
-        return races.measure(runs=1)
+        return races.measure(runs=3)
 
 
 def until_known(fleet: Fleet, liars: Sequence[Liar]) -> None:

@@ -507,6 +507,7 @@ def test_a_refusal_comes_before_any_deadline(
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1800)
 def test_the_same_with_many_seeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     seen = run_seeds(range(100), tmp_path, monkeypatch)
     assert len(+seen) == 6, f"some laws were never put to the test: {seen}"
