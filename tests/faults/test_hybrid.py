@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import secrets
 import socket
 import threading
@@ -18,6 +19,7 @@ from strew.discovery.announce.protocol import Handout, Peer, decode_announce, en
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.node.peers import FAILURES_MAX, RETRY
 from strew.security.access.signing import REPLAY_NONCE
+from strew.security.certificates.keyring import Keyring
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.network import open_bench
@@ -217,7 +219,8 @@ class Liar:
 
     LIES_EVERY_S = 1.0
 
-    def __init__(self, strangers: Sequence[int]) -> None:
+    def __init__(self, key: FleetKey, strangers: Sequence[int]) -> None:
+        self._tls = Keyring(key).server
         self.announces: dict[str, int] = {}
         self.lies = 0
         self._strangers = [Peer(_anybody(), "127.0.0.1", port, complete=True) for port in strangers]
@@ -242,7 +245,7 @@ class Liar:
         )
         self._runner = web.AppRunner(app, shutdown_timeout=0.1)
         await self._runner.setup()
-        site = web.TCPSite(self._runner, "127.0.0.1", 0)
+        site = web.TCPSite(self._runner, "127.0.0.1", 0, ssl_context=self._tls)
         await site.start()
         self.at = "{}:{}".format(*self._runner.addresses[0][:2])
 
@@ -289,8 +292,10 @@ def test_a_tracker_that_lies_costs_little_and_its_dead_are_forgotten(
         for listener in refusing:
             ending.callback(listener.close)
         closed = [int(ending.enter_context(nobody()).split(":")[1]) for _ in range(16)]
-        ports = [*closed, *(listener.port for listener in refusing), foreign.port]
-        liar = ending.enter_context(Liar(ports))
+        # A node that follows a plan dials only a few of them, so the kinds take turns.
+        kinds = zip((listener.port for listener in refusing), closed[:8], closed[8:], strict=True)
+        ports = [foreign.port, *itertools.chain(*kinds)]
+        liar = ending.enter_context(Liar(fleet.key, ports))
         nodes = start(fleet, [liar.at, honest.at], *NAMES[:3])
         fleet.all_know("honest", *NAMES[:3])
         file = make_file(tmp_path / "published/file", SIZE_BYTES)
@@ -402,4 +407,5 @@ def test_a_fleet_that_was_cut_in_two_knows_what_both_halves_published(
     )
     for node in nodes:
         assert (node.names("app:here"), node.names("app:there")) == (artifact, other)
-    assert tracker.node()["gossip"]["names"] == 2
+    heard = {record["reference"]: record["artifact"] for record in tracker.api.json("gossip/names")}
+    assert (heard["app:here"], heard["app:there"]) == (artifact, other)
