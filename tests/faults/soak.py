@@ -187,8 +187,11 @@ class Soak:
             assert more <= MEMORY_MORE_MAX_BYTES, growth
         for machine in machines:
             assert "Traceback" not in machine.running.errors, machine.running.errors
-            left = [path.name for path in machine.into.iterdir() if path.name != "file"]
-            assert not left, f"{machine.name} has {left}"
+            until(  # the version before the last is deleted after it was replaced
+                lambda into=machine.into: os.listdir(into) == ["file"],
+                f"{machine.name} to keep only the last version of {os.listdir(machine.into)}",
+                WITHIN_S,
+            )
         assert "Traceback" not in self.fleet.serve.errors, self.fleet.serve.errors
         most = max(grown, default=0) / (1 << 20)
         print(

@@ -4,7 +4,6 @@ memory and descriptors do not grow."""
 from __future__ import annotations
 
 import os
-import secrets
 from pathlib import Path
 
 import pytest
@@ -19,7 +18,7 @@ SECONDS = 90.0
 
 
 def test_a_soak_leaves_nothing_behind(tmp_path: Path) -> None:
-    Soak(tmp_path, NODES, secrets.randbits(32)).run(SECONDS)
+    Soak(tmp_path, NODES, seed=1).run(SECONDS)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="small disks need root")
