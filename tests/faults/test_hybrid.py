@@ -279,6 +279,7 @@ def _anybody() -> Any:
 
 
 @pytest.mark.long
+@pytest.mark.virtual
 def test_a_tracker_that_lies_costs_little_and_its_dead_are_forgotten(
     fleet: Members, tmp_path: Path
 ) -> None:

@@ -33,8 +33,6 @@ from tests.support.promises import Measured
 
 pytestmark = [pytest.mark.faults, pytest.mark.long]
 
-LONG = pytest.mark.long
-
 NAMES = ("one", "two", "three", "four")
 RATE = "3M"
 SIZE_BYTES = 60_000_000
@@ -105,21 +103,20 @@ def victim(case: Case, *flags: str, **options: Any) -> Machine:
     return machine
 
 
-@LONG
+@pytest.mark.virtual
 def test_a_slow_downlink(case: Case, measured: Measured) -> None:
     slow = victim(case, "--rate-down", "300K", "--rate-up", RATE)
     case.push()
     case.shows(slow, "slow-down", measured)
 
 
-@LONG
+@pytest.mark.virtual
 def test_a_slow_uplink(case: Case, measured: Measured) -> None:
     slow = victim(case, "--rate-down", RATE, "--rate-up", "200K")
     case.push()
     case.shows(slow, "slow-up", measured)
 
 
-@LONG
 def test_a_slow_disk(case: Case, tmp_path: Path, measured: Measured) -> None:
     calls = ("trace=pwrite64", "inject=pwrite64:delay_enter=150ms")
     wrapped = strace(tmp_path / "calls", *calls, quick=True)
@@ -128,7 +125,7 @@ def test_a_slow_disk(case: Case, tmp_path: Path, measured: Measured) -> None:
     case.shows(slow, "slow-disk", measured)
 
 
-@LONG
+@pytest.mark.virtual
 def test_a_process_that_was_stopped(case: Case, measured: Measured) -> None:
     stopped = victim(case)
     stopped_at = case.push()
@@ -137,6 +134,7 @@ def test_a_process_that_was_stopped(case: Case, measured: Measured) -> None:
     case.shows(stopped, "stalled", measured)
 
 
+@pytest.mark.virtual
 def test_a_process_that_was_killed(case: Case, measured: Measured) -> None:
     killed = victim(case)
     killed.reaches(case.push(), PART)
@@ -144,7 +142,6 @@ def test_a_process_that_was_killed(case: Case, measured: Measured) -> None:
     case.shows(killed, "ended", measured)
 
 
-@LONG
 def test_a_disk_that_is_full(case: Case, tmp_path: Path, measured: Measured) -> None:
     disk = SmallDisk(tmp_path / "small", SIZE_BYTES + (8 << 20))
     full = victim(case, "--rate", RATE, wrapped=disk.wrapped, into=str(tmp_path / "small/into"))
@@ -153,7 +150,7 @@ def test_a_disk_that_is_full(case: Case, tmp_path: Path, measured: Measured) -> 
     case.shows(full, "paused", measured)
 
 
-@LONG
+@pytest.mark.virtual
 def test_the_victim_of_liars(case: Case, measured: Measured) -> None:
     """Only the victim is lied to: the others know the origin alone, and each other."""
     fleet = case.fleet
@@ -177,7 +174,7 @@ def test_the_victim_of_liars(case: Case, measured: Measured) -> None:
         assert causes == {"bad-chunks"}
 
 
-@LONG
+@pytest.mark.virtual
 def test_an_origin_that_died_half_out(tmp_path: Path, measured: Measured) -> None:
     with Members(tmp_path) as fleet:
         tracker = fleet.tracker("tracker")
@@ -232,7 +229,6 @@ def spread(machines: Machines, tmp_path: Path) -> tuple[Case, list[Any]]:
 
 
 @needs_root
-@LONG
 def test_a_link_that_is_down(machines: Machines, tmp_path: Path, measured: Measured) -> None:
     case, nodes = spread(machines, tmp_path)
     nodes[4].reaches(case.artifact, PART)
@@ -241,7 +237,6 @@ def test_a_link_that_is_down(machines: Machines, tmp_path: Path, measured: Measu
 
 
 @needs_root
-@LONG
 def test_a_machine_that_reaches_few_others(
     machines: Machines, tmp_path: Path, measured: Measured
 ) -> None:
