@@ -197,21 +197,21 @@ class Refusing:
         self._socket = socket.create_server(("127.0.0.1", 0))
         self.port = self._socket.getsockname()[1]
         self.calls = 0
+        self._is_closed = False
         self._thread = threading.Thread(target=self._run)
         self._thread.start()
 
     def _run(self) -> None:
-        with contextlib.suppress(OSError):
-            while True:
-                called, _ = self._socket.accept()
-                self.calls += 1
-                called.close()
+        while not self._is_closed:
+            called, _ = self._socket.accept()
+            self.calls += 1
+            called.close()
 
     def close(self) -> None:
-        with contextlib.suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)
-        self._socket.close()
+        self._is_closed = True
+        socket.create_connection(("127.0.0.1", self.port)).close()  # this ends `accept`
         self._thread.join()
+        self._socket.close()
 
 
 class Liar:
