@@ -1,6 +1,7 @@
 """Every commit between two releases has a version of its own, and a later one is newer."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -70,7 +71,10 @@ def test_a_copy_in_another_project_has_not_the_time_of_that(tmp_path: Path) -> N
     copy = tmp_path / "lib/strew"
     copy.mkdir(parents=True)
     for name in ("__init__.py", "version.py"):
-        shutil.copy(Path(version.__file__).with_name(name), copy)
+        text = Path(version.__file__).with_name(name).read_text()
+        (copy / name).write_text(
+            re.sub("(?m)^VERSION = .*", f"VERSION = {version.VERSION!r}", text)
+        )
         os.utime(copy / name, (1797997608, 1797997608))
     done = subprocess.run(
         [sys.executable, "-S", "-c", "import strew; print(strew.__version__)"],
