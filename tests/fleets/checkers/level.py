@@ -5,6 +5,7 @@ import asyncio
 import gc
 import sys
 import types
+from asyncio.sslproto import SSLProtocol
 from collections import Counter, deque
 from pathlib import Path
 
@@ -12,6 +13,12 @@ from tests.fleets.fleet import Fleet, Host
 
 SLACK = {"memory": 100_000, "disk": 300_000, "tasks": 2, "threads": 2, "descriptors": 4}
 """What may differ between two days, in bytes or in number."""
+
+TLS_BUFFERS = "TLS buffers"
+SWAYING = {TLS_BUFFERS: 600_000, "Board.series": 100_000}
+"""Parts of the memory that rise and fall, with their own slack. In the sum they would hide the
+growth of others, or feign it. A TLS connection has a buffer of 256 KiB, and up to two come and go.
+The curves of the remembered transfers are as long as those took; a day has 200 kB of them."""
 
 OF_NAMES = (
     *("NameIndex.", "JoinedNames.", "Digests.", "Trust.", "Versions._good", "Ring._events"),
@@ -43,7 +50,8 @@ def objects_of(roots: list[object]) -> Counter[str]:
             continue
         seen.add(id(found))
         if not kind.__module__.startswith("tests.") or isinstance(found, asyncio.Future):
-            sizes[owner] += sys.getsizeof(found)
+            is_buffer = kind is bytearray and len(found) == SSLProtocol.max_size
+            sizes[TLS_BUFFERS if is_buffer else owner] += sys.getsizeof(found)
             is_owner = kind.__module__.startswith("strew.") and "Bounded" not in kind.__name__
             named = getattr(found, "__dict__", {}) if is_owner else {}
             waiting += [(value, f"{kind.__name__}.{name}") for name, value in named.items()]
@@ -62,7 +70,7 @@ def files_of(folder: Path) -> Counter[str]:
 class Level:
     def __init__(self, fleet: Fleet, versions_per_day: int) -> None:
         self._fleet = fleet
-        self._slack = SLACK | {"records of names": 3 * versions_per_day * NAME_BYTES}
+        self._slack = SLACK | SWAYING | {"records of names": 3 * versions_per_day * NAME_BYTES}
         self._slack["largest log"] = LOG_BYTES
         self._days: list[dict[tuple[str, str], int]] = []
         self._parts: list[dict[tuple[str, str], Counter[str]]] = []
@@ -89,7 +97,9 @@ class Level:
             for part in list(parts)
             if part.startswith(OF_NAMES)
         )
+        swaying = {part: objects.pop(part, 0) for part in SWAYING}
         return {
+            **swaying,
             "memory": objects.total(),
             "records of names": of_names,
             "disk": files.total(),
@@ -100,12 +110,10 @@ class Level:
         }
 
     def check(self) -> None:
-        """Compare the last day with the fourth. Memory must also have grown the day before, as one
-        day may be measured while a TLS connection is open, which has a buffer of 256 KiB."""
+        """Compare the last day with the fourth."""
         for (machine, what), last in self._days[-1].items():
-            least = min(last, self._days[-2][machine, what]) if what == "memory" else last
             self._fleet.judged("use is level")
-            if least > self._days[3][machine, what] + self._slack[what]:
+            if last > self._days[3][machine, what] + self._slack[what]:
                 text = f"the {what} of {machine} grew: {[day[machine, what] for day in self._days]}"
                 if (machine, what) in self._parts[-1]:
                     grown = self._parts[-1][machine, what] - self._parts[3][machine, what]
