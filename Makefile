@@ -7,7 +7,7 @@
 #   make test-free-threaded  the tests of what threads share, in a Python without its lock
 #   make test-compiled  the tests of the compiled modules, and the simulations, in compiled form
 #   make test-guards  the long tests that guard users' files or SECURITY.md (Debian, root)
-#   make test-seeds   183 seeded fleets with faults, releases and ten years, and a week of one
+#   make test-seeds   185 seeded fleets with faults, releases and ten years, and a week of one
 #   make soak         12,500 further seeds: some seconds of processor time each
 #   make test-faults  what breaks real processes, sockets or disks, the long tests too
 #   make test-cluster the Helm chart in a real Kubernetes cluster (Debian, root, micromamba)
@@ -63,7 +63,8 @@ SIMULATIONS := $(filter-out %/test_sites.py,$(wildcard tests/experiments/sim/tes
 # What make compiles besides compiled-modules.txt.
 SIMULATOR := $(patsubst %,strew_experiments/sim/%.py,world network peers)
 # Tests use the seeds up to 12, and one seed cannot run twice at a time.
-SEEDS ?= 13-162
+# Few seeds fill the disk of a node that has `keep`: 196 and 913 do.
+SEEDS ?= 13-162,196,913
 RELEASE_SEEDS ?= 1-21
 LASTING_SEEDS ?= 1-12
 SOAK_SEEDS ?= 163-10162
