@@ -6,6 +6,7 @@ writes the source of that commit and the folders of a fleet that ran it as archi
 (see `released.py`). docs/development.md says when that is due.
 """
 
+import fcntl
 import io
 import json
 import lzma
@@ -17,8 +18,8 @@ import sys
 import tarfile
 import tempfile
 import time
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Self
 
@@ -45,6 +46,15 @@ PACKED_WITHIN_S = 120
 URL_PORT = 17399
 """The nodes know an address outside by its URL, which contains the port."""
 OUTSIDE = {"/a.bin": random.Random(1).randbytes(20_000)}
+
+
+@contextmanager
+def outside_source() -> Iterator[Source]:
+    """Serve the contents from outside. The port is fixed, so tests wait for each other."""
+    with open(__file__) as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        with Source(OUTSIDE, port=URL_PORT) as source:
+            yield source
 
 
 class KeptFleet(Members):
@@ -76,7 +86,8 @@ class KeptFleet(Members):
     def known(self) -> dict[str, Any]:
         """What the tracker knows: names and tokens."""
         names = self.serve.api.json("names")
-        tokens = self.call("token", "ls", "--data", str(self.serve.data), "--at", self.serve.at)
+        words = ("--data", str(self.serve.data), "--at", self.serve.at, "--json")
+        tokens = self.run("token", "ls", *words)  # a process, which has the clock of the fleet
         assert tokens.code == 0, tokens.out
         return {
             "names": {
@@ -152,7 +163,7 @@ def fill(fleet: KeptFleet, wrapped: Sequence[str]) -> None:
     say("token", "new", "--role", "read", "--scope", "app:*", "--token", admin)
     (fleet.flat.into / "tree/notes.txt").write_text("mine\n")
     (fleet.flat.into / "tree/version").write_text("edited\n")
-    with Source(OUTSIDE, port=URL_PORT) as source:
+    with outside_source() as source:
         assert fleet.door.api.bytes(f"/url/{source.url('/a.bin')}") == OUTSIDE["/a.bin"]
     (fleet.folder / "known.json").write_text(json.dumps(fleet.known()))
 
@@ -209,7 +220,9 @@ def main(version: str, commit: str) -> None:
             fleet.begin(wrapped)
             fill(fleet, wrapped)
             fleet.stop()
-            pack(folder, HERE / f"data-{version}.tar.xz", "home", "source")
+            # A reserve is megabytes of random bytes, and a process makes it anew.
+            reserves = (f"{name}.data/reserve" for name in fleet.machines)
+            pack(folder, HERE / f"data-{version}.tar.xz", "home", "source", *reserves)
 
 
 if __name__ == "__main__":

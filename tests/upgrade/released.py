@@ -28,6 +28,10 @@ SECOND = "49a1eb0"
 THIRD = "255167a6"
 FOURTH = "753d1ef8"
 LAST = "567ffc8b"
+"""The last development build before 0.2.0."""
+
+TAGGED = ("0.2.0",)
+"""The later releases. `tests.upgrade.kept` has written their archives."""
 
 
 def unpack(archive: str, folder: Path) -> None:

@@ -7,11 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.mirrors.web_server import Source
 from tests.support.members import make_file
 from tests.support.processes import until
-from tests.upgrade.kept import OUTSIDE, URL_PORT, KeptFleet, opened
-from tests.upgrade.released import SECOND
+from tests.upgrade.kept import OUTSIDE, KeptFleet, clock_after, opened, outside_source
+from tests.upgrade.released import SECOND, TAGGED, released
 
 IN_PLACE = {"flat": ["app:3", "tree:3"], "releases": ["rel:2", "rel:3", "rel:4"]}
 
@@ -42,7 +41,7 @@ def goes_on(fleet: KeptFleet, before: dict[str, object], *, has_cache: bool = Tr
         until(partial(gives, name), f"{name} to give what it had")
         swarms = fleet.machines[name].node()["swarms"].values()
         assert not sum(swarm["received_bytes"] for swarm in swarms)
-    with Source(OUTSIDE, port=URL_PORT) as source:
+    with outside_source() as source:
         assert fleet.door.api.bytes(f"/url/{source.url('/a.bin')}") == OUTSIDE["/a.bin"]
         assert source.sent_bytes == (0 if has_cache else len(OUTSIDE["/a.bin"]))
     assert state(fleet.flat.into, fleet.releases.into) == before
@@ -68,3 +67,16 @@ def test_names_files_edits_releases_and_outside_contents_are_as_before(
         file = make_file(tmp_path / "source/app.bin", 100_000)
         fleet.publish(file, "app:4", fleet.serve)
         until(lambda: fleet.flat.shows(file), "the next version")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("version", TAGGED)
+def test_the_folders_of_a_tagged_release_open_and_go_back(version: str, tmp_path: Path) -> None:
+    opened(tmp_path, version)
+    before = state(tmp_path / "flat", tmp_path / "releases")
+    with KeptFleet(tmp_path) as fleet:
+        fleet.env |= clock_after(tmp_path / "known.json")  # its certificates expire
+        for wrapped in ((), released(tmp_path / "released", version)):
+            fleet.begin(wrapped)
+            goes_on(fleet, before)
+            fleet.stop()

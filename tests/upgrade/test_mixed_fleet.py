@@ -10,6 +10,7 @@ from tests.agent.artifacts.test_pod_use import take
 from tests.packing.contents import program, rebuilt
 from tests.support.members import Members, Process, make_file
 from tests.support.processes import run, until
+from tests.upgrade.released import TAGGED, released
 
 pytestmark = pytest.mark.timeout(900)  # each release is compiled before it starts
 
@@ -214,3 +215,21 @@ def test_a_released_tracker_takes_the_reports_of_a_node_with_pods(tmp_path, requ
         assert not node.node()["announcer"]["failures"]
         removed = members.call("rm", "app:1", "--at", tracker.at)
         assert removed.code == 0 and "cannot tell" not in removed.out
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_tracker_released", [True, False])
+@pytest.mark.parametrize("version", TAGGED)
+def test_a_tagged_release_publishes_and_follows(tmp_path, version, is_tracker_released):
+    release = released(tmp_path / "released", version)
+    with Members(tmp_path) as members:
+        tracker = members.tracker("tracker", wrapped=release if is_tracker_released else TODAY)
+        nodes = [
+            members.member(f"node{number}", by=[tracker.at], follow="app:*", wrapped=wrapped)
+            for number, wrapped in enumerate((release, TODAY))
+        ]
+        members.all_know()
+        for tag, publisher in enumerate((release, TODAY)):
+            file = make_file(tmp_path / f"pushed{tag}/app.bin", 300_000, tag)
+            push(members, publisher, file, f"app:{tag}", tracker, "--wait", "--expect", "2")
+            assert all(node.shows(file) for node in nodes)
