@@ -63,8 +63,8 @@ SIMULATIONS := $(filter-out %/test_sites.py,$(wildcard tests/experiments/sim/tes
 # What make compiles besides compiled-modules.txt.
 SIMULATOR := $(patsubst %,strew_experiments/sim/%.py,world network peers)
 # Tests use the seeds up to 12, and one seed cannot run twice at a time.
-# Few seeds fill the disk of a node that has `keep`: 196 and 913 do.
-SEEDS ?= 13-162,196,913
+# Few seeds fill the disk of a node that has `keep`: 196 and 913 do. In 781 a repair cannot end.
+SEEDS ?= 13-162,196,781,913
 RELEASE_SEEDS ?= 1-21
 LASTING_SEEDS ?= 1-12
 SOAK_SEEDS ?= 163-10162

@@ -24,6 +24,7 @@ class HoldKind(Enum):
     PATH = "a command that downloads it to a path"
     UPLOAD = "a publisher that uploads it"
     REPAIR = "its origin, which has lost some of it"
+    SPARE = "this process, which completes a copy that nobody waits for"
     REQUEST = "a request to download it into the store"
     READING = "this process, which reads it from a source outside the fleet"
     CACHE = "a mirror, which downloads it from peers"
@@ -48,12 +49,17 @@ WISHES: Final = {
     HoldKind.PATH: WishRules(pauses=True, stays=False),
     HoldKind.UPLOAD: WishRules(pauses=True, stays=False),
     HoldKind.REPAIR: WishRules(pauses=True, stays=False),
+    HoldKind.SPARE: WishRules(pauses=True, stays=False),
     HoldKind.REQUEST: WishRules(pauses=True, stays=False),
     HoldKind.READING: WishRules(pauses=False, stays=True),
     HoldKind.CACHE: WishRules(pauses=False, stays=True),
     HoldKind.NOTICE: WishRules(pauses=False, stays=False),
 }
 """The kinds of hold that start a download. The others only protect what is here."""
+
+WEAK_KINDS: Final = frozenset({HoldKind.REPAIR, HoldKind.SPARE})
+"""These wishes are no reason to keep an artifact, so a deletion revokes them first. Nobody releases
+them, and they never end if no machine has a chunk."""
 
 FILLING_KINDS: Final = frozenset({HoldKind.UPLOAD, HoldKind.READING})
 """With one of these wishes this process is the origin of what it is still receiving."""

@@ -43,7 +43,7 @@ async def test_an_artifact_is_served_after_a_restart_and_repaired_when_it_rots(
     node.store.go_on.set()
     assert not has_swarm
     transfer = node.artifacts.running[artifact]
-    assert transfer.demand.kinds == {HoldKind.REPAIR if is_pinned else HoldKind.REQUEST}
+    assert transfer.demand.kinds == {HoldKind.REPAIR if is_pinned else HoldKind.SPARE}
     await until(lambda: transfer.stage == "fetching")
     assert node.swarms.lacks(artifact, 0)
 

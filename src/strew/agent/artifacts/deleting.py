@@ -74,6 +74,8 @@ class Deleter:
         Returns whether it was deleted; errors are only logged."""
         deletion = DeletionOrder(stored, seen_s, why)
         if stored not in self._named:
+            await self._artifacts.end_weak_holds(stored.artifact)
+        if stored not in self._named:  # a name may have come meanwhile
             self._artifacts.readers.close(stored.artifact)
             holds = self._holds(stored, () if cuts else _DOWNLOADERS)
             if _is_at_target(stored):
@@ -100,6 +102,7 @@ class Deleter:
                 if evicts and deletion.stored.cached:
                     self._artifacts.revoke(deletion.stored.artifact, CACHE_HOLDS)
                     self._artifacts.stop_serving(deletion.stored.artifact, seen_s)
+                await self._artifacts.end_weak_holds(deletion.stored.artifact)
                 self._artifacts.delete(deletion, self._holds(deletion.stored, spared))
             for deletion in batch:
                 await self._artifacts.until_deleted(deletion.stored.artifact)

@@ -74,7 +74,7 @@ class Repairs:
                 name=stored.name,
                 artifact=stored.artifact,
             )
-        kind = HoldKind.REPAIR if stored.pinned else HoldKind.REQUEST
+        kind = HoldKind.REPAIR if stored.pinned else HoldKind.SPARE
         self._artifacts.want(stored.artifact, kind)
 
     def verify(self, manifest: Manifest) -> asyncio.Task[bool] | None:

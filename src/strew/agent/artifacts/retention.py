@@ -249,6 +249,8 @@ class Retention:
         elif stored.state == "partial":
             if why := await self._why_useless(stored, names):
                 await self._deleter.delete(stored, seen_s, why)
+            elif stored.kind == "held" and artifact not in self._pushes:
+                await self._let_go(stored, seen_s, "")  # an origin has lost its files
         elif artifact in self._pushes:
             pass
         elif stored.replaced:
@@ -332,7 +334,7 @@ class Retention:
         """Why an incomplete artifact is deleted although its room is not needed; empty if it
         stays."""
         artifact, now = stored.artifact, self._driver.now()
-        if artifact in self._artifacts.running:
+        if artifact in self._artifacts.running and not self._artifacts.is_weakly_held(artifact):
             self._unfinished_s.pop(artifact, None)
             return ""
         idle_s = now - self._unfinished_s.setdefault(artifact, now)

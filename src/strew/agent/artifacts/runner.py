@@ -26,7 +26,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import PEERS_MAX, Peer
 from strew.errors import STOPPING, DiskError, NotFoundError, StrewError, UnavailableError
-from strew.lifecycle.holds import Demand, Hold, HoldKind, HostPort, Inside
+from strew.lifecycle.holds import WEAK_KINDS, Demand, Hold, HoldKind, HostPort, Inside
 from strew.lifecycle.life import Life
 from strew.lifecycle.messages import (
     Abandoned,
@@ -69,7 +69,7 @@ from strew.store.disk import DiskStore
 from strew.store.values import StoredArtifact
 from strew.tasks import Tasks
 
-_UNOWNED = (HoldKind.UPLOAD, HoldKind.REPAIR, HoldKind.REQUEST)
+_UNOWNED = (HoldKind.UPLOAD, HoldKind.REQUEST, *WEAK_KINDS)
 """The kinds of wishes that have no owner. Nobody keeps the handles of these wishes, so a repeated
 one joins the one that is there."""
 
@@ -353,6 +353,14 @@ class Artifacts:
 
     # --- deleting --------------------------------------------------------------------------------
 
+    def is_weakly_held(self, artifact: ArtifactId) -> bool:
+        """Whether an artifact has holds, all of which give way to a deletion. One whose download is
+        making room does not count, because it would delete itself."""
+        owned = self._owned.get(artifact)
+        if owned is None or not owned.life.holds or owned.life.state is LifeState.CLEARING:
+            return False
+        return all(hold.kind in WEAK_KINDS for hold in owned.life.holds)
+
     def delete(self, deletion: DeletionOrder, standing: Collection[HoldKind]) -> None:
         """Begin to delete an artifact, unless it is held or has changed since it was listed.
         `standing` are the holds of its names, peers and readers."""
@@ -378,8 +386,18 @@ class Artifacts:
     async def until_left(self, rank: int = 0, artifact: ArtifactId | None = None) -> None:
         """Wait until the store no longer works for these downloads, nor for one of `artifact`."""
         for owned in [o for o in self._leaving if o.rank >= rank or o.artifact == artifact]:
-            while owned in self._leaving and owned.work is not None:
-                await asyncio.wait({owned.work})
+            await self._until_left(owned)
+
+    async def end_weak_holds(self, artifact: ArtifactId) -> None:
+        """End the download of an artifact that is only weakly held, so that it can be deleted."""
+        if self.is_weakly_held(artifact):
+            owned = self._owned[artifact]
+            self.revoke(artifact, WEAK_KINDS)
+            await self._until_left(owned)
+
+    async def _until_left(self, owned: Owned) -> None:
+        while owned in self._leaving and owned.work is not None:
+            await asyncio.wait({owned.work})
 
     # --- transfers -------------------------------------------------------------------------------
 

@@ -13,8 +13,9 @@ Room is needed above `store-limit` and `mirror-keep`, for a download that does n
 little of a disk is free, whoever has taken it. The cache begins to go a third above `keep-free`, so
 that other programs can write for a moment without crossing that line.
 
-Some holds give way. Below `keep-free`, those who download a replaced or unpinned version from this
-machine lose it. A release that does not fit also ends early downloads and those of mirrors.
+Some holds give way. A repair always does. Below `keep-free`, those who download a replaced or
+unpinned version from this machine lose it. A release that does not fit also ends early downloads
+and those of mirrors.
 """
 
 from __future__ import annotations
@@ -489,12 +490,14 @@ class Space:
         return await in_thread(choose)
 
     def _spared(self) -> _Spared:
+        weak = set(filter(self._artifacts.is_weakly_held, self._artifacts.running))
         names = (
             transfer.manifest.name
             for transfer in self._artifacts.running.values()
             if transfer.manifest is not None and transfer.path is None and transfer.demand.listed
+            if transfer.artifact not in weak
         )
-        return _Spared(frozenset(self._artifacts.held), frozenset(names))
+        return _Spared(frozenset(self._artifacts.held - weak), frozenset(names))
 
     def _candidates(self, need: _Need, spared: _Spared) -> Iterator[DeletionCandidate]:
         """What may be deleted for a need, in the order of the module. To be called in a thread."""

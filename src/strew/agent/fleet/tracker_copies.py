@@ -8,9 +8,11 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from strew.agent.artifacts.holds import Wish
 from strew.agent.artifacts.retention import Retention
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.fleet.known_names import KnownNames, run_checks
+from strew.content.digest import ArtifactId
 from strew.lifecycle.holds import HoldKind
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
@@ -35,6 +37,7 @@ class TrackerCopies:
         self._store = store
         self._artifacts = artifacts
         self._retention = retention
+        self._wishes: list[Wish] = []
         self._seen = -1
         self._checks = 0
         self._is_behind = False
@@ -54,9 +57,19 @@ class TrackerCopies:
         stored = await in_thread(self._store.artifacts)
         complete = {entry.artifact for entry in stored if entry.state == "complete"}
         wanted = named - complete - await self._retention.surplus()
+        self._release_others(wanted | (named & complete))
         running = self._artifacts.running
         room = AT_ONCE - len(wanted & running.keys())
         waiting = sorted(wanted - running.keys())
         for artifact in waiting[: max(0, room)]:
-            self._artifacts.want(artifact, HoldKind.REQUEST)
+            self._wishes.append(self._artifacts.want(artifact, HoldKind.REQUEST))
         self._is_behind = len(waiting) > room
+
+    def _release_others(self, wanted: set[ArtifactId]) -> None:
+        """Stop holding the downloads that have lost their names. They go on until they are deleted,
+        because a rollback may need a version whose tag has moved."""
+        for wish in self._wishes:
+            if wish.artifact not in wanted and not wish.finished.done():
+                self._artifacts.want(wish.artifact, HoldKind.SPARE)
+                wish.release()
+        self._wishes = [wish for wish in self._wishes if not wish.finished.done()]
