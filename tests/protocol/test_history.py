@@ -1,6 +1,7 @@
 """The history of a NAME, as it follows from its record and its other names."""
 
 import random
+from itertools import product
 
 import msgspec
 import pytest
@@ -46,7 +47,7 @@ class Names:
 
     def withdraw(self, tag: str, record: SavedHistory | None = None) -> None:
         present = record or self.records.get(tag) or Unknown(f"app:{tag}")
-        self.records[tag] = withdrawal_of(present, self._version, 0.0)
+        self.records[tag] = withdrawal_of(present, self._version, 0.0, self._version + 1)
         self._version += 1
 
     def save(self, history: History | None = None) -> None:
@@ -190,6 +191,33 @@ def test_a_late_report_gives_only_a_result_that_was_unknown() -> None:
     history = ended((1, "done"), (2, "running"), (3, "running"))
     history = history.with_results("app", [Deployment(replaced=late)])
     assert [entry.result for entry in history.activations] == ["succeeded", "failed", "unknown"]
+
+
+@pytest.mark.parametrize(("others", "result"), [(0, "failed"), (1, "failed"), (2, "unknown")])
+def test_a_remembered_failure_counts_if_half_of_the_machines_have_it(others, result) -> None:
+    failure = Release(name="app", tag="", artifact=artifact(1), version=1, state="failed")
+    active = (Release(name="app", tag="", artifact=artifact(2), version=2),)
+    machines = [Deployment(releases=active, failures=(failure,)), Deployment(), Deployment()]
+    machines += others * [Deployment(releases=active)]
+    history = ended((1, "running"), (2, "done")).with_results("app", machines)
+    assert history.activations[0].result == result
+
+
+@pytest.mark.parametrize("saves", product([False, True], repeat=4))
+def test_each_push_counts_whichever_commands_save_the_history(saves) -> None:
+    names = Names()
+    for number, does_save in enumerate(saves, 1):
+        (names.push if does_save else names.give)(str(number), number)
+    assert numbers(names.history()) == [1, 2, 3, 4]
+
+
+def test_a_renewed_signature_is_no_push() -> None:
+    names = Names()
+    for number in (1, 2, 3):
+        names.push(str(number), number)
+    for tag in "123":
+        names.records[tag] = msgspec.structs.replace(names.records[tag], version=2000 + int(tag))
+    assert numbers(names.history()) == [1, 2, 3]
 
 
 @pytest.mark.parametrize("seed", range(20))

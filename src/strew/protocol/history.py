@@ -16,6 +16,7 @@ sees its target active without knowing that a rollback has led there.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
@@ -221,12 +222,15 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         reported = [deployment for deployment in deployments if deployment is not None]
         active = [r for deployment in reported for r in deployment.releases if r.name == name]
         late = [r for deployment in reported for r in deployment.replaced if r.name == name]
+        failed = _remembered_failures(name, reported)
         entries = list(self.activations)
         for place in {_short(entry.artifact): n for n, entry in enumerate(entries)}.values():
             if place == len(entries) - 1:
                 entries[place] = _with_result(entries[place], active)
             elif entries[place].result == "unknown":
                 entries[place] = _with_result(entries[place], active + late)
+                if entries[place].result == "unknown" and _short(entries[place].artifact) in failed:
+                    entries[place] = replace(entries[place], result="failed")
         return replace(self, activations=tuple(entries))
 
 
@@ -243,6 +247,14 @@ def _with_result(entry: Activation, releases: Iterable[Release]) -> Activation:
     if not (failed or done):
         return entry
     return replace(entry, result="succeeded" if failed < done else "failed")
+
+
+def _remembered_failures(name: str, deployments: Iterable[Deployment]) -> set[str]:
+    """The short ids of the versions that have failed on at least half of the machines with a NAME.
+    No other record has such a result if the machines were away when the next version came."""
+    machines = [d for d in deployments if any(r.name == name for r in (*d.releases, *d.failures))]
+    counts = Counter(_short(r.artifact) for d in machines for r in d.failures if r.name == name)
+    return {artifact for artifact, count in counts.items() if 2 * count >= len(machines)}
 
 
 def state_of(records: Iterable[Publication]) -> int:
@@ -274,7 +286,8 @@ def history_of(names: NameIndex, name: str, stored: Iterable[str] = ()) -> Histo
         bases = []
     else:  # machines install each version as it is pushed
         versions = [r for r in present.values() if r.name and not is_pointer(r.reference)]
-        bases = versions[-1 if saved is not None else -ACTIVATIONS_MAX :]
+        unsaved = [r for r in versions[:-1] if saved is None or _is_later(r, saved.envelope)]
+        bases = [*unsaved, *versions[-1:]][-ACTIVATIONS_MAX:]
     if current is not None and (previous := present.get(PREVIOUS)) is not None:
         # a `previous` that is newer than `current` belongs to an activation that is under way
         is_news = saved is None or current.version > max(previous.version, saved.envelope.version)
@@ -290,6 +303,11 @@ def history_of(names: NameIndex, name: str, stored: Iterable[str] = ()) -> Histo
     if wave is not None:
         history = history.activating(wave.artifact, wave.published_s, partial=True)
     return describe(history)
+
+
+def _is_later(record: Publication, other: Publication) -> bool:
+    """Whether a record was published after another. A renewal of its signature does not count."""
+    return record.version > other.version and record.published_s >= other.published_s
 
 
 def _wave_in_force(

@@ -54,6 +54,23 @@ def test_a_rollback_walks_back_through_plain_pushes(tmp_path: Path, tags: str) -
         assert push(fleet, "5", "good 5") == 0 and file.read_text() == "good 5"
 
 
+@pytest.mark.parametrize("layout", ["flat", "releases"])
+def test_a_failure_counts_although_its_machine_was_away_at_the_next_push(
+    tmp_path: Path, layout: str
+) -> None:
+    with Fleet(tmp_path) as fleet:
+        machine = fleet.node("one", "--layout", layout, *GOOD)
+        fleet.knows("one")
+        assert push(fleet, "1", "good 1") == 0
+        fleet.push(write(tmp_path / "input", "bad 2"), "app:2")
+        until(lambda: history(fleet)[0] == ("app:2", "failed"), "the hook to fail")
+        machine.running.stop()
+        fleet.push(write(tmp_path / "input", "good 3"), "app:3")
+        machine.start()
+        until(lambda: history(fleet)[0] == ("app:3", "succeeded"), "the hook to succeed")
+        assert roll_back(fleet) == "app:1"
+
+
 def changes(fleet: Fleet) -> list[tuple[str, str, str]]:
     """Action, version and author of each change, the oldest first."""
     return [
