@@ -40,6 +40,17 @@ async def test_it_stays_until_its_successor_has_taken_its_chunks(tmp_path):
         assert node.artifacts.transfers[upload.manifest.id].fetched_bytes < len(NEW) // 4
 
 
+async def test_it_goes_if_its_successor_is_removed_before_it_arrives(tmp_path):
+    async with serving(tmp_path / "origin") as origin:
+        async with follower(tmp_path / "node", origin, layout="releases") as node:
+            await pushed(origin, write(tmp_path / "old/file", OLD), "app:1")
+            await until(lambda: installed(tmp_path) == [OLD] and not node.artifacts.running)
+        await pushed(origin, write(tmp_path / "new/file", NEW), "app:1")
+        await origin.tracker.withdraw("app:1")
+        async with follower(tmp_path / "node", origin, layout="releases"):
+            await until(lambda: not installed(tmp_path), 2 * CHECK_EVERY_S)
+
+
 class StoreForOne(DiskStore):
     """Its quota has room for one version."""
 

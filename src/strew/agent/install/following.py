@@ -258,15 +258,17 @@ class Follower:
             if stored.path is not None and self._activator.is_linked(stored.artifact, stored.path):
                 return True
             successor = self._places.successor(stored, names)
-            return successor is not None and self._is_coming(successor)
+            return successor is not None and self._is_coming(successor, names)
         return names.awaits_successor(stored.artifact) or any(
             record.artifact != stored.artifact and not self._versions.is_unwanted(record.artifact)
             for record in self._places.names_at(stored.name, names)
         )
 
-    def _is_coming(self, artifact: ArtifactId) -> bool:
-        """Whether a version with a followed name is yet to be installed, and does not wait for
-        disk space."""
+    def _is_coming(self, artifact: ArtifactId, names: FollowedNames) -> bool:
+        """Whether a version has a followed name, is yet to be installed, and does not wait for disk
+        space."""
+        if not names.of_artifact(artifact):
+            return False
         transfer = self._artifacts.running.get(artifact)
         if transfer is not None and transfer.state in (LifeState.CLEARING, LifeState.PAUSED):
             return False
