@@ -409,4 +409,5 @@ def test_a_fleet_that_was_cut_in_two_knows_what_both_halves_published(
     for node in nodes:
         assert (node.names("app:here"), node.names("app:there")) == (artifact, other)
     heard = {record["reference"]: record["artifact"] for record in tracker.api.json("gossip/names")}
-    assert (heard["app:here"], heard["app:there"]) == (artifact, other)
+    versions = {name: heard[name] for name in heard if not name.startswith("app:strew.history")}
+    assert versions == {"app:here": artifact, "app:there": other}
