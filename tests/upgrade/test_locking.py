@@ -79,7 +79,7 @@ def test_a_released_fleet_is_upgraded_encrypted_locked_and_evicts_without_a_fail
 
     def refused_for_released_nodes() -> None:
         refused = tracker.run("lock")
-        assert refused.code == 9 and refused.out.count("runs a released version") == 3
+        assert refused.code == 9 and refused.out.count("runs an earlier version") == 3
 
     def encrypt() -> None:
         tracker.result("encrypt")

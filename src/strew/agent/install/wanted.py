@@ -117,7 +117,8 @@ class Wanted:
                     "not installed: the version in its place has a later date",
                     reference=record.reference,
                     installed=earlier.reference,
-                    hint="push again; if a clock was ahead, delete the installed files and restart",
+                    hint="this is harmless if the installed version was pushed last. If not, "
+                    "push again; if a clock was ahead, delete the installed files and restart",
                 )
                 return None  # the name of the installed one is not known again yet
         return record

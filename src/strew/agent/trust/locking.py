@@ -253,8 +253,8 @@ def _obstacle(node: NodeReport, signer: PublicKey, enrolled: set[PeerId]) -> str
         if node.away_s:
             return "is away, and has no certificate: start it, or use 'strew forget'"
         if machine is None:
-            return "runs a released version, or does not answer: upgrade it, or check its port"
-        return "runs a released version: upgrade it"
+            return "runs an earlier version, or does not answer: upgrade it, or check its port"
+        return "runs an earlier version: upgrade it"
     if not machine.certified:
         return "has no certificate of its own yet: see its log, and --join a tracker"
     if machine.trusts and signer.id not in machine.trusts:

@@ -11,7 +11,7 @@ app = command_app(
     "encrypt",
     "Have the nodes of an upgraded fleet encrypt their links, without a restart. A new fleet does "
     "so from its start.\n\n"
-    "Nodes of released versions go on in clear; 'strew status' names them. On the machine of the "
+    "Nodes of earlier versions go on in clear; 'strew status' names them. On the machine of the "
     "process at --at, the admin token is found automatically; elsewhere, give one with --token.",
 )
 
