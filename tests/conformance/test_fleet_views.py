@@ -23,7 +23,7 @@ from strew.protocol.messages import Action, Closed, Event, Opened, StateChanged,
 from strew.protocol.publication import Publication
 from strew.telemetry.rows import COME_BACK_S
 from strew.tracker.boards.observer import Observer
-from strew.tracker.view.fleet import FleetView
+from strew.tracker.view.fleet import FleetByGossip, FleetView
 from strew.tracker.view.followers import Followers
 from tests.discovery.announce.makers import peer_id
 from tests.tracker.members import ME, Rumours, member
@@ -152,10 +152,10 @@ class GossipView(View):
     def __init__(self, artifact: Manifest, clock: Clock) -> None:
         super().__init__(artifact, clock)
         self._rumours = Rumours()
-        self.fleet = FleetView(
+        self.fleet = FleetByGossip(
             clock, Followers(None, clock, comes_back_s=0.0), gossip=self._rumours.view
         )
-        self.observer = Observer(self.fleet, EventFeed(), clock)
+        self.observer = Observer(self.fleet, EventFeed(), clock, only_watched=True)
 
     async def hear(self, machine: Machine) -> None:
         assert machine.node.gossip is not None

@@ -43,7 +43,7 @@ from strew.protocol.publication import Publication
 from strew.security.access.tokens import Tokens
 from strew.settings.settings import Settings
 from strew.tracker.state.clock import SteadyClock
-from strew.tracker.view.fleet import FleetView
+from strew.tracker.view.fleet import FleetByGossip, FleetView
 from strew.tracker.view.followers import Followers
 
 
@@ -189,7 +189,7 @@ class OriginProcess(Process):
     def _view_by_gossip(self, clock: Callable[[], float], folder: Path | None) -> FleetView:
         """Build the view of the fleet that gossip alone gives."""
         followers = Followers(folder, clock, self.settings.away_for_s, comes_back_s=0.0)
-        return FleetView(clock, followers, gossip=self._gossip, own=self.identity.node)
+        return FleetByGossip(clock, followers, gossip=self._gossip, own=self.identity.node)
 
     def _origin_handlers(
         self, gate: Gate, fleet: FleetView, followers_of: FollowersOf = no_followers

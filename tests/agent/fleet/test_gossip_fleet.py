@@ -17,7 +17,7 @@ from strew.telemetry.board import LOOKS_APART_S
 from strew.telemetry.bound import LATE_S
 from strew.telemetry.rows import COME_BACK_S
 from strew.tracker.boards.observer import Observer
-from strew.tracker.view.fleet import FleetView
+from strew.tracker.view.fleet import FleetByGossip
 from strew.tracker.view.followers import Followers
 from tests.discovery.announce.makers import peer_id
 from tests.tracker.members import ME, Rumours, member
@@ -45,8 +45,8 @@ class Node:
         self.now = PUBLISHED_S
         self.rumours = Rumours()
         followers = Followers(None, self.clock, comes_back_s=0.0)
-        self.view = FleetView(self.clock, followers, gossip=self.rumours.view)
-        self.observer = Observer(self.view, EventFeed(), self.clock)
+        self.view = FleetByGossip(self.clock, followers, gossip=self.rumours.view)
+        self.observer = Observer(self.view, EventFeed(), self.clock, only_watched=True)
         self.rumours.publish(FIRST)
         self.rumours.bring(member(1))
         self.hear(0)
@@ -134,7 +134,9 @@ async def test_report_events_and_list_all_count_a_member_that_died() -> None:
 
 async def test_an_artifact_without_a_name_is_reported_by_its_holders() -> None:
     node, changed = Node(), list[str]()
-    node.observer = Observer(node.view, EventFeed(), node.clock, on_change=changed.append)
+    node.observer = Observer(
+        node.view, EventFeed(), node.clock, only_watched=True, on_change=changed.append
+    )
     with pytest.raises(NotFoundError):
         await node.observer.swarm(NEWER.artifact)
     node.rumours.bring_holding(1, NEWER.artifact, 4, CHUNKS)

@@ -43,7 +43,9 @@ class GossipEvents:
         self._fleet = fleet
         self._clock = clock
         self.feed = EventFeed()
-        self.observer = Observer(fleet, self.feed, clock, local_telemetry=telemetry)
+        self.observer = Observer(
+            fleet, self.feed, clock, only_watched=True, local_telemetry=telemetry
+        )
         self._revision: int | None = None
         """The revision of the names up to which events were sent. None while nobody is
         connected."""

@@ -152,7 +152,7 @@ class TrackerProcess(MemberProcess):
         fleet.gossip = self._gossip
         self._attach_gate(gate, self.identity.node if self.protection.negotiates else "")
         by_gossip = self._view_by_gossip(tracker.clock, None)  # the tracker saves the followers
-        swarm_by_gossip = Observer(by_gossip, EventFeed(), tracker.clock).swarm
+        swarm_by_gossip = Observer(by_gossip, EventFeed(), tracker.clock, only_watched=True).swarm
         handlers = {
             **tracker.handlers(self.clients),
             **FleetHandlers(by_gossip, swarm_by_gossip).gossip_handlers(),

@@ -113,9 +113,9 @@ class _Kept(msgspec.Struct):
 
 
 class Observer:
-    """Keeps the boards of one process up to date. `clock` gives unix seconds and must not jump. At
-    a tracker nodes send their telemetry, which is recorded. Any other process has
-    `local_telemetry`, and updates only boards that a client watches. `on_change` is called when a
+    """Keeps the boards of one process up to date. `clock` gives unix seconds and must not jump.
+    Nodes send their telemetry, which is recorded, or the process has `local_telemetry`. With
+    `only_watched`, a board is updated only while a client watches it. `on_change` is called when a
     board has changed without an announce about it."""
 
     def __init__(
@@ -124,12 +124,14 @@ class Observer:
         feed: EventFeed,
         clock: Callable[[], float],
         *,
+        only_watched: bool = False,
         local_telemetry: LocalTelemetry = lambda _: (),
         on_change: Callable[[ArtifactId], None] = lambda _: None,
     ) -> None:
         self._fleet = fleet
         self._feed = feed
         self._clock = clock
+        self._only_watched = only_watched
         self._local_telemetry = local_telemetry
         self._on_change = on_change
         self._followers = fleet.followers
@@ -367,7 +369,7 @@ class Observer:
         waiting = 0
         for kept in list(self._kept.values()):
             board, is_watched = kept.board, self._is_watched(kept, now)
-            if not (is_watched or self._fleet.is_tracker):
+            if self._only_watched and not is_watched:
                 continue
             has_all, is_due = self._new.has_all(board), now >= kept.diagnose_due_s
             needs_members = is_due and (kept.needs_members or board.waiting_rows())
@@ -489,7 +491,7 @@ class Observer:
     def _mark_viewed(self, kept: _Kept) -> bool:
         """Note that a client asks for a board. Returns whether it was out of date until now."""
         now = self._clock()
-        was_idle = not (self._fleet.is_tracker or self._is_watched(kept, now))
+        was_idle = self._only_watched and not self._is_watched(kept, now)
         if was_idle:
             self._add_local_telemetry(kept.board)
         kept.viewed_s = now

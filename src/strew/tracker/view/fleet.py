@@ -154,7 +154,6 @@ class FleetView:
         """Which versions members have deleted, as they answered last."""
         self._silent_s: BoundedMap[PeerId, float] = BoundedMap(MEMBERS_MAX)
         """When members last gave no answer."""
-        self.is_tracker = state is not None
         self.followers = followers
         self.gossip = gossip
         self.recordings = recordings
@@ -213,10 +212,7 @@ class FleetView:
         return self._state.nodes()
 
     def nodes(self) -> Iterator[NodeReport]:
-        members, now = self.members(), self._clock()
-        if not (members or self.is_tracker):
-            raise NotFoundError("this node takes no part in gossip")
-        return map(self._with_site, self._node_reports(members, now))
+        return map(self._with_site, self._node_reports(self.members(), self._clock()))
 
     def _node_reports(self, members: Iterable[Member], now: float) -> Iterator[NodeReport]:
         records = {record.peer.id: record for record in self._state.nodes()}
@@ -409,9 +405,7 @@ class FleetView:
     @property
     def index(self) -> NameIndex:
         """The newest record of each name, withdrawn ones included."""
-        if self.gossip is None:
-            return self._state.names
-        return self.gossip.joined_index() if self.is_tracker else self.gossip.index
+        return self._state.names if self.gossip is None else self.gossip.joined_index()
 
     def names(self) -> list[Publication]:
         return self.index.present()
@@ -569,6 +563,23 @@ class FleetView:
             return artifact in record.swarms or is_follower(record.follows)
 
         return is_replaced
+
+
+class FleetByGossip(FleetView):
+    """What a process knows of its fleet by gossip alone."""
+
+    gossip: GossipView
+
+    def nodes(self) -> Iterator[NodeReport]:
+        """The members. Raises NotFoundError without gossip, because the fleet is unknown then."""
+        if not self.members():
+            raise NotFoundError("this node takes no part in gossip")
+        return super().nodes()
+
+    @property
+    def index(self) -> NameIndex:
+        """The newest record of each name that gossip has brought, withdrawn ones included."""
+        return self.gossip.index
 
 
 def unknown_artifact(artifact: ArtifactId) -> NotFoundError:
