@@ -73,6 +73,9 @@ _UNOWNED = (HoldKind.UPLOAD, HoldKind.REQUEST, *WEAK_KINDS)
 """The kinds of wishes that have no owner. Nobody keeps the handles of these wishes, so a repeated
 one joins the one that is there."""
 
+_MAKING_ROOM = (LifeState.BEGINNING, LifeState.CLEARING, LifeState.SETTLING)
+"""The states in which a download may have artifacts deleted for their space."""
+
 _log = Logger(__name__)
 
 
@@ -354,10 +357,10 @@ class Artifacts:
     # --- deleting --------------------------------------------------------------------------------
 
     def is_weakly_held(self, artifact: ArtifactId) -> bool:
-        """Whether an artifact has holds, all of which give way to a deletion. One whose download is
-        making room does not count, because it would delete itself."""
+        """Whether an artifact has holds, all of which give way to a deletion. One whose download
+        may be making room does not count, because it would delete itself."""
         owned = self._owned.get(artifact)
-        if owned is None or not owned.life.holds or owned.life.state is LifeState.CLEARING:
+        if owned is None or not owned.life.holds or owned.life.state in _MAKING_ROOM:
             return False
         return all(hold.kind in WEAK_KINDS for hold in owned.life.holds)
 
