@@ -51,6 +51,21 @@ async def test_it_goes_if_its_successor_is_removed_before_it_arrives(tmp_path):
             await until(lambda: not installed(tmp_path), 2 * CHECK_EVERY_S)
 
 
+async def test_it_goes_if_its_successor_is_removed_during_its_download(tmp_path):
+    slow = {"layout": "releases", "rate_down_bytes_per_s": 20_000}
+    async with (
+        serving(tmp_path / "origin") as origin,
+        follower(tmp_path / "node", origin, **slow) as node,
+    ):
+        await pushed(origin, write(tmp_path / "old/file", b"old"), "app:1")
+        await until(lambda: installed(tmp_path) == [b"old"] and not node.artifacts.running)
+        await pushed(origin, write(tmp_path / "new/file", NEW), "app:1")
+        await asyncio.sleep(1)
+        assert node.artifacts.running and installed(tmp_path) == [b"old"]
+        await origin.tracker.withdraw("app:1")
+        await until(lambda: not installed(tmp_path), CHECK_EVERY_S + 5)
+
+
 class StoreForOne(DiskStore):
     """Its quota has room for one version."""
 
