@@ -106,7 +106,8 @@ class Setting(msgspec.Struct, frozen=True):
     @property
     def example(self) -> str:
         """A hint for values out of range."""
-        return "for example 100M" if self.unit in ("bytes", "bytes/s") else ""
+        is_size = self.unit in ("bytes", "bytes/s")
+        return "for example 100M; M is MiB, which is more than MB" if is_size else ""
 
     def limit_text(self, limit: float) -> str:
         """A limit as text."""

@@ -691,7 +691,8 @@ def _check_role(row: Route, request: web.Request, role: Role) -> None:
         return
     if row.forgets and role is Role.ADMIN and subject_in(Forgetting, reference_of(request)):
         return
-    reason = f"token role {role.name.lower()} does not allow {row.op}"
+    action = "a push" if row.op == "check" else row.op  # the first request of a push
+    reason = f"token role {role.name.lower()} does not allow {action}"
     raise HttpRefusal(403, DeniedError.code, reason, _remedy_for(row.admits))
 
 
