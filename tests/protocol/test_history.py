@@ -203,7 +203,7 @@ def test_a_remembered_failure_counts_if_half_of_the_machines_have_it(others, res
     assert history.activations[0].result == result
 
 
-@pytest.mark.parametrize("saves", product([False, True], repeat=4))
+@pytest.mark.parametrize("saves", list(product([False, True], repeat=4)))
 def test_each_push_counts_whichever_commands_save_the_history(saves) -> None:
     names = Names()
     for number, does_save in enumerate(saves, 1):
