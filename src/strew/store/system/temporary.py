@@ -35,12 +35,18 @@ UNKNOWN_KEPT_S: Final = 7 * 86400.0
 
 def lock_folder(folder: Path) -> int:
     """Keep a new folder until the returned descriptor is closed. Raises OSError if its lock file
-    cannot be made."""
-    lock = os.open(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    cannot be made. That file gets its name last, so that nobody finds it unlocked."""
+    new = folder / f"{LOCK}.new"
+    lock = os.open(new, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     with contextlib.suppress(OSError):  # a file system without locks
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if not is_local_disk(folder):
             os.pwrite(lock, socket.gethostname().encode(), 0)
+    try:
+        os.rename(new, folder / LOCK)
+    except OSError:
+        os.close(lock)
+        raise
     return lock
 
 
@@ -65,7 +71,9 @@ def _is_left(folder: Path) -> bool:
     try:
         lock = os.open(folder / LOCK, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
     except FileNotFoundError:
-        return clocks.unix_s() - folder.stat().st_mtime > UNLOCKED_KEPT_S
+        # This machine's clock may be ahead of that of a shared file system.
+        now_s = min(clocks.unix_s(), folder.parent.stat().st_mtime)
+        return now_s - folder.stat().st_mtime > UNLOCKED_KEPT_S
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if is_local_disk(folder) or os.read(lock, 256) == socket.gethostname().encode():
