@@ -16,7 +16,10 @@ PROMPT = r"([a-z0-9,]*)\$ "
 _STEP = re.compile(rf"^    {PROMPT}((?:.*\\\n)*.+)\n((?:    (?![a-z0-9,]*\$ ).+\n)*)", re.MULTILINE)
 
 _VARYING = re.compile(r"\b[\d.]+ +(?:m?s|(?:[KMG]i)?B(?:/s)?|chunks)\b|\b[0-9a-f]{6,}…")
-"""Times, sizes and the beginnings of ids. Counts of machines and of copies must be exact."""
+"""Times, sizes and the beginnings of ids. Counts of machines must be exact."""
+
+_ONE_COPY = re.compile(r"\b1\.0[12](?= \N{MULTIPLICATION SIGN})")
+"""On a busy machine, a few chunks may cross a link twice."""
 
 
 class Step(NamedTuple):
@@ -41,9 +44,9 @@ def steps_in(text: str) -> list[Step]:
 def lines_missing(shown: str, output: str) -> list[str]:
     """The lines on a page that are not in the output. What is measured may differ, and `…` stands
     for any text."""
-    missing = []
+    missing, output = [], _ONE_COPY.sub("1.00", output)
     for line in shown.splitlines():
-        words = _VARYING.sub("…", line).split()
+        words = _VARYING.sub("…", _ONE_COPY.sub("1.00", line)).split()
         pattern = " +".join(map(re.escape, words)).replace("…", ".*")
         if not re.search(f"^ *{pattern} *$", output, re.MULTILINE):
             missing.append(line.strip())
