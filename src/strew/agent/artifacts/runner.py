@@ -70,8 +70,8 @@ from strew.store.values import StoredArtifact
 from strew.tasks import Tasks
 
 _UNOWNED = (HoldKind.UPLOAD, HoldKind.REQUEST, *WEAK_KINDS)
-"""The kinds of wishes that have no owner. Nobody keeps the handles of these wishes, so a repeated
-one joins the one that is there."""
+"""The kinds of wishes that have no single owner. A repeated wish joins the one that is there, and
+whoever releases it ends it for all."""
 
 _MAKING_ROOM = (LifeState.BEGINNING, LifeState.CLEARING, LifeState.SETTLING)
 """The states in which a download may have artifacts deleted for their space."""

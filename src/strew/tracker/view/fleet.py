@@ -572,9 +572,9 @@ class FleetByGossip(FleetView):
 
     def nodes(self) -> Iterator[NodeReport]:
         """The members. Raises NotFoundError without gossip, because the fleet is unknown then."""
-        if not self.members():
+        if not (members := self.members()):
             raise NotFoundError("this node takes no part in gossip")
-        return super().nodes()
+        return map(self._with_site, self._node_reports(members, self._clock()))
 
     @property
     def index(self) -> NameIndex:
