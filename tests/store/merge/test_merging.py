@@ -16,7 +16,9 @@ from strew.store.chunks.placement import Placement
 from strew.store.disk import DiskStore
 from strew.store.merge import merging
 from strew.store.merge.rules import MergeRules
+from strew.store.merge.target_paths import TargetPaths
 from strew.store.target.changes import mark_at
+from strew.store.target.mark import UNFINISHED, MarkedArtifact
 from tests.store.merges import merge, picture, texts, write
 
 pytestmark = pytest.mark.usefixtures("no_flushes")
@@ -136,6 +138,62 @@ def test_each_job_leaves_its_results_on_the_host(tmp_path, target: Path, replace
         assert merge(out, target, replaces=replaces).merged.in_one_step
     assert texts(target.parent) == {"m/mar": "mar", "m/log": "mar"}
     assert texts(target.parent / ".before-strew") == {"1/m/jan": "jan", "2/m/feb": "feb"}
+
+
+def version(source: Path, *paths: str) -> Path:
+    """Give the source only these files. Each has its path as its text."""
+    shutil.rmtree(source)
+    return write(source, {path: path for path in paths})
+
+
+@pytest.mark.parametrize("mine", [{}, {"log": "mine", "b": "edited"}])
+def test_a_name_deletes_the_unedited_files_of_its_earlier_versions(source, target, mine) -> None:
+    merge(version(source, "a", "b", "c"), target, name_digest="model")
+    merge(version(source, "sub/d"), write(target, mine), name_digest="model", deletes="none")
+    (target / "sub/d").unlink()
+    merge(source, target, deletes="none")  # a repair
+    done = merge(version(source, "c/e"), target, name_digest="model")
+    assert texts(target) == {"c/e": "c/e", **mine} and os.listdir(target.parent) == ["m"]
+    assert (done.merged.deleted_files, done.notes) == (2 if mine else 3, "")
+
+
+@pytest.mark.parametrize("other", ["", "other"])
+def test_a_name_deletes_nothing_that_came_in_another_way(source, target, other: str) -> None:
+    merge(version(source, "left", "same"), target, name_digest=other)
+    for step in "12":
+        merge(version(source, "same", step), target, name_digest="model", deletes="none")
+    merge(version(source, "3"), target, name_digest="model")
+    merge(version(source, "4"), target, name_digest=other)
+    assert (set(kept(target)), set(kept(target, 2))) == ({"left", "same"}, {"3"})
+
+
+@pytest.mark.parametrize(
+    ("record", "aside"),
+    [(("model", "id"), ""), (("model", UNFINISHED), "1"), (("-", "id"), "1"), ((), "1")],
+)
+def test_a_name_updates_the_folder_of_a_released_version(source, target, record, aside) -> None:
+    merge(version(source, "same", "1"), target)
+    mark = mark_at(str(target))
+    mark.record = MarkedArtifact(*record)
+    TargetPaths.of(target, is_tree=True).write_mark(mark)
+    for step in "23":
+        merge(version(source, "same", step), target, name_digest="model")
+    assert "".join(texts(target.parent / ".before-strew").values()) == aside
+
+
+@pytest.mark.parametrize(
+    ("first", "killed", "aside"), [("model", "model", ""), ("model", "", "12"), ("", "model", "12")]
+)
+def test_a_kill_gives_no_file_to_another_name(source, target, monkeypatch, first, killed, aside):
+    def kill(_):
+        raise Killed
+
+    merge(version(source, "1"), write(target, {"log": "mine"}), name_digest=first)
+    with monkeypatch.context() as patch, pytest.raises(Killed):
+        patch.setattr(merging.Merging, "settle", kill)
+        merge(version(source, "1", "2"), target, name_digest=killed)
+    merge(version(source, "3"), target, name_digest="model")
+    assert set(kept(target)) == set(aside) and set(texts(target)) == {"3", "log"}
 
 
 def test_an_update_keeps_no_old_version(source: Path, target: Path) -> None:

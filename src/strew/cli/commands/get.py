@@ -47,8 +47,9 @@ app = command_app(
     "hf://ORG/MODEL@REVISION, which the tracker (--at) reads once for all.\n\n"
     "Run the same command again to resume an interrupted download, or to repair damaged files: "
     "only missing chunks are downloaded. Files appear at the target once all of them are verified. "
-    "In a folder that exists, your other files stay. Files that an earlier version had, and this "
-    "one lacks, are moved to .before-strew.",
+    "In a folder that exists, your other files stay. Unedited files that this version lacks are "
+    "deleted if they came with another version of the same name, and are moved to .before-strew "
+    "if strew brought them in another way.",
 )
 
 

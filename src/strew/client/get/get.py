@@ -16,6 +16,7 @@ from strew.client.get.http_method import HttpMethod
 from strew.client.get.method import DownloadMethod
 from strew.client.get.procedures import UNLESS_RECORDED, recorded_at
 from strew.client.get.request import Get, target_for
+from strew.client.machine.state_folder import short_digest
 from strew.client.output.listener import Listener
 from strew.client.tickets.ticket import parse_ticket
 from strew.client.versions.finding import patiently
@@ -90,7 +91,7 @@ async def getting_by(
     found, access = method.found, method.access
     async with AsyncExitStack() as running:
         running.enter_context(without_new_folders(expanded(request.output or ".")))
-        target, rules = target_for(request, method.manifest), _rules_for(request)
+        target, rules = target_for(request, method.manifest), _rules_for(request, found)
         if selection := method.left_to_select(request.selection):
             from strew.client.get.excerpts import narrowed
 
@@ -162,8 +163,16 @@ async def _recorded_for_ticket(request: Get, settings: Settings) -> Got | None:
     return Got(outcome, manifest.name) if outcome is not None else None
 
 
-def _rules_for(request: Get) -> MergeRules:
+def _rules_for(request: Get, found: Found) -> MergeRules:
+    name = found.reference.partition(":")[0] if found.publication is not None else ""
+    if request.is_model:
+        from strew.client.remote_sources import unversioned
+
+        name = unversioned(request.reference)
     selection = EVERYTHING if request.hf_cache else request.selection  # a cache has other paths
     return msgspec.structs.replace(
-        request.rules, replaces=request.replace, selection=selection or request.rules.selection
+        request.rules,
+        name_digest=name and short_digest(name),
+        replaces=request.replace,
+        selection=selection or request.rules.selection,
     )

@@ -2,14 +2,14 @@
 
     at the target               in the artifact      not in the artifact
     strew's, unchanged          replaced             kept aside
+    the same, by the same name  replaced             deleted
     a user's, or edited         replaced and kept    stays
     left out by the patterns                         stays
 
 A file that has the right content stays, whoever put it there. Only a file replaces a file of
-strew's, and only a link a link; what gives way to another kind is kept. An artifact without files
-removes nothing. With `deletes="all"` everything goes that the patterns select, and nothing is kept.
-
-Where the files of strew's came from does not count, as no path or name identifies a source."""
+strew's, and only a link a link; what gives way to another kind counts as not in the artifact. An
+artifact without files removes nothing. With `deletes="all"` everything goes that the patterns
+select, and nothing is kept."""
 
 import contextlib
 import os
@@ -69,7 +69,9 @@ class ChangeSet:
         """1 for each entry that is strew's afterwards."""
         has_files = any(entry.kind != "dir" for entry in manifest.entries)
         self._deletes = "none" if rules.deletes == "own" and not has_files else rules.deletes
-        self.keeps_leaving = self._deletes != "all"
+        earlier = mark.record.installed_by if mark.record.artifact == manifest.id else ""
+        self.name_digest = (rules.name_digest or earlier) if manifest.is_tree else ""
+        """The name for the next mark. A repair has none of its own, and keeps the earlier one."""
         self.own_folders = OwnFolders()
         """Data folders of strew at the target. No source has them, so they stay."""
         self.spared_files = 0
@@ -111,9 +113,19 @@ class ChangeSet:
             and not is_working_folder(place.root)
         )
 
+    def may_delete(self, path: str) -> bool:
+        """Whether a file or link that leaves is deleted, instead of being kept aside."""
+        is_superseded = self._deletes == "own" and self._mark.came_by(self.rules.name_digest, path)
+        return is_superseded or self._deletes == "all"
+
     def has_judged(self, status: os.stat_result) -> bool:
         """Whether a file that is to be replaced or removed is still as it was."""
         return signature_of(status) in self._judged
+
+    def note_if_foreign(self, path: str) -> None:
+        """Note in the next mark if a file of strew's that stays did not come by its name."""
+        if self.name_digest and not self._mark.came_by(self.name_digest, path):
+            self.staying.add_foreign(path)
 
     def summary(self, *, in_one_step: bool) -> Merged:
         """The change set as the user is told of it."""
@@ -137,7 +149,7 @@ class ChangeSet:
         """Each action on a file or a link, with its path."""
         for path, is_folder in self.leaving:
             if not is_folder:
-                yield "keep aside" if self.keeps_leaving else "delete", path
+                yield "delete" if self.may_delete(path) else "keep aside", path
         if self._manifest.is_tree and self._kind not in ("", "dir"):
             yield "replace and keep", self.survey.place.name
         for index, action in self.actions.items():
@@ -216,9 +228,9 @@ class ChangeSet:
                 f"{self._shown(entry.path)!r} is a folder with other files, where a file should go",
                 hint="move it away, or have it kept aside with --replace",
             )
-        is_same_kind = stat.S_IFMT(status.st_mode) == _FORMATS[entry.kind]
+        may_go = stat.S_IFMT(status.st_mode) == _FORMATS[entry.kind] or self.may_delete(entry.path)
         is_lost = content != ContentMatch.SAME and (
-            not (is_own and is_same_kind) or survey.hides_edit(entry.path)
+            not (is_own and may_go) or survey.hides_edit(entry.path)
         )
         return (
             "replace and keep" if is_folder or (is_lost and self._deletes != "all") else "replace"
@@ -324,6 +336,7 @@ class ChangeSet:
         self.spared_files += is_own and match.is_selected and self._deletes != self.rules.deletes
         if is_own:
             self.staying.add(path, status, link)
+            self.note_if_foreign(path)
         return False
 
     def _kind_in_artifact(self, path: str) -> str:

@@ -33,15 +33,12 @@ from strew.store.system.folders import (
 )
 from strew.store.system.linking import copy_range, link_or_copy
 from strew.store.target import hidden, shape, swap
-from strew.store.target.mark import Mark, MarkedArtifact
+from strew.store.target.mark import UNFINISHED, Mark, MarkedArtifact
 from strew.store.target.user_files import remove_empty
 
 _SPECIAL_BITS = 0o7000
 """The set-uid, set-gid and sticky bits. A manifest has none of them, so what is at the target keeps
 those that it has."""
-
-_UNFINISHED = "unfinished"
-"""The artifact in the mark of a folder that has files of two versions."""
 
 
 class Merging:
@@ -138,6 +135,8 @@ class Merging:
                 sign(self.signatures, index, status)
             if change_set.is_own[index]:
                 mark.add(survey.path_in_mark(entry), status, entry.target)
+                if change_set.actions.get(index) in (None, "adjust"):
+                    change_set.note_if_foreign(entry.path)
             elif entry.kind != "link":
                 mark.add_found(survey.path_in_mark(entry), status)
         index = len(manifest.entries)
@@ -151,7 +150,9 @@ class Merging:
             mark.add_root(manifest.name)
         keeps_manifest = change_set.rules.keeps_manifest and manifest.is_tree
         raw = manifest.raw if keeps_manifest else b""
-        mark.record = MarkedArtifact.of(manifest.id, raw, has_earlier_files=has_earlier_files)
+        mark.record = MarkedArtifact.of(
+            manifest.id, change_set.name_digest, raw, has_earlier_files=has_earlier_files
+        )
         return mark
 
     def settle_root(self) -> None:
@@ -191,7 +192,9 @@ class Merging:
     def _mark_as_unfinished(self, copy: LocalCopy) -> None:
         old = self._survey.mark
         mark = old.copy() if old else Mark(needs_inodes=self.change_set.staying.needs_inodes)
-        mark.record = MarkedArtifact.of(_UNFINISHED)
+        name_digest = self.change_set.name_digest
+        has_one_name = not old or old.record.installed_by == name_digest
+        mark.record = MarkedArtifact.of(UNFINISHED, name_digest if has_one_name else "")
         for index, action in self.change_set.actions.items():
             entry = self._manifest.entries[index]
             if action != "adjust":
@@ -206,7 +209,9 @@ class Merging:
         folder_fd, name = target.parent_of(path)
         if not kind_in(folder_fd, name):
             return
-        if not is_folder and (self.change_set.keeps_leaving or self._was_edited(folder_fd, name)):
+        if not is_folder and (
+            not self.change_set.may_delete(path) or self._was_edited(folder_fd, name)
+        ):
             self.aside.keep(folder_fd, name, path)
         with contextlib.suppress(FileNotFoundError):
             if is_folder:

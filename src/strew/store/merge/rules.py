@@ -8,7 +8,7 @@ from strew.content.selection import EVERYTHING, Selection
 
 Deletes = Literal["own", "all", "none"]
 """Which files leave the target if the artifact lacks them: those that strew installed, all, or
-none. Only `all` deletes; `own` keeps the files aside."""
+none. `own` deletes only those that came by the same name, and keeps the others aside."""
 
 Action = Literal["add", "replace", "replace and keep", "adjust", "delete", "keep aside", "unknown"]
 """What happens to one path. `adjust` changes permissions or times. Only a dry run has `unknown`,
@@ -19,6 +19,9 @@ class MergeRules(msgspec.Struct, frozen=True):
     """The flags of one merge."""
 
     deletes: Deletes = "own"
+    name_digest: str = ""
+    """A digest of the name, without its tag, by which `get` has found the artifact. It is empty for
+    an id, a ticket and `cp`, whose files may have no other copy."""
     reads_all: bool = False
     """Whether files are compared by their content even if their lengths and times are known."""
     is_dry_run: bool = False

@@ -14,7 +14,8 @@ is from a version before 0.2.0.
 
 The mark of a command (strew.store.merge) also has hashes of the files and folders that were there
 already, and ends with a `MarkedArtifact`. Released versions take that for more hashes, which match
-nothing.
+nothing. If that record has a name, all of strew's files came by `get` of this name, except those
+whose paths the mark has as foreign.
 
 Copying a file with its times and attributes copies the mark as well, which is correct: the content
 is the same. The inodes are others then, also that of the target, so they are not compared."""
@@ -44,9 +45,11 @@ ATTRIBUTE = "user.strew"
 
 _HEADER = b"strew\x01"
 _WORD = (1 << 64) - 1
-_MARK_BYTES_MAX = 32 << 20
-"""The size limit of a mark. Two million entries take 16 MB."""
+_MARK_BYTES_MAX = 64 << 20
+"""The size limit of a mark. Two million entries take 16 to 48 MB."""
 
+UNFINISHED = "unfinished"
+"""The artifact in the mark of a folder that has files of two versions."""
 
 _RECORD_END = b"\x00strew\x00r"
 """The last word of a mark with a record. The word before it has the length of the record."""
@@ -61,13 +64,28 @@ class MarkedArtifact(msgspec.Struct, frozen=True, array_like=True):
     """Released versions keep a digest of the source here, and delete files if theirs is equal."""
     artifact: str = ""
     manifest: bytes = b""
+    name_digest: str = ""
 
     @classmethod
-    def of(cls, artifact: str, manifest: bytes = b"", *, has_earlier_files: bool = False) -> Self:
+    def of(
+        cls,
+        artifact: str,
+        name_digest: str,
+        manifest: bytes = b"",
+        *,
+        has_earlier_files: bool = False,
+    ) -> Self:
         """A record with which released versions keep files aside. They take "-" for another source,
         unless they fetch this very artifact by its id. They would then delete the files that stay
         of earlier versions, so a mark with such files names no source."""
-        return cls("" if has_earlier_files else "-", artifact, manifest)
+        return cls("" if has_earlier_files else "-", artifact, manifest, name_digest)
+
+    @property
+    def installed_by(self) -> str:
+        """The digest of the name by which the files came; empty if there is none. The unfinished
+        mark of a released version has the earlier source, whatever the new files came from."""
+        is_released = self.for_released not in ("", "-") and self.artifact != UNFINISHED
+        return self.for_released if is_released else self.name_digest
 
 
 class Mark:
@@ -166,6 +184,11 @@ class Mark:
             self._has(_stamp("artifact", artifact)) if self._has(_stamp("artifact", "")) else None
         )
 
+    def came_by(self, name_digest: str, path: str) -> bool:
+        """Whether a file or link of strew's was installed for a version of this name."""
+        is_same_name = bool(name_digest) and name_digest == self.record.installed_by
+        return is_same_name and not self._has(_stamp("foreign", path))
+
     def knows_file(self, path: str, status: os.stat_result) -> bool:
         """Whether a regular file is as strew left it, whoever put it there."""
         return self.has_file(path, status) or self._has(_found_stamp(path, status))
@@ -188,6 +211,10 @@ class Mark:
     def add_found(self, path: str, status: os.stat_result) -> None:
         """Add a user's file that has the content of the artifact."""
         self._accepted.add(_found_stamp(path, status))
+
+    def add_foreign(self, path: str) -> None:
+        """Note that a file or link of strew's did not come by the name in the record."""
+        self._accepted.add(_stamp("foreign", path))
 
     def add_folder(self, path: str, *, is_own: bool) -> None:
         """Add a folder that strew has created, or found."""
