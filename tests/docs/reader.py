@@ -43,7 +43,7 @@ machine() {  # the machine with this number and name; number 1 is the one that r
     nsenter --target $pid --net sh -c "ip link set lo up; ip addr add 10.0.0.$1/24 dev lan
       ip link set lan up; ip route add default via 10.0.0.1"
   fi
-  nsenter --target $pid --uts sh -c "echo $2 > /proc/sys/kernel/hostname"
+  nsenter --target $pid --uts hostname $2
   eval "machine_$1=$pid"
 }
 on() {  # run a command line on a machine, with the variables that were exported there

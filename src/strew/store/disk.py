@@ -51,7 +51,7 @@ from strew.store.reuse.copying import LocalFilling, OnContent, reuse
 from strew.store.reuse.remnants import KeptBytes, Remnants
 from strew.store.reuse.sharing import alike_copies, intact_copy, share_equal_files
 from strew.store.system import reserve, temporary
-from strew.store.system.folders import folder_of, kind_at, remove
+from strew.store.system.folders import folder_of, kind_at, remove, remove_resolved, unlocked
 from strew.store.system.posix import as_disk_errors, disk_error, free_bytes_at
 from strew.store.system.private import (
     LOCK_FILE,
@@ -1055,11 +1055,19 @@ def _move(path: Path, own: Path, manifest: Manifest, room: Room) -> None:
     """Rename a file or folder, or copy it to a `.part` first if the store's folder is a link to
     another disk. Raises OSError if that fails."""
     try:
-        path.rename(own)
+        with (
+            folder_of(str(path.parent.resolve() / path.name)) as (folder_fd, name),
+            unlocked(folder_fd, name),
+        ):
+            path.rename(own)
     except OSError as error:
         if error.errno != errno.EXDEV:
             raise
         part = parts.part_path(str(own), manifest.id)
         with room.taking(str(own.parent), manifest.size_bytes):
-            shutil.move(path, part)
+            if manifest.is_tree:
+                shutil.copytree(path, part, symlinks=True)
+            else:
+                shutil.copy2(path, part)
         os.rename(part, own)
+        remove_resolved(path)

@@ -161,4 +161,3 @@ def test_much_is_deleted_in_the_background_and_by_the_next_start(
     store.close(within_s=0.0)
     DiskStore(tmp_path / "store").close()
     assert os.listdir(into) == ["app"]
-    shutil.rmtree(into / "app")

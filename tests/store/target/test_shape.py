@@ -58,6 +58,7 @@ def test_after_a_flush_that_failed_what_was_lost_can_be_written_again(
 ) -> None:
     """Its files and folders had been made read-only by then."""
     source = write_tree(tmp_path / "tree")
+    (source / "lib/secret").unlink()
     write_file(source / "lib/secret", 100_000).chmod(0o400)
     manifest = origin.ingest(source)
     store.begin(manifest, into / "tree")

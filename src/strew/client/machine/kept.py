@@ -16,7 +16,6 @@ import contextlib
 import fcntl
 import os
 import re
-import shutil
 import stat
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -26,6 +25,7 @@ from typing import Final, NamedTuple
 from strew.client.machine.state_folder import state_folder
 from strew.client.machine.temp_folder import temporary_places
 from strew.client.machine.unfinished import unfinished_in
+from strew.store.system.folders import remove_resolved
 from strew.store.system.posix import disk_error, is_local_disk
 from strew.store.system.private import LOCK_FILE
 from strew.store.system.temporary import left_in
@@ -82,7 +82,7 @@ def leftovers(data_folders: Iterable[Path]) -> list[Leftover]:
     killed = "temporary folder of a killed command"
     return [
         *(leftover for find in finders for home in homes for leftover in find(home)),
-        *(_measured(path, killed, shutil.rmtree) for place in places for path in left_in(place)),
+        *(_measured(path, killed, remove_resolved) for place in places for path in left_in(place)),
     ]
 
 
@@ -160,14 +160,14 @@ def _remove_locked(locks: list[Path], folder: Path) -> None:
     """Delete a folder, unless a process has begun to use it since it was listed."""
     with _locking(locks) as is_ours:
         if is_ours:
-            shutil.rmtree(folder)
+            remove_resolved(folder)
 
 
 def _remove_version(locks: list[Path], path: Path) -> None:
     """Like `_remove_locked`, for a file or a folder in `files`, with its hold and its marks."""
     with _locking(locks) as is_ours:
         if is_ours:
-            (shutil.rmtree if stat.S_ISDIR(path.lstat().st_mode) else os.unlink)(path)
+            remove_resolved(path)
             path.with_name(path.name + _HOLD).unlink(missing_ok=True)
             for other in path.parent.iterdir():
                 if hidden.is_mark(other.name) and hidden.is_of(other.name, path.name):

@@ -9,12 +9,17 @@ its own files without asking who uses them."""
 
 import contextlib
 import os
-import stat
 
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import IndexRow
-from strew.store.system.folders import chmod_in, folder_of, inode_at, kind_at, remove_in
+from strew.store.system.folders import (
+    folder_of,
+    inode_at,
+    kind_at,
+    remove_in,
+    rename_between,
+)
 from strew.store.system.usage import is_used
 from strew.store.target import hidden, parts
 
@@ -52,11 +57,5 @@ def rename_into_store(beside: str, own: str) -> None:
     collection.make_own_folder(own)
     with folder_of(beside) as (folder_fd, name), folder_of(own) as (own_fd, own_name):
         status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
-        mode = stat.S_IMODE(status.st_mode)
-        is_locked = stat.S_ISDIR(status.st_mode) and not mode & stat.S_IWUSR
-        if is_locked:
-            chmod_in(folder_fd, name, mode | stat.S_IWUSR)  # required for moving a folder
-        os.rename(name, own_name, src_dir_fd=folder_fd, dst_dir_fd=own_fd)
-        if is_locked:
-            chmod_in(own_fd, own_name, mode)
+        rename_between(folder_fd, name, own_fd, own_name)
         remove_in(folder_fd, hidden.of_inode(hidden.target_in(name), status.st_ino, hidden.MARK))

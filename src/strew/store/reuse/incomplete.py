@@ -31,6 +31,8 @@ from strew.store.system.folders import (
     opened_folder,
     remove,
     remove_in,
+    rename_between,
+    unlocked,
     walk,
 )
 from strew.store.target import parts
@@ -236,9 +238,9 @@ def _move(
         if not is_same_disk or inherited(from_fd) != inherited(to_fd):
             return False
         catalogue.save_download(new, kind, root)
-        os.rename(old_name, name, src_dir_fd=from_fd, dst_dir_fd=to_fd)
+        rename_between(from_fd, old_name, to_fd, name)
         if new.is_tree:
-            with opened_folder(to_fd, name) as root_fd:
+            with opened_folder(to_fd, name) as root_fd, unlocked(root_fd):
                 _remove_others(root_fd, new)
         inode = os.stat(name, dir_fd=to_fd, follow_symlinks=False).st_ino
         claims = ClaimList.create(to_fd, parts.claims_name(root, new.id), inode, new.chunk_count)

@@ -240,6 +240,34 @@ def chmod_in(folder_fd: int, name: str, mode: int) -> None:
         os.close(fd)
 
 
+@contextlib.contextmanager
+def unlocked(folder_fd: int, name: str = ".") -> Iterator[None]:
+    """Make a read-only folder of this user writable, and restore its mode afterwards, even if it
+    was renamed. Anything else with that name is left as it is."""
+    status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+    is_locked = stat.S_ISDIR(status.st_mode) and not status.st_mode & stat.S_IWUSR
+    if not is_locked or status.st_uid != os.geteuid():
+        yield
+        return
+    with opened_folder(folder_fd, name) as fd:
+        mode = stat.S_IMODE(os.fstat(fd).st_mode)
+        give_open_mode(fd, mode | stat.S_IWUSR)
+        try:
+            yield
+        finally:
+            give_open_mode(fd, mode)
+
+
+def rename_between(from_fd: int, old: str, to_fd: int, new: str) -> None:
+    """Rename a file or folder, even a read-only one. To give a folder another parent, rename(2)
+    needs the permission to write its entry `..`."""
+    try:
+        os.rename(old, new, src_dir_fd=from_fd, dst_dir_fd=to_fd)
+    except PermissionError:
+        with unlocked(from_fd, old):
+            os.rename(old, new, src_dir_fd=from_fd, dst_dir_fd=to_fd)
+
+
 def remove_in(folder_fd: int, name: str) -> None:
     """Delete a file, link or folder, even if read-only. Ignores missing files, and retries if the
     type changed in the meantime."""
@@ -276,6 +304,12 @@ def remove(path: str) -> None:
             remove_in(folder_fd, name)
     except FileNotFoundError:
         return
+
+
+def remove_resolved(path: os.PathLike[str]) -> None:
+    """`remove` for a path that may be relative, and whose parent folders may be links."""
+    parent, name = os.path.split(path)
+    remove(os.path.join(os.path.realpath(parent), name))
 
 
 def exchange_at_once(folder_fd: int, left: str, right: str) -> bool:
@@ -328,7 +362,7 @@ def _move(
     """Move a file or folder entry by entry. `made` gets the names of the folders that are created.
     With `back`, entries are merged into what is left of the original folder."""
     try:
-        os.rename(old, new, src_dir_fd=from_fd, dst_dir_fd=to_fd)
+        rename_between(from_fd, old, to_fd, new)
         return
     except OSError as error:
         splits = error.errno == errno.EXDEV or (back and error.errno in _OCCUPIED)
@@ -340,8 +374,9 @@ def _move(
         os.mkdir(new, OWNER_FOLDER, dir_fd=to_fd)
         made.append(new)
     with opened_folder(from_fd, old) as old_fd, opened_folder(to_fd, new) as new_fd:
-        for name in os.listdir(old_fd):
-            _move(old_fd, name, new_fd, name, made, back=back)
+        with unlocked(old_fd), unlocked(new_fd):
+            for name in os.listdir(old_fd):
+                _move(old_fd, name, new_fd, name, made, back=back)
         if not is_left:
             _copy_attributes(old_fd, new_fd)
     if not is_left:

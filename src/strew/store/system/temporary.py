@@ -6,13 +6,13 @@ file system, locks may be missing or local to each machine, so the file also nam
 import contextlib
 import fcntl
 import os
-import shutil
 import socket
 import stat
 from pathlib import Path
 from typing import Final
 
 from strew import clocks
+from strew.store.system.folders import remove_resolved
 from strew.store.system.posix import is_local_disk
 
 PREFIX: Final = "strew-push-"
@@ -53,7 +53,8 @@ def lock_folder(folder: Path) -> int:
 def delete_left(beside: Path) -> None:
     """Delete unlocked folders; ignore those that cannot be accessed."""
     for folder in left_in(beside):
-        shutil.rmtree(folder, ignore_errors=True)
+        with contextlib.suppress(OSError):
+            remove_resolved(folder)
 
 
 def left_in(beside: Path) -> list[Path]:

@@ -354,6 +354,14 @@ def _make_file(
     kind = kind_in(folder_fd, name)
     if kind not in ("", "file"):
         raise _foreign_file(name, "not a regular file")
+    if kind:  # it may have its final mode already
+        status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+        if (
+            not status.st_mode & stat.S_IWUSR
+            and status.st_nlink == 1
+            and _is_own(folder_fd, status)
+        ):
+            give_mode(folder_fd, name, _OWNER_FILE)
     file = manifest.entries[0]
     with shape.as_refusals(file):
         fd = os.open(name, os.O_RDWR | os.O_CREAT | OPEN_SAFELY, _OWNER_FILE, dir_fd=folder_fd)

@@ -18,7 +18,14 @@ from strew.errors import DiskError, InUseError
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.placement import SIGNATURE_WORDS, doubt
 from strew.store.chunks.states import CopyEvent, CopyState
-from strew.store.system.folders import OPEN_SAFELY, exchange, folder_of, give_time, is_kept
+from strew.store.system.folders import (
+    OPEN_SAFELY,
+    exchange,
+    folder_of,
+    give_time,
+    is_kept,
+    unlocked,
+)
 from strew.store.system.linking import copy_file
 from strew.store.system.posix import as_disk_errors
 from strew.store.target import hidden, shape
@@ -155,6 +162,8 @@ def _copy_aside(copy: LocalCopy, edited: list[Entry]) -> None:
         with (
             as_disk_errors("keep a copy of", f"{copy.root}/{entry.path}"),
             copy.placement.folder_of(entry.path) as (folder_fd, name),
+            # the folder around a single file is the user's
+            unlocked(folder_fd) if copy.manifest.is_tree else contextlib.nullcontext(),
         ):
             if entry.kind == "link":
                 if aside := _keep_link(folder_fd, name):

@@ -24,7 +24,6 @@ from strew.store.system.folders import (
     OPEN_SAFELY,
     OWNER_FOLDER,
     OpenFolders,
-    chmod_in,
     folder_of,
     give_mode,
     give_open_mode,
@@ -33,6 +32,7 @@ from strew.store.system.folders import (
     move,
     open_folder,
     opened_folder,
+    unlocked,
 )
 from strew.store.system.linking import link_or_copy
 from strew.store.system.posix import (
@@ -365,14 +365,20 @@ def _remove_linked(folder_fd: int, name: str) -> None:
             os.unlink(name, dir_fd=folder_fd)
 
 
-def _create_file(folder_fd: int, name: str, entry: Entry) -> None:
+def _open_to_write(folder_fd: int, name: str, mode: int) -> int:
+    """Open or create a file. One that is new or read-only gets this mode."""
     flags = os.O_RDWR | os.O_CREAT | OPEN_SAFELY
-    with_owner = entry.mode & MODE_MASK | _OWNER_FILE
     try:
-        fd = os.open(name, flags, with_owner, dir_fd=folder_fd)
-    except PermissionError:  # it has its final mode already
-        chmod_in(folder_fd, name, with_owner)
-        fd = os.open(name, flags, with_owner, dir_fd=folder_fd)
+        return os.open(name, flags, mode, dir_fd=folder_fd)
+    except PermissionError:
+        if kind_in(folder_fd, name) != "file" or not give_mode(folder_fd, name, mode):
+            raise
+    return os.open(name, flags, mode, dir_fd=folder_fd)
+
+
+def _create_file(folder_fd: int, name: str, entry: Entry) -> None:
+    with_owner = entry.mode & MODE_MASK | _OWNER_FILE
+    fd = _open_to_write(folder_fd, name, with_owner)
     try:
         status = os.fstat(fd)
         if not stat.S_ISREG(status.st_mode):
@@ -399,8 +405,7 @@ def _create_folder(folder_fd: int, name: str, entry: Entry) -> None:
 def _reopen_file(folder_fd: int, name: str, manifest: Manifest) -> None:
     """Make a finished file writable, and as long as it should be."""
     with_owner = manifest.mode & MODE_MASK | _OWNER_FILE
-    flags = os.O_WRONLY | os.O_CREAT | OPEN_SAFELY
-    fd = os.open(name, flags, with_owner, dir_fd=folder_fd)
+    fd = _open_to_write(folder_fd, name, with_owner)
     try:
         if not stat.S_ISREG(os.fstat(fd).st_mode):
             raise DiskError(f"cannot repair {name!r}: it is not a regular file")
@@ -418,7 +423,8 @@ def _set_aside_wrong_kind(root_fd: int, entry: Entry) -> str:
     with contextlib.suppress(FileNotFoundError), opened_folder(root_fd, parent) as folder_fd:
         if kind_in(folder_fd, name) not in ("", _KIND_ON_DISK[entry.kind]):
             aside = hidden.free_aside(folder_fd, name)
-            move(folder_fd, name, aside)
+            with unlocked(folder_fd):
+                move(folder_fd, name, aside)
             return aside
     return ""
 

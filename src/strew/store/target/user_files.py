@@ -25,6 +25,7 @@ from strew.store.system.folders import (
     kind_in,
     opened_folder,
     remove_in,
+    unlocked,
     walk,
 )
 from strew.store.target import hidden
@@ -74,13 +75,16 @@ class UserFiles:
         deleted."""
         if len(self._folders) == 1 and not self._transferred:
             return
-        for folder_fd, entry, path in walk(self._old_fd, unlocks=True):
-            with contextlib.suppress(FileNotFoundError):
-                if entry.is_dir(follow_symlinks=False):
-                    if path in self._folders and not changes.is_ours(folder_fd, entry.name, path):
-                        remove_empty(folder_fd, entry.name)
-                elif (path, entry.stat(follow_symlinks=False).st_ino) in self._transferred:
-                    os.unlink(entry.name, dir_fd=folder_fd)
+        with unlocked(self._old_fd):
+            for folder_fd, entry, path in walk(self._old_fd, unlocks=True):
+                with contextlib.suppress(FileNotFoundError):
+                    if entry.is_dir(follow_symlinks=False):
+                        if path in self._folders and not changes.is_ours(
+                            folder_fd, entry.name, path
+                        ):
+                            remove_empty(folder_fd, entry.name)
+                    elif (path, entry.stat(follow_symlinks=False).st_ino) in self._transferred:
+                        os.unlink(entry.name, dir_fd=folder_fd)
 
     def _transfer_all(self, changes: Changes, *, has_shared: bool) -> None:
         self.left = []
@@ -127,7 +131,8 @@ class UserFiles:
         except OSError:
             if not self._is_moving:
                 raise
-            os.rename(name, new_name, src_dir_fd=old_fd, dst_dir_fd=new_fd)
+            with unlocked(old_fd):
+                os.rename(name, new_name, src_dir_fd=old_fd, dst_dir_fd=new_fd)
         return True
 
     def _new_inodes(self, path: str) -> dict[str, int]:
@@ -250,10 +255,11 @@ def delete_ours_at(folder_fd: int, name: str, changes: Changes) -> None:
 def delete_links_in_part(part_fd: int, manifest: Manifest) -> None:
     """Delete what an earlier attempt to swap has linked into a download. Users may have replaced or
     deleted these files since. Raises OSError if a file cannot be deleted."""
-    for parent_fd, entry, path in walk(part_fd, unlocks=True):
-        if not _has_path(manifest, path):
-            remove = os.rmdir if entry.is_dir(follow_symlinks=False) else os.unlink
-            remove(entry.name, dir_fd=parent_fd)
+    with unlocked(part_fd):
+        for parent_fd, entry, path in walk(part_fd, unlocks=True):
+            if not _has_path(manifest, path):
+                remove = os.rmdir if entry.is_dir(follow_symlinks=False) else os.unlink
+                remove(entry.name, dir_fd=parent_fd)
 
 
 def has_other_version(root: str, manifest: Manifest, former: Manifest | None) -> bool:
