@@ -84,14 +84,15 @@ def test_an_eviction_first_names_the_tokens_that_end_with_it(virtual: World) -> 
     for name in ("web1", "web2"):
         instance(tracker, name, image)
     before = tracker.result("access")["tokens"]
-    for flags, code in (((), 9), (("--dry-run",), 0)):
-        text = printed(tracker, "evict", "laptop", *flags, code=code)
-        assert "publish token ci (" in text and "join token image (" in text
+    text = printed(tracker, "evict", "laptop", "--dry-run")
+    assert "publish token ci (" in text and "join token image (" in text
     assert "join token image (" in printed(tracker, "evict", "web1", "--dry-run")
     assert tracker.result("access")["tokens"] == before and len(machines(tracker)) == 3
 
     assert tracker.result("evict", "laptop", "--alone")["revoked"] == [laptop[:16]]
-    assert tracker.result("evict", "stolen", "--force")["revoked"] == [stolen[:16], thief[:16]]
+    evicted = tracker.run("evict", "stolen")
+    assert [event["name"] for event in evicted.events if event["type"] == "ends"] == ["thief"]
+    assert evicted.final["revoked"] == [stolen[:16], thief[:16]]
     assert "could come back" in printed(tracker, "evict", "web1", "--alone")
     assert token_names(tracker) == {"ci", "image"}
     first, second, *_ = printed(tracker, "evict", "web2").splitlines()

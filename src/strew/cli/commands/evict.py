@@ -48,7 +48,7 @@ app = command_app(
     "Run it where 'strew serve' runs, or the first node of a fleet without one. In a locked fleet, "
     "all nodes reject its certificate within seconds. It first lists what ends with it: a "
     "machine's join token, the tokens that an admin token has made, or the machines that a join "
-    "token has let in. The last two need --force or --alone. In another "
+    "token has let in. Those machines need --force or --alone. In another "
     "fleet, every machine with the fleet key is a member: use 'strew lock' first, or replace the "
     "key (--new-key), after which all other machines have to join again.",
 )
@@ -94,7 +94,7 @@ async def evict(
         bool,
         flag(
             "--force",
-            "Also end what a token has made or let in. With --off: take an id that is not listed.",
+            "Also evict the machines of a join token. With --off: take an id that is not listed.",
         ),
     ] = False,
     new_key: Annotated[
@@ -309,8 +309,8 @@ async def _evict_peers(
     labels = {peer: machine_label(machine) for peer, machine in machines.items()}
     labels |= {token_id: token_label(token) for token_id, token in tokens.items()}
     also = {peer: label for peer, label in labels.items() if peer not in named.peers}
-    # the join token of a machine ends without a flag, because the machine could come back with it
-    lacks_flag = bool(also) and named.peers[0] not in machines and not choice.force
+    # tokens end without a flag, because the evicted holder could come back with them
+    lacks_flag = not choice.force and any(peer in machines for peer in also)
     only_lists = lacks_flag or choice.dry_run
     if choice.dry_run:
         out.lines(one_line(f"{labels.get(peer, peer)} would be evicted") for peer in named.peers)
