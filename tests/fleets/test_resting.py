@@ -44,6 +44,26 @@ def test_a_till_is_quiet_for_a_whole_lease_and_gets_a_version_at_once(virtual):
     assert not [line for line in fleet.lines if '"warning"' in line]
 
 
+@pytest.mark.long
+def test_a_till_that_follows_a_series_is_activated_and_rolled_back(virtual):
+    series = {"node1": {"follow": ["app:1.*"]}}
+    shape = Shape(nodes=1, has_zones=True, layout="releases", settings=series)
+    fleet = Offices(virtual, shape, [shop()])
+    fleet.boot(with_read_token=False)
+    time.sleep(10)
+    link = fleet.nodes[0].into / "app/current"
+
+    def leads_to(tag, *words):
+        assert fleet.command(words[0], {"at": ["tracker1"]}, words, machine="tracker1").code == 0
+        wait_until(fleet, lambda: link.resolve().name == tag, 5)
+
+    for tag in ("1.0", "1.1"):
+        fleet.push(tag, "--stage", "--wait")
+        leads_to(tag, "activate", f"app:{tag}")
+    leads_to("1.0", "rollback", "app:1.1")
+    assert not [line for line in fleet.lines if "keep their version" in line]
+
+
 @pytest.mark.parametrize("nat", [True, False])
 def test_offices_without_zones_are_quiet_again_after_a_push(virtual, nat):
     office = shop(nat=nat)

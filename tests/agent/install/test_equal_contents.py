@@ -105,6 +105,27 @@ async def test_a_node_that_follows_current_takes_part_in_waves(tmp_path: Path) -
         assert content(tmp_path / "srv/app/current/app") == b"one"
 
 
+@pytest.mark.long
+async def test_a_node_that_follows_a_series_activates_only_that_series(tmp_path: Path) -> None:
+    settings = following(tmp_path, "app:1.*", "other:*")
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "data", origin, label=("wave=canary",), **settings) as node,
+    ):
+        push(origin, tmp_path, "one", "app:1.0", "app:current")
+        await until(lambda: hooks(tmp_path) == ["app:1.0"])
+        push(origin, tmp_path, "fix", "app:current.canary")  # a pointer may overtake its version
+        await settled(node, "app:current.canary")
+        push(origin, tmp_path, "fix", "app:1.1")
+        await until(lambda: hooks(tmp_path) == ["app:1.0", "app:1.1"])
+        push(origin, tmp_path, "two", "other:2", "app:2.0", "app:current.canary")
+        await until(lambda: content(tmp_path / "srv/other/releases/2/app"))
+        await settled(node, "app:2.0")
+        assert content(tmp_path / "srv/app/current/app") == b"fix"
+        push(origin, tmp_path, "one", "app:current")
+        await until(lambda: hooks(tmp_path) == ["app:1.0", "app:1.1", "app:1.0"])
+
+
 def versions(folder: Path, name: str) -> list[str]:
     return sorted(path.name for path in matching(folder / "srv" / name / "releases", "*"))
 

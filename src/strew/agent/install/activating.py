@@ -90,7 +90,7 @@ class Activator:
         self._wave, self._names, self._revision = wave, names, None
         for records in (self._active, self._done):
             for name, record in list(records.items()):
-                if not names.activates(record.reference):
+                if not names.activates(record):
                     del records[name]
 
     def on_name(self, record: Publication, names: FollowedNames) -> None:
@@ -204,10 +204,7 @@ class Activator:
             self._hooks.installed(name, version, record, path, urgent=True)
 
     def _is_followed(self, record: Publication) -> bool:
-        """Whether this machine follows a pointer, or the version of its NAME that it points to.
-        The same files under another NAME do not count."""
-        names = self._names
-        return names is not None and (names.has(record.reference) or bool(names.alike(record)))
+        return self._names is not None and self._names.activates(record)
 
     async def _is_outdated(self, name: str, record: Publication) -> bool:
         """Whether a newer pointer has set the link of a NAME before the restart, and may still
@@ -220,7 +217,6 @@ class Activator:
             known = next((r for r in names.pointers(name) if r.reference == floor.reference), None)
             if (
                 floor.version > record.version
-                and names.activates(floor.reference)
                 and applies(floor.reference, self._wave, self._number)
                 and floor.key not in self._trusting.trust.revoked
                 and not (known and is_withdrawn(known) and known.version >= floor.version)

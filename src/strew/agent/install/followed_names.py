@@ -33,10 +33,14 @@ class FollowedNames:
         """Whether a name is followed, even if it is not known."""
         return follows(self.patterns, reference)
 
-    def activates(self, pointer: str) -> bool:
-        """Whether a pointer may move the link of its NAME. A node that follows NAME:current also
-        takes part in waves."""
-        return self.has(pointer) or self.has(f"{name_of(pointer)}:{CURRENT}")
+    def has_name(self, name: str) -> bool:
+        """Whether any tag of a NAME is followed."""
+        return follows(all_tags(self.patterns), f"{name}:{CURRENT}")
+
+    def activates(self, pointer: Publication) -> bool:
+        """Whether a pointer may move the link of its NAME: the node follows the pointer, or the
+        version of that NAME to which it points. The same files under another NAME do not count."""
+        return self.has(pointer.reference) or bool(self.alike(pointer))
 
     def with_all_tags(self) -> FollowedNames:
         """The view of all tags of the NAMEs of which any is followed."""
@@ -76,9 +80,13 @@ class FollowedNames:
         return [r for r in self.of_artifact(record.artifact) if name_of(r.reference) == name]
 
     def pointers(self, name: str | None = None) -> list[Publication]:
-        """The pointers that may move the link of a NAME, or of any; withdrawn ones included."""
+        """The pointers of a followed NAME, or of all of them; withdrawn ones included."""
         records = self._index.records() if name is None else self._index.of_name(name)
-        return [r for r in records if is_active_name(r.reference) and self.activates(r.reference)]
+        return [
+            r
+            for r in records
+            if is_active_name(r.reference) and self.has_name(name_of(r.reference))
+        ]
 
     def version_of(self, record: Publication) -> Publication | None:
         """The version of its own NAME that a record refers to. A node that only follows a pointer

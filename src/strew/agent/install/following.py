@@ -150,8 +150,10 @@ class Follower:
         if is_changed:
             self.early.follow(names.patterns)
             self._refused.retain(lambda publication: names.has(publication.reference))
-            has = names.has if self._activator is None else names.activates
-            self._hooks.keep_followed(lambda record: has(record.reference))
+            if self._activator is None:
+                self._hooks.keep_followed(lambda record: names.has(record.reference))
+            else:
+                self._hooks.keep_followed(names.activates)
             self._is_idle = False
         self._hooks.apply(settings)
         if self._activator is not None:

@@ -187,10 +187,10 @@ class NameRecords:
         return record if rival.artifact == record.artifact else None
 
     def _followed_pointers(self, patterns: tuple[str, ...]) -> list[Publication]:
-        """The pointers that count for a machine with these patterns. A machine that follows
-        NAME:current takes part in the waves of versions that it gets."""
+        """The pointers that count for a machine with these patterns. They are those that it
+        follows, and those that point to a version that it follows."""
         found = [record for record in self.pointers if follows(patterns, record.reference)]
-        if len(found) == len(self.pointers) or not follows(patterns, f"{self.name}:{CURRENT}"):
+        if len(found) == len(self.pointers):
             return found
         fetched = {r.artifact for r in self.records if follows(patterns, r.reference)}
         return [record for record in self.pointers if record.artifact in fetched]

@@ -278,11 +278,14 @@ async def _check_followers(
             hint=f"start nodes with --follow '{name}:*', or push the earlier version again",
         )
     if unreached:
-        message = f"these machines do not follow {current}: {waiting.listed(unreached)}"
+        message = f"these machines do not follow {current}"
         hint = f"have them follow '{name}:*', or: strew push {artifact} {left[0].reference}"
         if len(unreached) == len(nodes) and all(record.reference != current for record in left):
-            raise ConfigurationError(message, hint=hint)
-        out.warn(f"{message}; they keep their version ({hint})")
+            raise ConfigurationError(f"{message}: {waiting.listed(unreached)}", hint=hint)
+        targets = (record.reference for record in names if record.artifact == artifact)
+        gets_target = follower_of(target for target in targets if name_of(target) == name)
+        if staying := [n for n in unreached if not (keeps_versions(n) and gets_target(n.follows))]:
+            out.warn(f"{message}: {waiting.listed(staying)}; they keep their version ({hint})")
     flat = [node for node in nodes if follows(node.follows, current) and not keeps_versions(node)]
     file = next((record.name for record in names if record.artifact == artifact), None)
     if flat and file not in (None, left[0].name):
