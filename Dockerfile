@@ -1,14 +1,13 @@
 # strew as an image: `docker build -t strew .`; docs/install.md, "Containers", says how to run it.
 FROM debian:bookworm-slim AS build
-RUN apt-get update && apt-get install -y --no-install-recommends \
-    gcc libc6-dev python3-dev python3-venv
+RUN apt-get update && apt-get install -y --no-install-recommends python3-venv
 WORKDIR /src
 COPY . .
 # The context has no .git: --build-arg SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) gives strew the
 # version of its commit. Without it, the version has the time of the newest file.
 ARG SOURCE_DATE_EPOCH
 RUN python3 -m venv /opt/strew \
-    && STREW_COMPILE=1 /opt/strew/bin/pip install --no-cache-dir -c constraints.txt \
+    && /opt/strew/bin/pip install --no-cache-dir -c constraints.txt \
         '.[top,otel,postgres,cloud,csi]'
 
 FROM debian:bookworm-slim

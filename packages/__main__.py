@@ -8,8 +8,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from packages import compiled, deb, repository, rpm
-from packages.tree import MACHINES, PYTHONS, ROOT, Progress, lay_out
+from packages import deb, repository, rpm
+from packages.tree import MACHINES, ROOT, Progress, lay_out
 from strew.version import changed_s
 
 DIST = ROOT / "dist"
@@ -33,29 +33,21 @@ def main() -> None:
         repository.write_index(args.into, args.sign_with)
     except subprocess.CalledProcessError as error:  # the tool has said why
         sys.exit(f"{Path(error.cmd[0]).name} failed with exit code {error.returncode}")
-    except compiled.CompiledError as error:
-        sys.exit(str(error))
     signed = f"signed by {repository.PUBLIC_KEY}" if args.sign_with else "not signed (--sign-with)"
     progress(f"done: {os.path.relpath(args.into)} is a repository, {signed}")
 
 
 def _arguments() -> argparse.Namespace:
-    """Parse the command line, and refuse at once what would fail after minutes of building."""
+    """Parse the command line, and refuse at once what would fail after the build."""
     parser = argparse.ArgumentParser(prog="python -m packages", description=__doc__)
     parser.add_argument("--machine", choices=MACHINES, default=os.uname().machine)
     parser.add_argument("--only", choices=[*KINDS, "index"], help="index: build no package")
     parser.add_argument("--release", type=int, default=1, help="number of this build of a version")
     parser.add_argument("--into", type=Path, default=DIST, help="default: dist")
     parser.add_argument("--sign-with", metavar="KEY", help="name or id of a private key in GnuPG")
-    form = parser.add_mutually_exclusive_group()
-    form.add_argument(
-        "--python",
-        action="append",
-        default=[],
-        metavar="PATH",
-        help="compile with this interpreter too; default: those on PATH that have headers",
-    )
-    form.add_argument("--no-compile", action="store_true", help="pack strew as source only")
+    # These two have no effect. Build scripts for earlier releases pass them.
+    parser.add_argument("--python", help=argparse.SUPPRESS)
+    parser.add_argument("--no-compile", action="store_true", help=argparse.SUPPRESS)
     args = parser.parse_args()
     args.into = args.into.resolve()  # rpmbuild works in another folder
     if args.machine not in MACHINES:
@@ -66,12 +58,6 @@ def _arguments() -> argparse.Namespace:
         file for kind in KINDS for file in args.into.glob(f"*.{kind}")
     ]:
         parser.error(f"there are no packages in {args.into}")
-    args.compilers = {}
-    if not (args.no_compile or args.only == "index"):
-        try:
-            args.compilers = compiled.interpreters(PYTHONS, args.machine, args.python)
-        except compiled.CompiledError as error:
-            parser.error(str(error))
     return args
 
 
@@ -83,7 +69,7 @@ def _build(args: argparse.Namespace, progress: Progress) -> None:
             if earlier.name.endswith((f".{args.machine}.rpm", f"_{MACHINES[args.machine]}.deb")):
                 earlier.unlink()
     with tempfile.TemporaryDirectory(prefix="strew-packages-") as scratch:
-        tree = lay_out(Path(scratch), args.machine, progress, args.compilers)
+        tree = lay_out(Path(scratch), args.machine, progress)
         for name, kind in KINDS.items():
             if args.only in (None, name):
                 progress(f"packing the .{name}")

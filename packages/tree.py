@@ -1,8 +1,8 @@
 """The files of the packages, as they are installed.
 
-/usr/lib/strew is a virtual environment on the distribution's own Python. Compiled modules have the
-version of Python in their names, so those for all versions fit side by side, and one package works
-on several releases.
+/usr/lib/strew is a virtual environment on the distribution's own Python. The extension modules of
+libraries have the version of Python in their names, so those for all versions fit side by side, and
+one package works on several releases.
 """
 
 import gzip
@@ -12,11 +12,11 @@ import shutil
 import subprocess
 import sys
 import tomllib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
-from packages import compiled, manpage
+from packages import manpage
 from strew import __version__
 from strew.errors import MANUAL
 
@@ -71,15 +71,11 @@ def packaged(version: str) -> str:
 VERSION = packaged(__version__)
 
 
-def lay_out(scratch: Path, machine: str, progress: Progress, compilers: Mapping[str, str]) -> Path:
-    """Make the tree in a folder below `scratch`.
-
-    `compilers` has an interpreter for each version of Python that gets strew's extension modules.
-    Raises CompiledError if these need a newer glibc than the packages promise.
-    """
+def lay_out(scratch: Path, machine: str, progress: Progress) -> Path:
+    """Make the tree in a folder below `scratch`."""
     tree = scratch / "tree"
-    wheels = _build_wheels(scratch, machine, progress, compilers)
-    _install_wheels(wheels, scratch, tree, machine, progress)
+    progress(f"building strew {VERSION} for {machine}")
+    _install_wheels(build_wheel(scratch / "wheel"), scratch, tree, machine, progress)
     progress("adding units, settings, completions and the manual page")
     _write(tree / LIBRARY / "bin/strew", PROGRAM)
     _write(tree / LIBRARY / "pyvenv.cfg", ENVIRONMENT)
@@ -104,48 +100,29 @@ def lay_out(scratch: Path, machine: str, progress: Progress, compilers: Mapping[
     return tree
 
 
-def _build_wheels(
-    scratch: Path, machine: str, progress: Progress, compilers: Mapping[str, str]
-) -> dict[str, Path]:
-    """Build strew's wheel for each version of Python. Those without a compiler share one."""
-
-    def build(name: str, python: str, compiles: bool) -> Path:
-        folder = scratch / f"wheel-{name}"
-        command = [*PIP, "--python", python, "wheel", "--no-deps", "-w", str(folder), str(ROOT)]
-        env = os.environ | PINS | {"STREW_COMPILE": str(int(compiles))}
-        env["PIP_COMPILE"] = "0"  # no bytecode for the tools of one build
-        subprocess.run(command, env=env, check=True)
-        (wheel,) = folder.iterdir()
-        return wheel
-
-    progress(f"building strew {VERSION} for {machine}")
-    wheels = {}
-    if plain := [version for version in PYTHONS if version not in compilers]:
-        progress(f"source only, without compiled modules, for Python {', '.join(plain)}")
-        wheels = dict.fromkeys(plain, build("source", sys.executable, compiles=False))
-    for version, python in compilers.items():
-        progress(f"compiling strew for Python {version} with {python}, which takes minutes")
-        wheels[version] = build(version, python, compiles=True)
-        compiled.check_glibc(wheels[version])
-    return wheels
+def build_wheel(folder: Path) -> Path:
+    """Build strew's wheel in a new folder, and return its path."""
+    env = os.environ | PINS | {"PIP_COMPILE": "0"}  # no bytecode for the tools of one build
+    subprocess.run([*PIP, "wheel", "--no-deps", "-w", folder, ROOT], env=env, check=True)
+    (wheel,) = folder.iterdir()
+    return wheel
 
 
 def _install_wheels(
-    wheels: Mapping[str, Path], scratch: Path, tree: Path, machine: str, progress: Progress
+    wheel: Path, scratch: Path, tree: Path, machine: str, progress: Progress
 ) -> None:
-    """Install strew with its manual and `deploy`, and its libraries with the compiled modules of
+    """Install strew with its manual and `deploy`, and its libraries with the extension modules of
     all versions of Python."""
     library = tree / LIBRARY
     platforms = [f"--platform=manylinux_2_{minor}_{machine}" for minor in GLIBC]
     platforms.append(f"--platform=manylinux2014_{machine}")
-    platforms.append(f"--platform=linux_{machine}")  # strew's own wheel
     packages = library / "lib/python3/site-packages"
     for number, version in enumerate(PYTHONS, 1):
         progress(f"fetching the libraries for Python {version} ({number} of {len(PYTHONS)})")
         target = scratch / version
         python = [f"--python-version={version}", "--implementation=cp", "--only-binary=:all:"]
         command: list[str | Path] = [*PIP, "install", "--no-compile", "--target", target]
-        for wanted in (["--no-deps", str(wheels[version])], libraries(version)):
+        for wanted in (["--no-deps", str(wheel)], libraries(version)):
             arguments = [*python, *platforms, *wanted]
             subprocess.run([*command, *arguments], env=os.environ | PINS, check=True)
         for shared in (MANUAL, "share/strew"):

@@ -28,7 +28,7 @@ class Conditions(NamedTuple):
 
 def conditions_of(checkout: Path, installed: Path) -> Conditions:
     """Return the present conditions. `installed` is the folder that strew is imported from. Raises
-    FiguresError unless its modules are the checkout's committed source, and not compiled."""
+    FiguresError unless its modules are the checkout's committed source."""
     if changes := _git(checkout, "status", "--porcelain", "--untracked-files=all"):
         raise FiguresError(f"commit these changes first:\n{changes}")
     if installed == checkout / "src" or _modules(installed) != _modules(checkout / "src"):

@@ -49,7 +49,7 @@ def blocks_of(results: Results, conditions: Conditions) -> dict[str, str]:
     return {
         "conditions": _paragraph(
             f"The figures are medians of {ROUNDS} runs of commit {conditions.commit[:8]}, as pip "
-            "installs it: not compiled, and with the default settings, which encrypt. All "
+            "installs it and with the default settings, which encrypt. All "
             f"processes shared one machine ({conditions.machine}, {conditions.system}, "
             f"{conditions.python})."
         ),

@@ -32,8 +32,6 @@ from strew.protocol.messages import (
     swarm_key_of,
 )
 
-pytestmark = pytest.mark.patches
-
 FILE = ArtifactId("blake3:" + "1" * 64)
 CHUNKS = 8
 

@@ -24,7 +24,7 @@ from tests.support import processes
 from tests.support.members import Members, make_file
 from tests.virtual import sockets
 
-pytestmark = [pytest.mark.virtual, pytest.mark.patches]
+pytestmark = pytest.mark.virtual
 
 
 def test_a_fallback_is_logged_once_for_each_subject(monkeypatch):

@@ -273,7 +273,7 @@ def test_a_bug_is_one_line_and_a_place_to_report(
 
 
 def test_a_missing_module_is_no_bug(broken: Any, capsys: pytest.CaptureFixture[str]) -> None:
-    broken(ModuleNotFoundError("No module named 'strew._compiled__mypyc'"))
+    broken(ModuleNotFoundError("No module named 'msgspec._core'"))
     assert main(["ls"]) == 1
     message = capsys.readouterr().err
     assert "installation is incomplete: No module named" in message and "install strew" in message

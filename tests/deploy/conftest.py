@@ -17,15 +17,14 @@ from tests.support.programs import program
 
 @pytest.fixture(scope="session")
 def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with two releases of each package, the second with other default settings.
-    They are not compiled, which would take minutes."""
+    """A folder with two releases of each package, the second with other default settings."""
     if not (shutil.which("dpkg-deb") and shutil.which("rpmbuild")):
         pytest.skip("dpkg-deb or rpmbuild is not installed")
     scratch = tmp_path_factory.mktemp("packages")
     machine = os.uname().machine
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("SOURCE_DATE_EPOCH", "1700000000")
-        tree = lay_out(scratch, machine, print, compilers={})
+        tree = lay_out(scratch, machine, print)
         for release in (1, 2):
             for kind in (deb, rpm):
                 into = scratch / kind.__name__ / str(release)

@@ -22,6 +22,20 @@ way of whoever deletes that folder."""
 APART = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-c"]
 ENTER = 'ip link set lo up && mount -t proc proc "$0/proc" && exec chroot "$0" bash -euo pipefail'
 
+OVERLAY = """
+set -e
+cd "$0"
+mkdir run
+mount -t tmpfs none run
+mkdir -m 755 run/upper run/work
+mount -t overlay none -o lowerdir=/,upperdir=run/upper,workdir=run/work "$0"
+mount --no-canonicalize --bind tmp "$0/tmp"
+mount --bind /dev "$0/dev"
+mount -t tmpfs none "$0/run"
+"""
+"""Covers a folder, except its `tmp`, with this machine's system. All changes stay in memory. /run
+is empty, so that the scripts of packages do not find this machine's systemd."""
+
 
 def pristine(cache: pytest.Cache, packages: Sequence[str] = ("python3", "rpm")) -> Path:
     """A minimal system with these packages, made once and kept in pytest's cache. Copy it."""
@@ -69,11 +83,11 @@ def copy_of(system: Path, target: Path) -> Path:
     return target
 
 
-def run(root: Path, script: str, *, within_s: float) -> str:
+def run(root: Path, script: str, *, within_s: float, mounts: str = "") -> str:
     """Run commands of bash in a system, with a network and processes of its own; what they print.
-    Whatever still runs at the end is killed."""
+    Whatever still runs at the end is killed. `mounts` are commands that run before, outside it."""
     done = subprocess.run(
-        [*APART, ENTER, root],
+        [*APART, mounts + ENTER, root],
         input=script,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -1,5 +1,6 @@
 """The packages do the main job on a system of their own, and leave it as their users expect."""
 
+import os
 import re
 import shutil
 import subprocess
@@ -11,12 +12,14 @@ from pathlib import Path
 import pytest
 
 from packages import deb, manpage, rpm
-from packages.tree import EXTRAS, ROOT, libraries
+from packages.tree import EXTRAS, ROOT, build_wheel, libraries
 from strew.cli.commands.completion import candidates
 from strew.cli.main import COMMANDS
 from strew.errors import MANUAL
 from strew.settings.config import load
 from tests.deploy import debian, dockerfile
+from tests.support.programs import program
+from tests.support.users import ROOT_ONLY
 
 TOKEN = "76219c9df36e1ccd." + "3" * 43
 KEY = "ed25519:M3mNYx4j3L2ko3Fln8p32weHQahKAmQMSLCqSuzhWL4"
@@ -33,7 +36,7 @@ MANUAL_FILES = [
 
 STORY = """
 cd /tmp
-{install} 1/*
+{install} 1/strew*
 strew --version
 /usr/lib/strew/bin/python -c 'import strew.mirrors.sources.aws as a; a.access_to("b")'
 test -s /usr/share/doc/strew/docs/troubleshooting.md
@@ -80,11 +83,13 @@ test -e /var/lib/strew-serve/data/fleet.key
 grep -r '^listen = "127' /etc/strew
 """
 
-IS_COMPILED = """
-strew doctor > doctor.log || true
-grep 'modules  *compiled$' doctor.log
-kill $(jobs -p); wait
+BUILD_FOR_THIS_SYSTEM = """
+from pathlib import Path
+from packages import __main__, tree
+tree.PYTHONS = (Path("/usr/bin/python3").resolve().name.removeprefix("python"),)
+__main__.main()
 """
+"""`python -m packages`, without the libraries for other versions of Python."""
 
 PURGE = """
 echo purge
@@ -129,21 +134,42 @@ def test_a_package_does_the_main_job_and_keeps_data(
     print(debian.run(root, story, within_s=400))
 
 
-@pytest.mark.faults
+@ROOT_ONLY
 @pytest.mark.long
-@pytest.mark.timeout(2400)
-def test_a_compiled_package_does_the_main_job(
-    request: pytest.FixtureRequest, tmp_path: Path
+@pytest.mark.timeout(1200)
+def test_the_deb_is_built_installed_and_used(tmp_path: Path) -> None:
+    """An overlay of this machine spares installing a system, but cannot show that the package
+    names all its dependencies."""
+    for tool in ("dpkg", "apt-ftparchive", "ip"):
+        program(tool)
+    command = [
+        sys.executable,
+        "-c",
+        BUILD_FOR_THIS_SYSTEM,
+        "--only=deb",
+        f"--into={tmp_path}/tmp/1",
+    ]
+    without_effect = ["--no-compile", f"--python={sys.executable}"]
+    env = os.environ | {"STREW_COMPILE": "1"}
+    subprocess.run([*command, *without_effect], cwd=ROOT, env=env, check=True)
+    (tmp_path / "tmp").chmod(0o1777)
+    story = "export STREW_COMPILE=1; dpkg --purge strew"  # this machine may have its own
+    story += STORY.partition("echo upgrade")[0].format(install="dpkg --no-triggers --install")
+    print(debian.run(tmp_path, story, within_s=400, mounts=debian.OVERLAY))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_the_wheel_is_reproducible_whatever_strew_compile_says(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As `make packages` builds it. The other tests use packages that are not compiled."""
-    command = [sys.executable, "-m", "packages", "--only=deb", f"--into={tmp_path / 'dist'}"]
-    subprocess.run(command, cwd=ROOT, check=True)
-    (package,) = (tmp_path / "dist").glob("*.deb")
-    root = debian.copy_of(debian.pristine(request.config.cache), tmp_path / "root")
-    (root / "tmp/1").mkdir()
-    shutil.copy(package, root / "tmp/1")
-    first_part = STORY.partition("echo upgrade")[0].format(install="dpkg --install")
-    print(debian.run(root, first_part + IS_COMPILED, within_s=400))
+    monkeypatch.setenv("SOURCE_DATE_EPOCH", "1700000000")
+    wheels = []
+    for value in ("0", "1"):
+        monkeypatch.setenv("STREW_COMPILE", value)
+        wheels.append(build_wheel(tmp_path / value))
+    assert wheels[0].read_bytes() == wheels[1].read_bytes()
+    assert wheels[1].name.endswith("-py3-none-any.whl")
 
 
 @pytest.mark.long

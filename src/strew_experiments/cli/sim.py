@@ -55,8 +55,7 @@ app = command_app(
     "sim",
     "Simulate a transfer to thousands of nodes, with failures.\n\n"
     "Runs the code of 'strew node' on a virtual clock and network. 200 machines with 1000 chunks "
-    "take a core about a minute, and the time grows with both numbers. With "
-    "PYTHONPATH=build/compiled (see 'make compiled') it takes about half. The same seed and "
+    "take a core about a minute, and the time grows with both numbers. The same seed and "
     "options give the same result, event for event.\n\n"
     "Scenarios, whose values override options other than those of sites (F/B: the time that one "
     "machine alone needs):\n\n" + _SCENARIOS,

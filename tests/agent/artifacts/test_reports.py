@@ -15,8 +15,6 @@ from tests.agent.artifacts.test_holds import DATA, manifest_of, receive_all
 from tests.agent.artifacts.test_steps import download, want
 from tests.agent.gossiping_fleet import until
 
-pytestmark = pytest.mark.patches
-
 
 @pytest.fixture
 def told(node, monkeypatch):

@@ -25,8 +25,6 @@ from strew.telemetry.protocol import ChunkSource
 from tests.store.makers import KIB, write_file
 from tests.support.memory_store import MemoryStore
 
-pytestmark = pytest.mark.patches
-
 PEER = PeerId("1" * 32)
 OTHER = PeerId("2" * 32)
 

@@ -31,8 +31,7 @@ def noise(size_bytes: int, seed: int = 1) -> bytes:
 
 @pytest.fixture
 def runs(monkeypatch: pytest.MonkeyPatch) -> list[ChunkHeader]:
-    """The runs that arrive. Links are fast, however busy this machine is. Only names of modules are
-    patched, which compiled code looks up too."""
+    """The runs that arrive. Links are fast, however busy this machine is."""
     found = []
 
     def record(*arguments) -> ChunkHeader:

@@ -14,8 +14,6 @@ import pytest
 from strew.agent.links import storing
 from strew.agent.links.storing import SLOW_S, StoreThread
 
-pytestmark = pytest.mark.patches
-
 SWITCHES = storing._switches
 
 

@@ -249,7 +249,6 @@ async def test_a_tracker_hears_only_whom_it_knows(
             await client.telemetry(Telemetry(node=PeerId("b" * 32), at_s=0.0))
 
 
-@pytest.mark.patches
 async def test_a_slow_disk_is_blamed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write = Placement.write
 

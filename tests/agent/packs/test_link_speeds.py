@@ -6,8 +6,6 @@ from strew.agent.packs.speed import MEASURED_FOR_S, LinkSpeeds
 from strew.net.sockets.limits import ByteRate
 from strew.packing.packer import QUICK
 
-pytestmark = pytest.mark.patches
-
 
 class Link:
     is_far, tunnel_rtt_s = False, None

@@ -26,8 +26,6 @@ from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import until, write
 from tests.packing.contents import program, rebuilt
 
-pytestmark = pytest.mark.patches
-
 OLD = program(600_000)
 NEW = rebuilt(OLD)
 SLOW, FAST = 20e6, 2e9

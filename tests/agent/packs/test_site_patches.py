@@ -12,7 +12,7 @@ from strew.agent.packs.packs import KEPT_S, SWEEP_EVERY_S
 from strew.protocol.messages import swarm_key_of
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 
-pytestmark = [pytest.mark.virtual, pytest.mark.patches]
+pytestmark = pytest.mark.virtual
 
 SIZE_BYTES = 1_000_000
 

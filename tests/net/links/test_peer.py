@@ -175,7 +175,6 @@ async def test_a_closed_link_says_nothing_and_does_nothing(tls: Issuer | None) -
     await high.port.close()
 
 
-@pytest.mark.patches
 async def test_rubbish_on_the_control_connection_ends_the_link(
     tls: Issuer | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -170,7 +170,6 @@ async def test_links_are_shared_out_by_what_they_do(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("high_from", [1, 2, 5, 8])
-@pytest.mark.patches
 async def test_connections_move_under_load_and_lose_no_byte(
     tls: Issuer | None, monkeypatch: pytest.MonkeyPatch, high_from: int
 ) -> None:
@@ -221,7 +220,6 @@ async def test_a_chunk_that_is_passed_back_at_once_moves_the_connection_between_
     await high.port.close()
 
 
-@pytest.mark.patches
 async def test_without_a_thread_the_connection_stays_on_the_main_loop(
     tls: Issuer | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -337,7 +337,6 @@ async def test_a_connection_whose_second_one_does_not_come_is_closed(
     await close(high)
 
 
-@pytest.mark.patches
 async def test_a_link_that_cannot_be_set_up_does_not_prevent_the_next_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

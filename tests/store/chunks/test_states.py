@@ -31,7 +31,6 @@ def test_the_page_of_the_architecture_has_the_table() -> None:
     assert table in PAGE.read_text(), f"put this into {PAGE.name}:\n{table}"
 
 
-@pytest.mark.patches
 def test_a_store_makes_all_transitions_of_the_table_and_no_others(
     store: DiskStore,
     origin: MemoryStore,

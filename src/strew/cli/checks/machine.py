@@ -9,7 +9,6 @@ import errno
 import http.client
 import importlib
 import importlib.metadata
-import importlib.util
 import os
 import platform
 import resource
@@ -17,7 +16,6 @@ import shutil
 import socket
 import stat
 import sys
-import sysconfig
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -83,9 +81,6 @@ REASON_BYTES_MAX = 2048
 LIBRARIES = ("aiohttp", "blake3", "cryptography", "msgspec", "pyfastcdc")
 """Libraries with compiled parts, which can be missing although pip succeeded."""
 
-COMPILED_LIBRARY = "strew._compiled__mypyc"
-"""The code of all compiled modules. A Python finds it only if strew was compiled for it."""
-
 
 @dataclass(frozen=True, slots=True)
 class Finding:
@@ -130,14 +125,8 @@ def _runtime(_: Settings) -> Iterator[Finding]:
 
 
 def _form(_: Settings) -> Iterator[Finding]:
-    """Say whether this Python runs strew's compiled modules or their source. Both are right."""
-    if importlib.util.find_spec(COMPILED_LIBRARY) is not None:
-        detail = "compiled"
-    elif sysconfig.get_config_var("Py_GIL_DISABLED"):
-        detail = "Python source; strew is not compiled for a free-threaded Python"
-    else:
-        detail = "Python source; to compile them, install strew again with STREW_COMPILE=1"
-    yield Finding("modules", "ok", detail)
+    """Always the same line, which scripts may look up in the output of --json."""
+    yield Finding("modules", "ok", "Python source")
 
 
 def _libraries(_: Settings) -> Iterator[Finding]:

@@ -1,7 +1,4 @@
-"""The buffers in which the connections of one thread encrypt and decrypt.
-
-This module must not be compiled: all threads would share the attributes of a compiled class.
-"""
+"""The buffers in which the connections of one thread encrypt and decrypt."""
 
 from __future__ import annotations
 

@@ -187,7 +187,7 @@ class SendQueue:
         """Count a turn of this many bytes for a swarm that has a queued chunk."""
         lane = self._lanes[swarm]
         self._position = max(self._position, lane.position)
-        total_weight = sum([self._weight_of(other) for other in self._lanes])
+        total_weight = sum(self._weight_of(other) for other in self._lanes)
         self._position += count_bytes / total_weight / 2
         lane.position += count_bytes / self._weight_of(swarm)
 

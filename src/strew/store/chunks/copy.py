@@ -351,7 +351,7 @@ class LocalCopy(ReadableCopy):
         on_loss: Callable[[ReadableCopy], None],
     ) -> None:
         assert kind != "external", root  # that is a `Source`
-        super().__init__(  # spelled out: mypyc passes **keywords on wrongly
+        super().__init__(
             manifest,
             placement,
             root=root,

@@ -34,7 +34,7 @@ class ProvisionalCopy(LocalCopy):
         load_manifest: Callable[[ArtifactId], Manifest],
         on_loss: Callable[[ReadableCopy], None],
     ) -> None:
-        super().__init__(  # spelled out: mypyc passes **keywords on wrongly
+        super().__init__(
             manifest,
             placement,
             root=root,
