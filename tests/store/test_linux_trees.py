@@ -148,9 +148,7 @@ def test_links_may_be_followed(tmp_path: Path) -> None:
     (tmp_path / "snapshots/rev/all").symlink_to("../../blobs")
     with pytest.raises(UsageError, match="--follow-links"):
         scanning.scan(tmp_path / "snapshots/rev", None)
-    (tmp_path / "snapshots/rev/nowhere").symlink_to("missing")
     target = fetched(tmp_path, tmp_path / "snapshots/rev", KeptAttributes(follows_links=True))
-    assert os.readlink(target / "nowhere") == "missing"
     assert (target / "model").read_bytes() == b"weights" and not (target / "model").is_symlink()
     assert (target / "all/abc").read_bytes() == b"weights"
     (tmp_path / "snapshots/rev/loop").symlink_to(".")

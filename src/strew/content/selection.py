@@ -172,6 +172,34 @@ class Unmatched:
         )
 
 
+class AmbiguousExclusions:
+    """Finds paths that rsync excludes with the same patterns. Its paths begin with `name`, that of
+    the folder, and a pattern with a slash inside matches at any depth."""
+
+    def __init__(self, selection: Selection, name: str) -> None:
+        self._name = name
+        self._matchers = {
+            text: Selection((text if text.startswith("/") else f"**/{text}",)).matcher()
+            for given in selection.exclude
+            for text in alternatives(given)
+            if "/" in text.strip("/") and not text.startswith(("./", "**"))
+        }
+
+    def check(self, path: str, *, is_folder: bool) -> None:
+        """Raises UsageError if a pattern may be meant to protect this path from --delete."""
+        for pattern, matches in self._matchers.items():
+            if matches(f"{self._name}/{path}", is_folder):
+                inside = pattern.lstrip("/")
+                first, _, rest = inside.partition("/")
+                wider = f"./{rest}" if first == self._name else f"**/{inside}"
+                raise UsageError(
+                    f"--delete would destroy {quoted(path)}, which --exclude {quoted(pattern)} "
+                    "protects in rsync but not in strew",
+                    hint=f"paths begin inside the folder: write a pattern such as {quoted(wider)} "
+                    f"to protect it, or {quoted('./' + inside)} to go on",
+                )
+
+
 def _remedy(flag: str, pattern: str, name: str) -> str:
     """The hint for a common mistake, in parentheses; empty if the pattern shows none."""
     if "," in pattern and "{" not in pattern:

@@ -10,7 +10,8 @@ import pytest
 
 from strew.content.selection import Selection
 from strew.errors import UsageError
-from tests.store.merges import merge, picture
+from strew.store.ingest.scanning import KeptAttributes, scan
+from tests.store.merges import merge, picture, texts, write
 
 pytestmark = pytest.mark.usefixtures("no_flushes", "no_other_processes")
 
@@ -124,3 +125,55 @@ def test_only_what_rsync_overwrites_is_lost(tmp_path: Path, seed: int) -> None:
         if not flags["replaces"]:  # the user's other files stay in their places
             assert all(installed.get(p) == kept[p] for p in kept.keys() - picture(source).keys())
         installed |= wanted
+
+
+@pytest.mark.parametrize(
+    ("pattern", "is_refused"),
+    [
+        *((each, True) for each in ("m/out", "/m/out/", "runs/ckpt", "ckpt/*.pt", "m/conf")),
+        *(
+            (each, False)
+            for each in ("/runs/ckpt", "./runs/ckpt", "**/runs/ckpt", "exp/runs", "x/y")
+        ),
+    ],
+)
+def test_delete_destroys_nothing_that_rsync_excludes(tmp_path: Path, pattern, is_refused) -> None:
+    source = write(tmp_path / "m", {"exp/train": "new", "conf": "new"})
+    mine = dict.fromkeys(("out/best", "exp/runs/ckpt/1.pt", "conf"), "mine")
+    ours, theirs = write(tmp_path / "a/m", mine), write(tmp_path / "b/m", mine)
+    command = ["rsync", "-a", "--delete", f"--exclude={pattern}", source, theirs.parent]
+    subprocess.run(command, check=True)
+    flags = {"deletes": "all", "selection": Selection.of(None, pattern)}
+    if is_refused:
+        with pytest.raises(UsageError, match="protects in rsync"):
+            merge(source, ours, **flags)
+        assert texts(ours) == mine and "mine" in texts(theirs).values()
+    else:
+        merge(source, ours, **flags)
+        assert texts(ours) == texts(theirs)
+
+
+@pytest.mark.parametrize("leads_to", ["epoch1", "missing"])
+def test_a_file_replaces_the_link_at_its_target(tmp_path: Path, leads_to: str) -> None:
+    source = write(tmp_path / "m", {"epoch1": "only copy", "best": "new"})
+    ours, theirs = write(tmp_path / "a", {}), write(tmp_path / "b", {})
+    for host in (ours, theirs):
+        merge(source / "epoch1", host / "epoch1")
+        (host / "best").symlink_to(leads_to)
+    merge(source / "best", ours / "best")
+    subprocess.run(["rsync", "-a", source / "best", theirs], check=True)
+    assert picture(ours) == picture(theirs)
+
+
+@pytest.mark.parametrize("include", [None, "*.bin"])
+@pytest.mark.parametrize("leads_to", ["../unmounted", "data", "a.bin/below"])
+def test_a_link_that_cannot_be_followed_is_an_error(tmp_path: Path, leads_to, include) -> None:
+    source = write(tmp_path / "m", {"a.bin": "1"})
+    (source / "data").symlink_to(leads_to)
+    assert not rsync(source, tmp_path / "b", "-L")
+    with pytest.raises(UsageError, match="target is missing: 'data'"):
+        scan(
+            source, None, KeptAttributes(follows_links=True, selection=Selection.of(include, None))
+        )
+    kept = KeptAttributes(follows_links=True, selection=Selection.of(include, "data/"))
+    assert [entry.path for entry in scan(source, None, kept).entries] == ["a.bin"]

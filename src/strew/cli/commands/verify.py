@@ -60,6 +60,7 @@ from strew.store.merge.rules import MergeRules
 from strew.store.merge.target_paths import TargetPaths
 from strew.store.system.posix import inode_at
 from strew.store.target.mark import MarkedArtifact
+from strew.store.target.swap import followed
 
 app = command_app(
     "verify",
@@ -278,7 +279,7 @@ async def _repair(
     async with method_for(access, shown, subject.manifest, intact_copy_within_s=math.inf) as method:
         job = Job(
             method=method,
-            target=subject.path,
+            target=Path(followed(str(subject.path), is_tree=subject.manifest.is_tree)),
             rules=MergeRules(deletes="none", reads_all=True, replaces=True, only_over=inode),
         )
         async with download(job, out) as outcome:

@@ -177,9 +177,7 @@ class ScannedInput:
         for index, entry in enumerate(self.entries):
             path = f"{self.root}/{entry.path}" if self.is_tree else self.root
             try:
-                # links that lead nowhere are published as links
-                follows = self.follows_links and entry.kind != "link"
-                status = os.stat(path, follow_symlinks=follows)
+                status = os.stat(path, follow_symlinks=self.follows_links)
             except (FileNotFoundError, NotADirectoryError):
                 raise changed(path, "was removed") from None
             except OSError as error:
@@ -282,6 +280,8 @@ class _Looking:
         hint = "remove it, or leave it out with --exclude"
         if _LEADS_OUT in self.refused:
             hint = "--follow-links sends what links lead to"
+        elif _LEADS_NOWHERE in self.refused:
+            hint = "check that its disk is mounted, or leave it out with --exclude"
         elif _HIDES in self.refused:
             hint = "rename it, or send it all the same with --any-name"
         raise UsageError(
@@ -322,7 +322,13 @@ class _Looking:
                 continue
             if stat.S_ISLNK(status.st_mode):
                 if self.kept.follows_links:
-                    status = self._followed(below, real_below, status)
+                    try:
+                        status = os.stat(real_below)
+                    except OSError as error:
+                        if error.errno not in (errno.ENOENT, errno.ELOOP, errno.ENOTDIR):
+                            raise
+                        self._refuse(_LEADS_NOWHERE, below)
+                        continue
                 elif _leads_out(below, os.readlink(real_below)):
                     self._refuse(_LEADS_OUT, below)
                     continue
@@ -347,15 +353,6 @@ class _Looking:
                 if status.st_nlink > 1 and stat.S_ISREG(status.st_mode):
                     self.first_names[key] = below
                 yield self.entry_of(below, real_below, status), status
-
-    def _followed(self, path: str, real: str, link: os.stat_result) -> os.stat_result:
-        """What a link leads to; the link itself if that is nothing."""
-        try:
-            return os.stat(real)
-        except OSError as error:
-            if error.errno not in (errno.ENOENT, errno.ELOOP, errno.ENOTDIR):
-                raise
-            return link
 
     def _refuse(self, rule: str, path: str) -> None:
         self.refused.setdefault(rule, []).append(path)
@@ -411,8 +408,10 @@ def pattern_warnings(path: Path, name: str, kept: KeptAttributes) -> tuple[str, 
 
 
 def _is_folder(entry: os.DirEntry[str], *, follows_links: bool) -> bool:
-    is_link = follows_links and entry.is_symlink()
-    return os.path.isdir(entry) if is_link else entry.is_dir(follow_symlinks=False)
+    """A link that cannot be followed counts as a folder, as selected files may be behind it."""
+    if follows_links and entry.is_symlink():
+        return os.path.isdir(entry) or not os.path.exists(entry)
+    return entry.is_dir(follow_symlinks=False)
 
 
 def size_of(path: Path, kept: KeptAttributes = PLAIN) -> int | None:
@@ -442,6 +441,8 @@ def _stored_bytes(status: os.stat_result) -> int:
 
 
 _HIDES = "control characters, direction marks or bytes that are not UTF-8 in the name"
+
+_LEADS_NOWHERE = "a link whose target is missing"
 
 _LEADS_OUT = "links out of the folder, to what other machines do not have"
 

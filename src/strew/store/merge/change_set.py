@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from strew.content.listing import Entry, order_of
 from strew.content.paths import is_strews
-from strew.content.selection import Match
+from strew.content.selection import AmbiguousExclusions, Match
 from strew.errors import DiskError, UsageError
 from strew.store.chunks.placement import is_signed, signature_of
 from strew.store.ingest.own_folders import OwnFolders
@@ -52,7 +52,8 @@ class LeavingPath(NamedTuple):
 
 class ChangeSet:
     """The changes that give a target the files of an artifact. Raises UsageError if a folder is in
-    the way, DiskError if one cannot be changed, and OSError if the target cannot be read.
+    the way or an exclusion is ambiguous, DiskError if a folder cannot be changed, and OSError if
+    the target cannot be read.
 
     `actions` has what happens to the entries that change, by their index. `leaving` has each folder
     after all that is in it. `staying` is the beginning of the next mark: the files of earlier
@@ -85,6 +86,7 @@ class ChangeSet:
         self._judged: set[tuple[int, int, int]] = set()
         self._is_alone = True
         """Whether all at the target is strew's, and either goes or is in the artifact."""
+        self._exclusions = AmbiguousExclusions(rules.selection, manifest.root.path)
         self._kind = kind_at(survey.place.root)
         self._is_missing = manifest.is_tree and self._kind != "dir"
         self._mounts = {mount.point for mount in mounts.mounts()}
@@ -232,6 +234,8 @@ class ChangeSet:
         is_lost = content != ContentMatch.SAME and (
             not (is_own and may_go) or survey.hides_edit(entry.path)
         )
+        if is_lost and self._deletes == "all" and self._manifest.is_tree:
+            self._exclusions.check(entry.path, is_folder=is_folder)
         return (
             "replace and keep" if is_folder or (is_lost and self._deletes != "all") else "replace"
         )
@@ -279,6 +283,8 @@ class ChangeSet:
                 goes = self._folder_goes(folder_fd, below, inner, is_in_the_way=bool(kind))
             elif not kind:
                 goes = self._file_goes(folder_fd, below, inner)
+            if goes and self._deletes == "all":
+                self._exclusions.check(below, is_folder=is_folder)
             if goes:
                 self.leaving.append(LeavingPath(below, is_folder))
             is_emptied &= goes

@@ -41,7 +41,8 @@ class TargetPaths(NamedTuple):
                     hint="if you mean that folder, name it",
                 )
             root = os.path.realpath(root)
-        root = followed(root, is_tree=is_tree)
+        if is_tree:  # a file replaces a link, as in rsync: what that leads to is another file
+            root = followed(root, is_tree=True)
         parent = os.path.dirname(root)
         if not is_tree or kind_at(root) != "dir" or not os.access(root, os.W_OK | os.X_OK):
             return cls(root, root, parent)
