@@ -28,6 +28,7 @@ from strew.library.calls import Reporter
 from strew.node import Withdrawn
 from strew.settings.config import load
 from tests.library.conftest import WEIGHTS, write_model
+from tests.store.merges import picture, write
 from tests.support.processes import environment
 
 LOCAL = "127.0.0.1"
@@ -56,6 +57,21 @@ def test_share_sharing_and_get() -> None:
     assert stages == {"reading"}
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(parse_ticket(ticket).addresses[0])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("path", "is_local"), [("run", True), ("run/log", True), ("run", False)])
+def test_a_ticket_never_changes_its_source(path: str, is_local: bool, monkeypatch) -> None:
+    monkeypatch.setattr("strew.store.system.identity.is_local_disk", lambda _: is_local)
+    monkeypatch.setattr("strew.api.handlers.files._is_local", lambda _: is_local)
+    run = write(Path("run"), {"log": "start"})
+    (run / "link").symlink_to("../m/empty")
+    with strew.share(path, listen=LOCAL, follow_links=True) as ticket:
+        assert strew.get(ticket, write(Path("other"), {})).fetched_bytes == len("start")
+        before = picture(write(run, {"log": "start, step 1"}))
+        with strew.sharing(ticket, path) as got:
+            assert got.path == strew.get(ticket, path).path == Path(path).resolve()
+    assert picture(run) == before and not list(Path().rglob(".before-strew"))
 
 
 async def test_a_ticket_needs_tls_and_does_not_allow_to_publish() -> None:

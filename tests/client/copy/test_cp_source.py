@@ -8,9 +8,10 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from strew.client.copy.source import Identity, Source
+from strew.client.copy.source import Source
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, UsageError
+from strew.store.system.identity import Identity
 from tests.client.get.test_get import manifest_of
 
 
@@ -63,5 +64,7 @@ def test_only_a_machine_with_a_local_disk_is_part_of_an_identity(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for is_local in (True, False):
-        monkeypatch.setattr("strew.client.copy.source.is_local_disk", Mock(return_value=is_local))
+        monkeypatch.setattr(
+            "strew.store.system.identity.is_local_disk", Mock(return_value=is_local)
+        )
         assert bool(Identity.of(tmp_path).machine) == is_local

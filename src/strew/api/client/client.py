@@ -508,15 +508,22 @@ class NodeClient(Connection):
     async def place(self, artifact: ArtifactId, path: str, read_token: str) -> tuple[str, str]:
         """Where a node of this machine says that it has a file, and its proof; see PLACE.
         NotFoundError if it does not say."""
+        header = await self.place_header(artifact, path, read_token, places.HEADER)
+        place, _, proof = header.partition(" ")
+        if not proof:
+            raise NotFoundError(f"{self.address} names no place of {artifact}")
+        return unquote(place, errors="surrogateescape"), proof
+
+    async def place_header(
+        self, artifact: ArtifactId, path: str, read_token: str, name: str
+    ) -> str:
+        """One header of the answer to PLACE; empty if that lacks it."""
         target = f"{_file_path(artifact, path, read_token)}&{PLACE}=1"
         timeout = aiohttp.ClientTimeout(total=CONNECT_WITHIN_S)
         async with self._answer(
             "HEAD", target, {}, None, timeout, "application/octet-stream"
         ) as answer:
-            place, _, proof = answer.headers.get(places.HEADER, "").partition(" ")
-        if not proof:
-            raise NotFoundError(f"{self.address} names no place of {artifact}")
-        return unquote(place, errors="surrogateescape"), proof
+            return answer.headers.get(name, "")
 
     # --- names -----------------------------------------------------------------------------------
 

@@ -10,6 +10,9 @@ from strew.fleet_key import FleetKey
 HEADER = "Strew-Place"
 """The absolute path, percent-encoded, a space, and the proof."""
 
+SOURCE_HEADER = "Strew-Source"
+"""The identity of what a ticket shares, as JSON (strew.store.system.identity)."""
+
 Signature = tuple[int, int, int, int]
 """Device, inode, size and modification time."""
 

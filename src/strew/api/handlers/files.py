@@ -26,6 +26,7 @@ from itertools import zip_longest
 from typing import NamedTuple
 from urllib.parse import quote
 
+import msgspec
 from aiohttp import hdrs, web
 
 from strew.api.formats import places
@@ -53,6 +54,8 @@ from strew.net.sockets.limits import ByteRate
 from strew.protocol.addresses import is_same_machine
 from strew.store.cache.records import KeptRecord
 from strew.store.disk import DiskStore
+from strew.store.system.identity import Identity
+from strew.store.system.posix import as_disk_errors
 from strew.tasks import in_thread
 
 SEND_BYTES_MAX = 1 << 20
@@ -111,9 +114,12 @@ class FileHandlers:
         path = request.match_info["path"]
         if CHUNK in request.query and not path:
             return await self._chunk(request, manifest)
-        if PLACE in request.query and request.method == hdrs.METH_HEAD and _is_local(request):
-            place = await in_thread(self._place, manifest, path)
-            return web.Response(headers=_BINARY | {places.HEADER: place})
+        if PLACE in request.query and request.method == hdrs.METH_HEAD:
+            if not path and (source := await in_thread(self._source, artifact)):
+                return web.Response(headers=_BINARY | {places.SOURCE_HEADER: source})
+            if _is_local(request):
+                place = await in_thread(self._place, manifest, path)
+                return web.Response(headers=_BINARY | {places.HEADER: place})
         number = _entry_of(manifest, path)
         size_bytes = manifest.entries[number].size_bytes
         etag = f"{artifact[7:39]}-{number}"
@@ -208,6 +214,14 @@ class FileHandlers:
         if base is not None and not self._key.reads(query.get(BASE_TOKEN, ""), base):
             base = None
         return await self._records(manifest, indexes, _position(rate), base)
+
+    def _source(self, artifact: ArtifactId) -> str:
+        """The value of places.SOURCE_HEADER; empty unless this process shares a user's files."""
+        stored = self._store.find(artifact)
+        if stored and stored.kind == "external" and stored.path:
+            with as_disk_errors("read", stored.path), contextlib.suppress(FileNotFoundError):
+                return msgspec.json.encode(Identity.of(stored.path).with_hashed_path()).decode()
+        return ""
 
     def _place(self, manifest: Manifest, path: str) -> str:
         """The value of places.HEADER. Raises NotFoundError."""

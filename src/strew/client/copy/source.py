@@ -1,60 +1,17 @@
-"""Recognises the source of a copy on a host, so that the copy does not change it.
+"""Recognises the source of a copy on a host, so that the copy does not change it."""
 
-A host may be the machine with the source, or share a file system with it. On disks that machines
-cannot share, the machine, the device and the inode decide. Elsewhere each machine has its own
-device number, and may have its own mount point or inodes, or an outdated time. So two of path,
-inode and time of the last change must be the same.
-"""
-
-import errno
 import os
 from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
-from typing import Final, Self
+from typing import Self
 
 import msgspec
 
-from strew.client.get.download_folder import boot_id
 from strew.content.manifest import Manifest
 from strew.errors import UsageError
-from strew.store.system.posix import as_disk_errors, disk_error, is_local_disk
-
-_NOT_THERE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.EACCES)
-"""The errors that mean that the source is not at a path. A copy cannot change what this user cannot
-reach."""
-
-
-class Identity(msgspec.Struct, frozen=True):
-    """Tells a file or folder from its copies. `machine` is empty if machines may share its disk."""
-
-    path: bytes
-    machine: str
-    device: int
-    inode: int
-    changed_ns: int
-
-    @classmethod
-    def of(cls, path: Path) -> Self:
-        """Read the identity of a file or folder. Raises OSError if nothing is at the path."""
-        status, real = path.stat(), os.fsencode(os.path.realpath(path))
-        machine = boot_id() if is_local_disk(path) else ""
-        return cls(real, machine, status.st_dev, status.st_ino, status.st_ctime_ns)
-
-    def is_at(self, path: Path) -> bool:
-        """Whether this machine has the same file or folder at a path. Raises DiskError if the disk
-        does not tell."""
-        try:
-            here = self.of(path)
-        except OSError as error:
-            if error.errno in _NOT_THERE:
-                return False
-            raise disk_error(error, "read", path) from None
-        if here.machine and self.machine:
-            is_same_disk = (here.machine, here.device) == (self.machine, self.device)
-            return is_same_disk and here.inode == self.inode
-        signs = here.path == self.path, here.inode == self.inode, here.changed_ns == self.changed_ns
-        return sum(signs) >= 2
+from strew.store.system.identity import Identity
+from strew.store.system.posix import as_disk_errors
 
 
 class Source(msgspec.Struct, frozen=True):

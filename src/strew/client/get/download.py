@@ -18,6 +18,7 @@ from strew.client.get.method import POLL_S, DownloadMethod, Received
 from strew.client.loading import without_collection
 from strew.client.output.listener import Listener, TransferState
 from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
 from strew.errors import InUseError, StrewError
 from strew.store.merge.rules import MERGING, Merged, MergeRules
 from strew.store.system.posix import as_disk_errors
@@ -45,6 +46,12 @@ class Downloaded(msgspec.Struct, frozen=True):
     """The part of `fetched_bytes` that packing kept off the links."""
     merged: Merged | None = None
     """What was done at the target; None if a released version has made this result."""
+
+    @classmethod
+    def already_at(cls, path: str, manifest: Manifest) -> Downloaded:
+        """The result for a target that needs no download."""
+        size_bytes = manifest.size_bytes
+        return cls(manifest.id, path, size_bytes, 0, size_bytes, 0.0, 0.0, merged=Merged())
 
     def facts(self) -> dict[str, Any]:
         """The fields for --json."""

@@ -23,6 +23,7 @@ from strew.client.output.listener import Listener
 from strew.content.digest import ArtifactId
 from strew.errors import DiskError, StrewError
 from strew.settings.settings import Settings
+from strew.store.system.identity import boot_id
 from strew.store.system.posix import is_local_disk
 from strew.store.system.private import make_private_folder
 from strew.store.system.room import KeepFree
@@ -199,11 +200,6 @@ async def target_lock(
             yield lock
     finally:
         lock.end()
-
-
-def boot_id() -> str:
-    """A text that only this machine has, until it restarts. Raises OSError without /proc."""
-    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
 def _holder_of(folder: Path | None) -> str:

@@ -54,7 +54,10 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
     async with AsyncExitStack() as running:
         running.enter_context(without_new_folders(expanded(request.output or ".")))
         method = await find(request, settings, out, running)
-        yield await running.enter_async_context(getting_by(method, request, out))
+        if path := method.source_at_target:
+            yield Got(Downloaded.already_at(path, method.manifest), method.found.shown)
+        else:
+            yield await running.enter_async_context(getting_by(method, request, out))
 
 
 @asynccontextmanager

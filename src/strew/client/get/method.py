@@ -64,6 +64,8 @@ class DownloadMethod(Struct, Generic[Engine], frozen=True, kw_only=True):
     manifest: Manifest
     """The manifest to download. It is an excerpt's if only some files of what was found are
     wanted."""
+    source_at_target: str = ""
+    """The real path of the target, if that is the source itself. Nothing is downloaded then."""
 
     # --- before the download ---------------------------------------------------------------------
 

@@ -16,7 +16,6 @@ from strew.client.versions.records import installed_path, is_downloaded
 from strew.content.manifest import Manifest
 from strew.content.reference import Reference
 from strew.errors import ConfigurationError, IntegrityError, UnavailableError
-from strew.store.merge.rules import Merged
 from strew.tasks import in_thread
 
 
@@ -103,5 +102,4 @@ async def recorded_at(
     """Return the result of an earlier download whose files are unchanged."""
     if target is None or not await in_thread(is_downloaded, data, manifest, target):
         return None
-    size_bytes, path = manifest.size_bytes, installed_path(target)
-    return Downloaded(manifest.id, path, size_bytes, 0, size_bytes, 0.0, 0.0, merged=Merged())
+    return Downloaded.already_at(installed_path(target), manifest)

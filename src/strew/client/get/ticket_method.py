@@ -9,9 +9,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from msgspec import structs
+from msgspec import DecodeError, json, structs
 
-from strew.api.formats.places import place_proof, signature_of
+from strew.api.formats.places import SOURCE_HEADER, place_proof, signature_of
 from strew.client.access import Access
 from strew.client.connection import Found
 from strew.client.get.method import Show, want
@@ -21,8 +21,9 @@ from strew.client.output.listener import Listener
 from strew.client.tickets.fleet import TicketFleet, joined
 from strew.client.tickets.ticket import parse_ticket
 from strew.content.manifest import Manifest
-from strew.errors import DeniedError, NotFoundError, UnavailableError, UsageError
+from strew.errors import DeniedError, IntegrityError, NotFoundError, UnavailableError, UsageError
 from strew.settings.settings import Settings
+from strew.store.system.identity import Identity
 from strew.store.system.mounts import is_below
 from strew.store.system.posix import as_disk_errors
 from strew.tasks import in_thread
@@ -91,9 +92,39 @@ async def find_shared(
     ticket = parse_ticket(request.reference)
     fleet, manifest = await running.enter_async_context(joined(ticket, settings))
     method = TicketMethod.of(fleet, manifest, settings)
+    target = target_for(request, manifest)
     if request.rules.deletes == "all" and manifest.is_tree:
-        await _require_apart(target_for(request, manifest), method)
+        await _require_apart(target, method)
+    if target is not None and await _is_source(target, method):
+        return structs.replace(method, source_at_target=await in_thread(os.path.realpath, target))
     return method
+
+
+async def _is_source(target: Path, method: TicketMethod) -> bool:
+    """Whether a target is what the ticket shares, on this machine or on a shared disk. Raises
+    UsageError if that is likely but not certain."""
+    access, artifact, header = method.access, method.manifest.id, ""
+    if await in_thread(os.path.exists, target):
+        async with access.clients() as clients:
+            sharer = access.client_at(clients, access.settings.at[0])
+            token = method.fleet.key.read_token(artifact)
+            with suppress(NotFoundError, DeniedError):  # it shares an address, or is older
+                header = await sharer.place_header(artifact, "", token, SOURCE_HEADER)
+    try:
+        source = json.decode(header, type=Identity) if header else None
+    except DecodeError:
+        raise IntegrityError(f"{method.fleet.sharer} sent an invalid {SOURCE_HEADER}") from None
+    if source is None or not await in_thread(source.is_at, target):
+        return False
+    with as_disk_errors("read", target):
+        here = await in_thread(Identity.of, target)
+    # two disks can have the same inode at the same path
+    if not (here.machine and source.machine) and here.changed_ns != source.changed_ns:
+        raise UsageError(
+            f"{str(target)!r} seems to be what this ticket shares, but its time differs",
+            hint="if the machines share it, use it without a download; else choose another path",
+        )
+    return True
 
 
 async def _require_apart(target: Path | None, method: TicketMethod) -> None:
