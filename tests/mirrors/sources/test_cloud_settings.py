@@ -458,8 +458,31 @@ def test_a_bucket_is_allowed_by_its_name(scheme: str, host: str) -> None:
     access = access_to(f"{scheme}://models")
     access.check(Allowed([f"models.{host}"]))
     with pytest.raises(DeniedError) as refused:
-        access.check(Allowed([f"other.{host}", *([host] if scheme != "s3" else [])]))
+        access.check(Allowed([f"other.{host}", host]))
     assert refused.value.hint.endswith(f" models.{host}")
+
+
+@pytest.mark.parametrize(
+    ("scheme", "host"),
+    [
+        ("s3", "s3.eu-west-1.amazonaws.com"),
+        ("s3", "s3.cn-north-1.amazonaws.com.cn"),
+        ("gs", "storage.europe-west3.rep.googleapis.com"),
+        ("az", "own.blob.core.usgovcloudapi.net"),
+        ("az", "own.blob.core.chinacloudapi.cn"),
+        ("az", "own.z1.blob.storage.azure.net"),
+    ],
+)
+def test_a_host_for_public_downloads_gets_no_credentials(scheme: str, host: str) -> None:
+    """Only the settings are read. Nothing is sent."""
+    for name in ("AWS_ENDPOINT_URL", "GOOGLE_BASE_URL", "AZURE_STORAGE_SERVICE_ENDPOINT"):
+        os.environ[name] = f"https://{host}"
+    access = access_to(f"{scheme}://models")
+    access.check(Allowed([f"models.{host}"]))
+    with pytest.raises(DeniedError):
+        access.check(Allowed([host]))
+    os.environ.update({f"{cloud}_SKIP_SIGNATURE": "true" for cloud in ("AWS", "GOOGLE", "AZURE")})
+    access_to(f"{scheme}://models").check(Allowed([host]))
 
 
 @pytest.mark.parametrize("status", [403, 400])

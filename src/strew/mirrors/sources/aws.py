@@ -83,14 +83,17 @@ def access_to(bucket: str, region: str = "") -> BucketAccess:
     is_unsigned = is_on(os.environ.get("AWS_SKIP_SIGNATURE"))
     if not is_unsigned and not os.environ.get("AWS_ACCESS_KEY_ID"):
         _leave_logins_to_the_command(session)
-    at_aws = (AWS_HOST, f"{bucket}.{AWS_HOST}") if service == AWS_HOST else ()
+    upstreams: tuple[str, ...] = (f"{bucket}.{host}", host)
+    if service == AWS_HOST:
+        shared = (host, AWS_HOST) if is_unsigned else ()
+        upstreams = (*shared, f"{bucket}.{host}", f"{bucket}.{AWS_HOST}")
     return BucketAccess(
         scheme="s3",
         bucket=bucket,
         endpoint=endpoint,
         url=url,
         service=service,
-        upstreams=(f"{bucket}.{host}", host, *at_aws),
+        upstreams=upstreams,
         headers={"x-amz-request-payer": "requester"} if pays else {},
         authorities=_authorities(session),
         log_in=fixed(ANONYMOUS) if is_unsigned else partial(_log_in, session, region, directory),

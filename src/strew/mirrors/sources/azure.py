@@ -46,6 +46,7 @@ COMMAND_WITHIN_S = 50.0
 COMMAND_TOKEN_S = 240.0
 """How long a token from the command `az` is used. It is valid for at least 5 minutes."""
 
+_OTHER_SUFFIXES = (".core.usgovcloudapi.net", ".core.chinacloudapi.cn", ".storage.azure.net")
 _RESOURCE = "https://storage.azure.com"
 _SCOPE = f"{_RESOURCE}/.default"
 _LEFT_OUT = ("AZURE_CLIENT_CERTIFICATE_PATH", "AZURE_USERNAME")
@@ -75,21 +76,23 @@ def access_to(container: str) -> BucketAccess:
     host = endpoint.host or ""
     name = account.name or endpoint.name or host.partition(".")[0]
     log_in = account.log_in
-    if is_on(os.environ.get("AZURE_SKIP_SIGNATURE")):
+    if is_unsigned := is_on(os.environ.get("AZURE_SKIP_SIGNATURE")):
         log_in = fixed(ANONYMOUS)
     elif account.key:
         log_in = fixed(_with_key(name, account.key))
     elif account.signature:
         log_in = fixed(_with_signature(account.signature))
     own = f"{container.removeprefix('$')}.{host}"
+    needs_name = host.endswith(f".{AZURE_SUFFIX}") or (
+        host.endswith(_OTHER_SUFFIXES) and not is_unsigned
+    )
     return BucketAccess(
         scheme="az",
         bucket=container,
         endpoint=endpoint,
         url=str(endpoint / container),
         service=f"{host}/{name}",
-        # An account may be listed for public downloads, which must not open private containers.
-        upstreams=(own,) if host.endswith(f".{AZURE_SUFFIX}") else (own, host),
+        upstreams=(own,) if needs_name else (own, host),
         headers={"x-ms-version": API_VERSION},
         log_in=log_in,
         credentials_hint="it uses AZURE_* variables, 'az login' or its managed identity; "

@@ -52,7 +52,9 @@ class BucketAccess:
     service: str
     """Tells this bucket from others of the same name."""
     upstreams: tuple[str, ...]
-    """The names of which --mirror-upstream must allow one. A refusal recommends the last."""
+    """The names of which --mirror-upstream must allow one. A refusal recommends the last. With
+    credentials, the host of a public cloud is not among them: it is often listed for public
+    downloads, which must not open private buckets."""
     headers: Mapping[str, str] = field(default_factory=dict)
     """Headers that are sent with each request."""
     authorities: str = field(default="", repr=False)

@@ -65,14 +65,16 @@ def access_to(bucket: str) -> BucketAccess:
     url = url.rstrip("/").removesuffix("/storage/v1") or f"https://storage.{universe}"
     endpoint = endpoint_from(url, "Google Cloud Storage")
     host = endpoint.host or ""
+    has_credentials = not is_on(os.environ.get("GOOGLE_SKIP_SIGNATURE"))
+    is_public = host == f"storage.{universe}" or host.endswith(".rep.googleapis.com")
+    needs_name = host == GOOGLE_HOST or (is_public and has_credentials)
     return BucketAccess(
         scheme="gs",
         bucket=bucket,
         endpoint=endpoint,
         url=str(endpoint / bucket),
         service=host,
-        # Google's host is often listed for public downloads, which must not open private buckets.
-        upstreams=(f"{bucket}.{host}",) if host == GOOGLE_HOST else (f"{bucket}.{host}", host),
+        upstreams=(f"{bucket}.{host}",) if needs_name else (f"{bucket}.{host}", host),
         log_in=log_in,
         credentials_hint="it uses GOOGLE_APPLICATION_CREDENTIALS, 'gcloud auth application-default "
         "login' or its service account; set GOOGLE_SKIP_SIGNATURE to true to use none",
