@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import hashlib
 import itertools
 import math
 import subprocess
@@ -15,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.errors import InputChangedError, UnavailableError
+from strew.errors import DeniedError, InputChangedError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.mirrors.sources.netrc import login_for
 from strew.mirrors.sources.remote import Remote
@@ -43,7 +44,7 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Source]:
 
 @pytest.fixture
 async def urls() -> AsyncIterator[Urls]:
-    upstream = Upstream(Allowed(["127.0.0.1"]))
+    upstream = Upstream(Allowed(["127.0.0.1", "127.0.0.2"]))
     yield Urls(upstream)
     await upstream.close()
 
@@ -228,6 +229,61 @@ async def test_a_login_does_not_follow_a_redirect(server: Source, urls: Urls) ->
         assert (await read(urls, server.url("/file")))[0] == OLD
     assert len(other.requests) > 1
     assert not any("Authorization" in headers for *_, headers in other.requests)
+
+
+@pytest.mark.parametrize(
+    ("entry", "path", "sent"),
+    [
+        ("machine 127.0.0.2", "/stored", LOGIN),
+        ("machine 127.0.0.2", "/stored?X-Amz-Signature=1", None),
+        ("machine other", "/stored", None),
+        ("default", "/stored", None),
+    ],
+    ids=["own entry", "signed", "no entry", "default"],
+)
+async def test_after_a_redirect_a_host_gets_only_its_own_login(
+    server: Source, urls: Urls, netrc: Path, entry: str, path: str, sent: str | None
+) -> None:
+    text = f"machine 127.0.0.1 login first password 1\n{entry} login me password secret"
+    await asyncio.to_thread(netrc.write_text, text)
+    with Source({path: OLD}, host="127.0.0.2") as other:
+        server.redirects["/file"] = f"http://127.0.0.2:{other.port}{path}"
+        assert (await read(urls, server.url("/file")))[0] == OLD
+    assert len(other.requests) > 1
+    assert {headers.get("Authorization") for *_, headers in other.requests} == {sent}
+
+
+@pytest.mark.parametrize("is_redirected", [True, False])
+async def test_a_login_form_is_not_the_file(
+    server: Source, urls: Urls, is_redirected: bool
+) -> None:
+    with Source({"/login": b"<form>"}, host="127.0.0.2") as other:
+        server.files["/file"], url = b"<form>", url_from(server.url("/file"))
+        server.headers = other.headers = {"Content-Type": "text/html; charset=utf-8"}
+        if is_redirected:
+            server.redirects["/file"] = f"http://127.0.0.2:{other.port}/login"
+        with pytest.raises(DeniedError, match="login form") as refused:
+            await urls.remote(url)
+        assert ("'machine 127.0.0.2'" if is_redirected else "for 127.0.0.1") in refused.value.hint
+        async with aclosing(await urls.remote(url, hashlib.sha256(b"<form>").hexdigest())) as page:
+            assert await joined(page.read()) == b"<form>"
+
+
+@pytest.mark.parametrize(
+    ("path", "target", "disposition"),
+    [
+        ("/report.html", "/new", "inline"),
+        ("/docs/", "/new", "inline"),
+        ("/docs", "/docs/", "inline"),
+        ("/report", "/new", "attachment; filename=report.html"),
+    ],
+)
+async def test_a_page_that_was_asked_for_may_redirect(
+    server: Source, urls: Urls, path: str, target: str, disposition: str
+) -> None:
+    server.redirects[path], server.files[target] = target, b"<p>"
+    server.headers = {"Content-Type": "text/html", "Content-Disposition": disposition}
+    assert (await read(urls, server.url(path)))[0] == b"<p>"
 
 
 async def test_a_wrong_login_does_not_get_the_form(server: Source, urls: Urls, netrc: Path) -> None:

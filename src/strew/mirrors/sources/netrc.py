@@ -9,13 +9,18 @@ from __future__ import annotations
 import base64
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from aiohttp import ClientResponse, hdrs
 from yarl import URL
 
-from strew.mirrors.sources.upstream import Allowed
+from strew.limits.bounded import BoundedMap
+from strew.mirrors.sources.signed_urls import without_signature
+from strew.mirrors.sources.upstream import REDIRECTS_MAX, Allowed, Follows, Upstream, always
+from strew.tasks import in_thread
 
 FILE_BYTES_MAX = 1 << 20
 
@@ -40,10 +45,55 @@ class _Entry:
     values: dict[bytes, bytes] = field(default_factory=dict, repr=False)
 
 
-def login_for(url: URL, allowed: Allowed) -> WebLogin:
+class WithLogins:
+    """A web.Opener for one URL. Each host to which the URL redirects gets its own login."""
+
+    def __init__(self, upstream: Upstream, url: URL) -> None:
+        self.on_bytes = upstream.on_bytes
+        self.windows = upstream.windows
+        self.last_url = url
+        """The URL of the latest request."""
+        self._upstream = upstream
+        self._url = url
+        self._by_origin: BoundedMap[URL, WebLogin] = BoundedMap(REDIRECTS_MAX + 1)
+
+    def open(
+        self,
+        url: URL,
+        headers: Mapping[str, str],
+        *,
+        method: str = hdrs.METH_GET,
+        follows: Follows = always,
+    ) -> AbstractAsyncContextManager[ClientResponse]:
+        """The answer to a request; see Upstream.open."""
+        return self._upstream.open(
+            url, headers, method=method, follows=follows, login_at=self._on_request
+        )
+
+    async def login_at(self, url: URL) -> WebLogin:
+        """The login for the first URL, or for one to which it has redirected."""
+        is_redirected = url.origin() != self._url.origin()
+        if not is_redirected:
+            url = self._url
+        if without_signature(url) is not url:  # S3 refuses a request that has both
+            return WebLogin("", "the signed URL may have expired")
+        if is_redirected and url.host == self._url.host and url.scheme != "https":
+            return WebLogin("", "a login follows a redirect to another port only with TLS")
+        login = self._by_origin.get(url.origin())
+        if login is None:
+            login = await in_thread(login_for, url, self._upstream.allowed, is_redirected)
+            self._by_origin[url.origin()] = login
+        return login
+
+    async def _on_request(self, url: URL) -> str:
+        self.last_url = url
+        return (await self.login_at(url)).header
+
+
+def login_for(url: URL, allowed: Allowed, is_redirected: bool = False) -> WebLogin:
     """The login of this process for a URL. Whoever chooses the URL must not get the password: it is
     sent without TLS only where that is `allowed`, and `default` counts only for a host that is
-    listed by itself. This blocks."""
+    listed by itself, and not after a redirect. This blocks."""
     named, host = os.environ.get("NETRC"), url.raw_host or ""
     path = named or os.path.expanduser("~/.netrc")
     missing = f"if it needs a login, add 'machine {host}' to {path} of that process"
@@ -56,7 +106,10 @@ def login_for(url: URL, allowed: Allowed) -> WebLogin:
         # most sources need no login, and a service may be locked out of its home folder
         reason = f"no login was sent, as {path} cannot be read: {error.strerror}"
         return WebLogin("", reason, reason if named else "")
-    machines = (host.lower().encode(), *([None] if allowed.names(host) else []))
+    machines = (
+        host.lower().encode(),
+        *([None] if allowed.names(host) and not is_redirected else []),
+    )
     entry = next((entry for entry in _entries(text) if entry.machine in machines), None)
     if entry is None or not entry.values:
         return WebLogin("", missing)
@@ -65,7 +118,7 @@ def login_for(url: URL, allowed: Allowed) -> WebLogin:
         reason = f"the login in {path} is sent without TLS only with --mirror-upstream {listed}"
         return WebLogin("", reason)
     pair = b":".join(entry.values.get(name, b"") for name in (b"login", b"password"))
-    hint = f"the login was that in {path}; it follows no redirect to another host or port"
+    hint = f"the login was that in {path}; check the entry for {host}"
     return WebLogin(f"Basic {base64.b64encode(pair).decode()}", hint)
 
 

@@ -17,7 +17,15 @@ import os
 import re
 import socket
 import ssl
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import (
+    AsyncIterable,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Mapping,
+    Sequence,
+)
 from contextlib import asynccontextmanager
 from enum import IntEnum
 from functools import partial
@@ -260,9 +268,11 @@ class Upstream:
         body: bytes | AsyncIterable[bytes] | None = None,
         follows: Follows = always,
         via: Sequence[URL] = (),
+        login_at: Callable[[URL], Awaitable[str]] | None = None,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """The answer to a request, after the redirects that `follows` agrees to. If the request is
         for a registry, `via` has that registry and then the servers that have led from it to `url`.
+        `login_at` gives the value of Authorization, if any, for each URL that is requested.
 
         Raises DeniedError for a host that may not be read, or UnavailableError."""
         defaults = {hdrs.ACCEPT_ENCODING: "identity", hdrs.USER_AGENT: f"strew/{__version__}"}
@@ -278,13 +288,14 @@ class Upstream:
                 if proxy := proxy_for(url, os.environ):
                     await self._check_for_proxy(url.raw_host or "", reach)
                 context = await self._context(via) if url.scheme == "https" else True
+                login = await login_at(url) if login_at else ""
                 session = self._proxied if proxy else self._direct[reach]
                 if session.closed:
                     raise UnavailableError("this process stops", hint="try again")
                 async with session.request(
                     method,
                     url,
-                    headers=sent,
+                    headers={**sent, hdrs.AUTHORIZATION: login} if login else sent,
                     data=body,
                     allow_redirects=False,
                     ssl=context,

@@ -20,10 +20,11 @@ from yarl import URL
 from strew import clocks
 from strew.api.formats.mirror_values import PART_OF_MAX
 from strew.content.paths import broken_name_rule
+from strew.errors import DeniedError
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.sources.caching import fresh_for_s
 from strew.mirrors.sources.description import Description, Expected
-from strew.mirrors.sources.netrc import WebLogin, login_for
+from strew.mirrors.sources.netrc import WithLogins
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.remote import Remote, RemoteFile
 from strew.mirrors.sources.retries import SourceRefused
@@ -31,7 +32,6 @@ from strew.mirrors.sources.signed_urls import valid_for_s, without_signature
 from strew.mirrors.sources.source import FIRST_RANGE_BYTES, OneRequest, Source
 from strew.mirrors.sources.upstream import Upstream
 from strew.mirrors.sources.web import Location
-from strew.tasks import in_thread
 
 CHECKED_S = 60.0
 """For this long a signed URL is not checked again. It works this much longer than it is valid."""
@@ -41,6 +41,9 @@ REMEMBERED_MAX = 1000
 LAST_RANGE_S = 300.0
 """This long before a link expires, the rest of its file is requested at once. The ranges that have
 begun must end within this time, less the difference between the clocks."""
+
+_HTML = re.compile(r"text/html|application/xhtml\+xml", re.IGNORECASE)
+_PATH_OF_PAGE = re.compile(r"(/|\.[sx]?html?)$", re.IGNORECASE)
 
 
 class Urls:
@@ -84,16 +87,15 @@ class Urls:
         login of this process, so the caller must have the right to publish. Raises StrewError if it
         cannot be read."""
         address = hashlib.sha256(f"{without_signature(url)} {sha256}".encode()).hexdigest()
-        if without_signature(url) is url:
-            login = await in_thread(login_for, url, self._upstream.allowed)
-        else:  # S3 refuses a request that has both
-            login = WebLogin("", "the signed URL may have expired")
+        logins = WithLogins(self._upstream, url)
         left_s = valid_for_s(url, clocks.unix_s()) - LAST_RANGE_S
         one_request = OneRequest(clocks.monotonic_s() + left_s)
-        location = Location(self._upstream, url, expected=Expected(sha256=sha256))
-        source = replace(location, login=login.header).source(one_request=one_request)
+        location = Location(logins, url, expected=Expected(sha256=sha256))
+        source = location.source(one_request=one_request)
         try:
-            found = await _described(source, self._published.get(address), login)
+            found = await _described(source, self._published.get(address), logins)
+            if not sha256:
+                await _refuse_login_form(url, found, logins)
             self._published[address] = found
             expected = Expected(found.size_bytes, sha256 or found.sha256)
             released = f"{found.size_bytes} {found.etag} {found.modified} {expected.sha256}"
@@ -105,6 +107,7 @@ class Urls:
             remote = Remote.file(f"{address} {version}", file)
             # earlier releases did not note where a redirect has led
             is_known = expected.sha256 or ((is_named or found.etag) and not found.resource)
+            login = await logins.login_at(url)
             warnings = (login.warning,) if login.warning else ()
             return replace(remote, released_mark=released if is_known else "", warnings=warnings)
         except BaseException:
@@ -112,7 +115,9 @@ class Urls:
             raise
 
 
-async def _described(source: Source, earlier: Description | None, login: WebLogin) -> Description:
+async def _described(
+    source: Source, earlier: Description | None, logins: WithLogins
+) -> Description:
     try:
         try:
             return await source.describe(earlier, first_bytes=FIRST_RANGE_BYTES)
@@ -122,8 +127,23 @@ async def _described(source: Source, earlier: Description | None, login: WebLogi
         return await source.describe(earlier)  # some servers forbid only ranges
     except SourceRefused as refusal:
         if refusal.status in (401, 403):
-            refusal.hint = login.hint
+            refusal.hint = (await logins.login_at(logins.last_url)).hint
         raise
+
+
+async def _refuse_login_form(url: URL, found: Description, logins: WithLogins) -> None:
+    """Raise DeniedError if a redirect or a login has led to a web page, and the URL does not name
+    one. Many servers answer a missing or wrong login with their form and status 200."""
+    last = logins.last_url
+    login = await logins.login_at(last)
+    is_html = _HTML.match(found.headers.get(hdrs.CONTENT_TYPE, ""))
+    is_download = found.headers.get(hdrs.CONTENT_DISPOSITION, "").lower().startswith("attachment")
+    names_page = _PATH_OF_PAGE.search(url.path) or last.path == f"{url.path}/"
+    if is_html and (found.resource or login.header) and not (is_download or names_page):
+        raise DeniedError(
+            f"{last.host} sent a web page instead of the file, probably a login form",
+            hint=f"{login.hint}; if the page is what you want, push it with --digest",
+        )
 
 
 def file_name(url: URL, description: Description) -> str:

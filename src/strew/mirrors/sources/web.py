@@ -105,8 +105,7 @@ class Opener(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Location:
-    """Where a content is, and what is known of it. `url`, `token` and `login` are for the source
-    alone. A `login` is the whole value of Authorization.
+    """Where a content is, and what is known of it. `url` and `token` are for the source alone.
 
     A `fixed` content never changes. `part_of` names the repository or the address for people.
     `known` is the only version that may be read. `identity` replaces the URL in `key`. A content
@@ -133,7 +132,6 @@ class Location:
     is_for_runtimes: bool = False
     bytes_max: int | None = None
     headers: Mapping[str, str] = field(default_factory=dict, repr=False, hash=False)
-    login: str = field(default="", repr=False)
     is_mirrored: bool = False
 
     @property
@@ -182,9 +180,7 @@ class _Web:
     def __init__(self, location: Location) -> None:
         self._upstream = location.upstream
         self._url = location.url
-        login = {str(hdrs.AUTHORIZATION): location.login} if location.login else {}
-        self._has_login = bool(login)
-        self._credentials = login or bearer(location.token)
+        self._credentials = bearer(location.token)
         self._selecting = location.headers
         self._is_mirrored = location.is_mirrored
         self._keeps_replies = location.is_mirrored and location.known is None
@@ -343,8 +339,8 @@ class _Web:
             else:
                 self._target = None
         response = await request(self._url, self._credentials)
-        # An outdated token must not hide public files. Without a login, a form might come instead.
-        if response.status == 401 and self._credentials and not self._has_login:
+        # An outdated token must not hide public files.
+        if response.status == 401 and self._credentials:
             without = await request(self._url, {})
             if without.status < 400:
                 self._credentials = {}
