@@ -1,20 +1,16 @@
 """Runs a scenario in a world of its own, and finds the shortest history of a failure."""
 
-import contextlib
-import fcntl
 import gc
 import logging
 import os
 import pickle
-import shutil
 import signal
 import sys
-import tempfile
 import threading
 import time
 import traceback
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
@@ -31,6 +27,7 @@ from tests.fleets.checkers.reports import Reports
 from tests.fleets.checkers.rollbacks import Rollbacks
 from tests.fleets.faults import Faults
 from tests.fleets.fleet import Fleet
+from tests.fleets.folders import folder_for
 from tests.fleets.operations import Operations
 from tests.fleets.scenarios import Scenario, Step
 from tests.support.arguments import derive_arguments_once
@@ -70,7 +67,7 @@ class Run:
     `finish`."""
 
     FOLDER = "strew-fleet"
-    """Runs with the same seed and the same name here wait for each other."""
+    """With the seed, it names the folder of a run."""
 
     findings: Any = None
     """What a story has measured, for its `Outcome`."""
@@ -156,28 +153,6 @@ class _Standard(logging.Handler):
                 listener(process, text)
 
 
-@contextlib.contextmanager
-def _folder_for(name: str, seed: int) -> Iterator[Path]:
-    """Paths are in messages and in hashed sets, so a seed always has the same folder."""
-    parent = "/dev/shm" if os.access("/dev/shm", os.W_OK) else tempfile.gettempdir()
-    folder = Path(parent, f"{name}-{os.getuid()}-{seed}")
-    lock = os.open(parent, os.O_RDONLY)
-    while True:
-        folder.mkdir(exist_ok=True)
-        os.close(lock)
-        lock = os.open(folder, os.O_RDONLY)
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if os.fstat(lock).st_nlink:  # otherwise another run has just deleted it
-            break
-    shutil.rmtree(folder / "world", ignore_errors=True)
-    (folder / "world").mkdir()
-    try:
-        yield folder / "world"
-    finally:
-        shutil.rmtree(folder)
-        os.close(lock)
-
-
 def _run_here(
     scenario: Scenario, story: Story, run_class: type[Run], folder: Path, end: Callable
 ) -> None:
@@ -221,7 +196,7 @@ def run_scenario(
     run follows the scenario."""
     prepare_forks()
     gc.freeze()
-    with _folder_for(run_class.FOLDER, scenario.seed) as folder:
+    with folder_for(run_class.FOLDER, scenario.seed) as make_folder:
         reading, writing = os.pipe()
         if (pid := os.fork()) == 0:
             try:
@@ -232,6 +207,7 @@ def run_scenario(
                         pipe.flush()
                         os._exit(0)
 
+                    folder = make_folder()
                     _run_here(scenario, story or run_class.follow_scenario, run_class, folder, end)
             finally:
                 traceback.print_exc()
