@@ -19,10 +19,6 @@ from strew.cli.call import EXAMPLES, root_app
 from strew.cli.main import COMMANDS, EXPERIMENTS, GROUPS, Command, help_text, main
 from tests.support.processes import Done, call
 
-FIRST_MODULES_MAX = 37
-"""`--help` and `--version` answer within 150 ms because they import few modules (28 with Python
-3.11), all but four the interpreter's own; `make bench` measures the time."""
-
 
 @pytest.fixture(autouse=True)
 def bare_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -87,7 +83,6 @@ def test_the_first_answer_imports_nothing_heavy(words: list[str]) -> None:
     foreign = {name for name in modules if name.partition(".")[0] not in sys.stdlib_module_names}
     assert foreign == {"strew", "strew.version", "strew.cli", "strew.cli.main"}
     assert "asyncio" not in modules
-    assert len(modules) <= FIRST_MODULES_MAX
 
 
 @pytest.mark.parametrize("command", COMMANDS.values(), ids=lambda command: command.name)

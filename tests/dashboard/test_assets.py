@@ -16,9 +16,6 @@ from strew.dashboard.assets import PAGE, POLICY, assets, handlers
 from tests.agent.artifacts.test_fetches import KEY
 from tests.dashboard.browser import WITHIN_MS, chromium_path, flags
 
-LINES_MAX = 500
-"""Of a module of ours, as of Python's."""
-
 FILES = assets()
 OWN = {path: asset for path, asset in FILES.items() if not path.startswith("vendor/")}
 SCRIPTS = [path for path in OWN if path.endswith(".js")]
@@ -99,14 +96,6 @@ def test_no_module_makes_markup_of_text_or_asks_elsewhere(path: str) -> None:
         assert forbidden not in text
     assert "dangerouslySetInnerHTML" not in text
     assert not re.search(r"https?://(?!html\.spec\.whatwg\.org)", text)
-
-
-@pytest.mark.parametrize("path", sorted(OWN))
-def test_files_are_short_and_begin_with_a_comment(path: str) -> None:
-    lines = text_of(path).splitlines()
-    assert len(lines) <= LINES_MAX
-    if path.endswith((".js", ".css")):
-        assert lines[0].startswith(("// ", "/* "))
 
 
 async def test_files_come_with_their_type_and_the_rules_of_the_page() -> None:

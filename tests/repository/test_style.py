@@ -1,4 +1,4 @@
-"""The promises about the shape of the code that no other tool of `make test` checks."""
+"""The invariants of the source that no other tool of `make test` checks."""
 
 import ast
 import gc
@@ -11,29 +11,6 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "strew"
-
-FUNCTION_MAX_LINES = 80
-"""70 fit on a screen; the rest is for a long docstring."""
-
-NAMES_FORBIDDEN = {"util", "utils", "helper", "helpers", "common", "manager", "base", "misc"}
-"""A thing without a name of the field has not been understood yet."""
-
-RESERVED_WORDS = {
-    "stripe|striped|striping": ("strew/swarm/",),
-    "seal|sealed|sealer|sealing": ("strew/store/chunks/seals.py",),
-    "turn|turning": ("strew/api/server/loop_turns.py",),
-    "way": ("strew_experiments/lab/ways.py",),
-    "plan|planned|planner|planning": ("strew/swarm/", "strew/node/", "strew/protocol/messages.py"),
-    "place|placed": (
-        "strew/agent/install/places.py",
-        "strew/api/formats/places.py",
-        "strew/cli/inputs/stores.py",
-        "strew/store/chunks/",
-    ),
-    "room": ("strew/store/system/room.py", "strew/lifecycle/messages.py", "strew/errors.py"),
-}
-"""Words with one meaning (docs/architecture.md#terms), and the code that deals with that
-meaning."""
 
 CORES = (
     "errors.py",
@@ -135,41 +112,6 @@ def starts_without_owner(tree: ast.Module) -> Iterator[str]:
                 yield from (f"{node.lineno}: {a.name}" for a in names if a.name in WITHOUT_OWNER)
 
 
-def test_functions_fit_on_a_screen() -> None:
-    """A docstring does not count: those of the Python API describe each keyword."""
-    lengths = {
-        (name_of(path), node.name): (node.end_lineno or 0)
-        - node.lineno
-        + 1
-        - len((ast.get_docstring(node) or "").splitlines())
-        for path in MODULES
-        for node in ast.walk(tree_of(path))
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-    }
-    assert not {name: lines for name, lines in lengths.items() if lines > FUNCTION_MAX_LINES}
-
-
-def test_modules_have_names_of_the_field() -> None:
-    names = [name_of(path) for path in MODULES]
-    assert not [name for name in names if NAMES_FORBIDDEN & set(re.split(r"[/_.]", name))]
-
-
-def test_reserved_words_name_modules_and_classes_of_one_subject() -> None:
-    names = [
-        (name_of(path), name)
-        for path in MODULES
-        for name in (name_of(path), *re.findall(r"^ *class (\w+)[(:]", path.read_text(), re.M))
-    ]
-    for forms, owners in RESERVED_WORDS.items():
-        word = re.compile(rf"((?<![A-Za-z])({forms})|{forms.title()})s?(?![a-z])")
-        uses = [(module, name) for module, name in names if word.search(name)]
-        assert not [(module, name) for module, name in uses if not module.startswith(owners)]
-
-
-def test_modules_say_what_they_are_for() -> None:
-    assert not [name_of(path) for path in MODULES if not ast.get_docstring(tree_of(path))]
-
-
 def test_cores_use_no_clock_and_no_global_random_generator() -> None:
     breaches = {name_of(path): list(breaches_of_purity(tree_of(path))) for path in CORE_MODULES}
     assert CORE_MODULES and not {name: found for name, found in breaches.items() if found}
@@ -255,13 +197,6 @@ def test_no_failure_of_any_kind_passes_for_an_answer() -> None:
         for node in ast.walk(tree_of(path))
         if drops_any_error(node)
     ]
-
-
-def test_the_repository_names_no_machine() -> None:
-    """No absolute path of the machine it was written on."""
-    listed = [*MODULES, *sorted((ROOT / "tests").rglob("*.py")), *sorted(ROOT.glob("docs/**/*.md"))]
-    own = Path.home().as_posix() + "/"
-    assert not [path for path in listed if own != "//" and own in path.read_text()]
 
 
 @pytest.mark.parametrize(

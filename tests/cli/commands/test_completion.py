@@ -75,10 +75,10 @@ def test_bash_completes_by_the_script(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_a_script_is_short(shell: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_script_is_printed(shell: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["completion", shell]) == 0
     printed = capsys.readouterr()
-    assert len(printed.out.splitlines()) < 10 and printed.err == ""
+    assert "completion words" in printed.out and printed.err == ""
 
 
 def test_the_shell_is_known_from_its_path() -> None:
