@@ -15,11 +15,14 @@ PROMPT = r"([a-z0-9,]*)\$ "
 
 _STEP = re.compile(rf"^    {PROMPT}((?:.*\\\n)*.+)\n((?:    (?![a-z0-9,]*\$ ).+\n)*)", re.MULTILINE)
 
-_VARYING = re.compile(r"\b[\d.]+ +(?:m?s|(?:[KMG]i)?B(?:/s)?|chunks)\b|\b[0-9a-f]{6,}…")
-"""Times, sizes and the beginnings of ids. Counts of machines must be exact."""
+_VARYING = re.compile(r"\b[\d.]+ +(?:m?s|(?:[KMG]i)?B/s|chunks)\b|\b[0-9a-f]{6,}…")
+"""Times, rates, counts of chunks and the beginnings of ids. Counts of machines must be exact."""
 
-_ONE_COPY = re.compile(r"\b1\.0[12](?= \N{MULTIPLICATION SIGN})")
-"""On a busy machine, a few chunks may cross a link twice."""
+_UNITS = {"B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "\N{MULTIPLICATION SIGN}": 1}
+_AMOUNT = re.compile(rf"(?<![\w.])(\d[\d.]* +(?:{'|'.join(_UNITS)}))(?![\w/])")
+"""A size, or a number of copies."""
+
+_FEW_CHUNKS_BYTES = 1 << 20
 
 
 class Step(NamedTuple):
@@ -42,12 +45,25 @@ def steps_in(text: str) -> list[Step]:
 
 
 def lines_missing(shown: str, output: str) -> list[str]:
-    """The lines on a page that are not in the output. What is measured may differ, and `…` stands
-    for any text."""
-    missing, output = [], _ONE_COPY.sub("1.00", output)
-    for line in shown.splitlines():
-        words = _VARYING.sub("…", _ONE_COPY.sub("1.00", line)).split()
-        pattern = " +".join(map(re.escape, words)).replace("…", ".*")
-        if not re.search(f"^ *{pattern} *$", output, re.MULTILINE):
-            missing.append(line.strip())
-    return missing
+    """The lines on a page that are not in the output. Times may differ, sizes must be similar, and
+    `…` stands for any text."""
+    return [line.strip() for line in shown.splitlines() if not _is_printed(line, output)]
+
+
+def _is_printed(line: str, output: str) -> bool:
+    parts = _AMOUNT.split(" ".join(_VARYING.sub("…", line).split()))
+    texts, amounts = parts[::2], parts[1::2]
+    patterns = (" +".join(map(re.escape, text.split(" "))).replace("…", ".*") for text in texts)
+    return any(
+        all(map(_is_similar, texts, amounts, found.groups()))
+        for found in re.finditer(f"^ *{_AMOUNT.pattern.join(patterns)} *$", output, re.MULTILINE)
+    )
+
+
+def _is_similar(text_before: str, shown: str, printed: str) -> bool:
+    """Whether two amounts differ by less than a whole copy. How many chunks cross a link twice
+    depends on scheduling, so tests on the virtual clock judge that."""
+    low, high = sorted(float(n) * _UNITS[unit] for n, unit in map(str.split, (shown, printed)))
+    # the chunks of random files have random lengths, and each host may fetch one from the sender
+    is_small_update = text_before.endswith(" sent ") and low > 0 and high < _FEW_CHUNKS_BYTES
+    return low == high or high < 2 * low or is_small_update
