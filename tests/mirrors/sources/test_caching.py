@@ -11,6 +11,7 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 import zipfile
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler
@@ -33,6 +34,7 @@ from strew.mirrors.sources.caching import fresh_for_s, with_max_age
 from tests.mirrors.coordination.test_leases import COMPLETE, FINAL, KEY, Table
 from tests.mirrors.pulls import Answer, request
 from tests.mirrors.test_url import CUT, MIRROR, WITHIN_S, content, read_by_all, saved_by, through
+from tests.mirrors.test_url import own_nodes as own_nodes
 from tests.mirrors.web_server import Source
 from tests.support.members import Members, Process
 from tests.support.processes import until
@@ -309,12 +311,15 @@ def test_an_expired_file_is_checked_even_while_it_is_being_stored(
     ("control", "status"),
     [("public", 200), ("must-revalidate", 503), ("no-cache", 503), ("s-maxage=0", 503)],
 )
+@pytest.mark.virtual
 def test_a_source_can_forbid_stale_copies(
-    nodes: list[Process], source: Source, control: str, status: int
+    own_nodes: list[Process], source: Source, control: str, status: int
 ) -> None:
+    nodes = own_nodes[:2]
     source.headers = {"Cache-Control": control, "Expires": "0"}
     assert ask(nodes[0], source).headers["Age"].isdecimal()
     assert ask(nodes[0], source).body == FILE
+    time.sleep(1)  # the node answers before it has stored the file and told the fleet of it
     fail(source)
     for method in ("HEAD", "GET"):
         assert [ask(node, source, method).status for node in nodes] == [status] * 2
