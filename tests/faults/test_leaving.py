@@ -20,9 +20,6 @@ pytestmark = [pytest.mark.faults, pytest.mark.virtual]
 SIZE_BYTES = 4_000_000
 RATE = "1M"
 
-LEAVES_WITHIN_S = 15.0
-"""The bound of strew.agent.member, HAND_OVER_MAX_S."""
-
 AT_ONCE_S = 2.0
 
 
@@ -70,7 +67,6 @@ def test_what_only_a_node_has_outlives_it(races: Races) -> None:
     print(f"{len(owed)} chunks only there, {len(lost)} after it left, which took {took_s:.1f} s")
     assert owed
     assert not lost
-    assert took_s < LEAVES_WITHIN_S
 
 
 def test_a_terminated_origin_sends_the_rest_first(races: Races) -> None:

@@ -3,7 +3,6 @@ the node is rid of them by itself."""
 
 from __future__ import annotations
 
-import resource
 import socket
 import time
 from pathlib import Path
@@ -16,13 +15,7 @@ from tests.support.processes import until
 
 SLOW = 500
 HONEST_WITHIN_S = 2.0
-"""On a machine that does other things as well; bench/tracker/attacks.py measures it."""
-
-
-@pytest.fixture(autouse=True)
-def descriptors() -> None:
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+"""On the virtual clock; bench/tracker/attacks.py measures the real time."""
 
 
 def is_ended(sock: socket.socket) -> bool:
@@ -39,6 +32,7 @@ def is_ended(sock: socket.socket) -> bool:
 
 @pytest.mark.faults
 @pytest.mark.long
+@pytest.mark.virtual
 def test_a_node_serves_others_and_ends_slow_heads_in_time(tmp_path: Path) -> None:
     with Members(tmp_path) as members:
         node = members.member("alone")
@@ -54,7 +48,7 @@ def test_a_node_serves_others_and_ends_slow_heads_in_time(tmp_path: Path) -> Non
             requested_s = time.monotonic()
             assert node.node()["id"]
             worst_s = max(worst_s, time.monotonic() - requested_s)
-            time.sleep(0.02)
+            time.sleep(0.2)
         assert not any(map(is_ended, slow)), "they have their time"
         until(lambda: all(map(is_ended, slow)), "slow heads to be ended", 2 * HEAD_WITHIN_S)
         took_s = time.monotonic() - started_s

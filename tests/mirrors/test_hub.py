@@ -12,6 +12,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from http.client import HTTPResponse
 from itertools import chain, product
 from pathlib import Path
@@ -101,22 +102,34 @@ def publish(
         hub.files[f"/api/{kind}/{repository}/tree/main?{query}"] = json.dumps(above).encode()
 
 
-@pytest.fixture(scope="module")
-def hub() -> Iterator[Source]:
+@contextmanager
+def serving_hub() -> Iterator[Source]:
     with Source({}) as hub:
         hub.headers_of_missing["X-Error-Code"] = "RepoNotFound"
         publish(hub, COMMIT, FILES)
         yield hub
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory, hub: Source) -> Iterator[list[Process]]:
+@contextmanager
+def four_mirrors(folder: Path, hub: Source) -> Iterator[list[Process]]:
     mirror = ("--mirror", "hf", "--hf-upstream", hub.url(""))
-    with Members(tmp_path_factory.mktemp("hub")) as fleet:
+    with Members(folder) as fleet:
         one = fleet.member("one", *mirror)
         others = [fleet.member(name, *mirror, by=[one.at]) for name in ("two", "three", "four")]
         fleet.all_know()
         yield [one, *others]
+
+
+@pytest.fixture(scope="module")
+def hub() -> Iterator[Source]:
+    with serving_hub() as hub:
+        yield hub
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory: pytest.TempPathFactory, hub: Source) -> Iterator[list[Process]]:
+    with four_mirrors(tmp_path_factory.mktemp("hub"), hub) as nodes:
+        yield nodes
 
 
 def ask(node: Process, path: str, method: str = "GET", **headers: str) -> HTTPResponse:
@@ -126,7 +139,8 @@ def ask(node: Process, path: str, method: str = "GET", **headers: str) -> HTTPRe
     return answer
 
 
-def test_a_fleet_that_asks_at_once_reads_every_file_once(nodes: list[Process], hub: Source) -> None:
+@pytest.mark.virtual
+def test_a_fleet_that_asks_at_once_reads_every_file_once(tmp_path: Path) -> None:
     def read(node: Process, path: str) -> None:
         content = FILES[path]
         url = f"{REPOSITORY}/resolve/main/{path.replace(' ', '%20')}"
@@ -137,15 +151,16 @@ def test_a_fleet_that_asks_at_once_reads_every_file_once(nodes: list[Process], h
                 assert headers["X-Repo-Commit"] == COMMIT
                 assert headers["X-Linked-Size"] == str(len(content))
 
-    with ThreadPoolExecutor(len(nodes) * len(FILES)) as pool:
-        list(pool.map(read, *zip(*product(nodes, FILES), strict=True)))
+    with serving_hub() as hub, four_mirrors(tmp_path, hub) as nodes:
+        with ThreadPoolExecutor(len(nodes) * len(FILES)) as pool:
+            list(pool.map(read, *zip(*product(nodes, FILES), strict=True)))
+        assert_listed_among_transfers(nodes)
     assert hub.sent_bytes < 1.02 * sum(map(len, FILES.values()))
     stored = [1 for verb, path, _ in hub.requests if verb == "GET" and "/storage/" in path]
     assert len(stored) == len(FILES)
     assert len([path for _, path, _ in hub.requests if path.startswith("/api/")]) <= 3, (
         "and two pages"
     )
-    assert_listed_among_transfers(nodes)
 
 
 def assert_listed_among_transfers(nodes: list[Process]) -> None:

@@ -248,6 +248,7 @@ async def test_metrics_count_by_operation_and_hold_no_ids() -> None:
                 assert answer.status == 200
 
 
+@pytest.mark.virtual
 async def test_a_node_hears_of_a_publication_within_a_second() -> None:
     async with served() as on:
         await on.client.announce(announce(2, follows=("app",)))

@@ -104,7 +104,7 @@ def test_each_part_is_sent_once(networks: Networks, sender: Machine) -> None:
     assert done.code == 0 and not events_in(done, "warning"), done.out
     (brought,) = events_in(done, "brought")
     assert brought["hosts"] == 4 and brought["sent_bytes"] == brought["size_bytes"]
-    assert sender.traffic().sent_bytes < 1.1 * brought["size_bytes"] + 1.5 * len(WEIGHTS)
+    assert sender.traffic().sent_bytes < 1.1 * brought["size_bytes"] + len(hosts) * len(WEIGHTS)
     check_only_the_files(*hosts)
 
 

@@ -230,4 +230,5 @@ def test_one_copy_enters_a_site_behind_nat(tmp_path: Path, how: list[str]) -> No
     result = lab.event("result", within_s=2 * PATIENCE_S)
     assert lab.process.wait(PATIENCE_S) == lab.stop() == 0
     assert result["verified"] == 6
-    assert all(1.0 <= site["entered_ratio"] <= 1.2 for site in result["sites"][1:])
+    # each site has two machines; tests/laws/test_site_laws.py judges the exact ratio
+    assert all(1.0 <= site["entered_ratio"] < 2 for site in result["sites"][1:])

@@ -39,7 +39,7 @@ async def test_a_swarm_beats_one_server(temporary: Path) -> None:
     assert result.line_seconds is not None
     assert result.line_seconds * 0.9 < result.seconds_last
     assert result.seconds_first <= result.seconds_median <= result.seconds_last
-    assert 0.9 <= result.origin_sent_ratio < 2.0, "one server would send it three times"
+    assert 0.9 <= result.origin_sent_ratio < result.nodes, "one server would send it three times"
     assert result.chunks > 16
     assert result.cpu_s_per_gib > 0
     assert result.rss_peak_bytes > 10 * MIB

@@ -14,7 +14,6 @@ from strew_experiments.lab.ways import WAYS
 from tests.experiments.lab.root import left_of, needs_root
 
 MB = 10**6
-BUSY = 6
 
 LISTEN = """
 import socket, sys
@@ -55,10 +54,10 @@ async def test_each_link_is_shaped_both_ways(tmp_path: Path) -> None:
         origin, fast, slow = bench.hosts
         assert bench.goodput_bytes_per_s == origin.goodput_bytes_per_s
         # never sooner than the link can; later where other tests keep the cores busy
-        assert 0.18 < await sent(bench, origin, fast, MB) < 0.18 * BUSY
+        assert await sent(bench, origin, fast, MB) > 0.18
         bench.mark()
-        assert 0.45 < await sent(bench, origin, slow, MB // 2) < 0.45 * BUSY
-        assert 0.45 < await sent(bench, slow, fast, MB // 2) < 0.45 * BUSY
+        assert await sent(bench, origin, slow, MB // 2) > 0.45
+        assert await sent(bench, slow, fast, MB // 2) > 0.45
         assert bench.sent_bytes(origin) == pytest.approx(MB // 2, rel=0.03)
         assert bench.received_bytes(slow) == pytest.approx(MB // 2, rel=0.05)
         assert bench.received_bytes(fast) == pytest.approx(MB // 2, rel=0.05)

@@ -53,6 +53,14 @@ def origin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Origin]:
         yield Origin(fleet, hub)
 
 
+@pytest.fixture
+def own_origin(tmp_path: Path) -> Iterator[Origin]:
+    """For a test on the virtual clock."""
+    (folder := tmp_path / "fleet").mkdir()
+    with Members(folder) as fleet, Source({}) as hub:
+        yield Origin(fleet, hub)
+
+
 def content_of(folder: Path) -> dict[str, bytes]:
     return {
         path.relative_to(folder).as_posix(): path.read_bytes()
@@ -263,7 +271,9 @@ def test_a_reading_of_wrong_bytes_is_deleted_and_installs_nothing(
     assert not (origin.node.into / name).exists()
 
 
-def test_a_model_is_downloaded_while_it_is_read(origin: Origin, tmp_path: Path) -> None:
+@pytest.mark.virtual
+def test_a_model_is_downloaded_while_it_is_read(own_origin: Origin, tmp_path: Path) -> None:
+    origin = own_origin
     files = {"config.json": b"[]", "model.bin": random.Random(7).randbytes(6_000_000)}
     publish(origin.hub, "7" * 40, files, "org/slow")
     sent_bytes = origin.hub.sent_bytes

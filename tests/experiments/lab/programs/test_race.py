@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import sys
+import time
 from asyncio.subprocess import DEVNULL, PIPE, STDOUT
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -59,12 +60,13 @@ async def test_all_are_ready_before_the_first_goes(tmp_path: Path) -> None:
         return Machine(tmp_path / str(host.number), story)
 
     bench = bench_of(LabConfig(nodes=2), story, tmp_path)
+    began_s = time.monotonic()
     transfer = await race(bench, 7, ready, lambda: story.append("start"))
     assert story == ["ready 1", "ready 2", "warm", "mark", "start", "go 1", "go 2"]
     assert transfer.chunks == 7
     assert transfer.outputs == {1: tmp_path / "1", 2: tmp_path / "2"}
     assert sorted(transfer.done_s) == [1, 2]
-    assert all(0 <= seconds < 5 for seconds in transfer.done_s.values())
+    assert all(0 <= seconds <= time.monotonic() - began_s for seconds in transfer.done_s.values())
     assert not transfer.joined_s
 
 
