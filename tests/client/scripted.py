@@ -53,6 +53,8 @@ class Machine:
     done_s: float = 0.0
     activates_s: float = 0.0
     vanishes_s: float = NEVER
+    returns_s: float = 0.0
+    """When it reaches a tracker that has just restarted."""
     layout: str = "flat"
     wave: str = ""
     command_error: str = ""
@@ -175,7 +177,7 @@ class Tracker(NodeClient):
             raise NoAnswerError(f"tracker {self.address} cannot be reached")
         while self.changes and self.changes[0][0] <= self.now_s:
             self.changes.pop(0)[1]()
-        return [machine for machine in self.machines if self.now_s < machine.vanishes_s]
+        return [one for one in self.machines if one.returns_s <= self.now_s < one.vanishes_s]
 
     def _deployment(self, machine: Machine) -> Deployment:
         has_heard = self.now_s >= max(machine.activates_s, machine.done_s)
@@ -220,7 +222,11 @@ class Tracker(NodeClient):
         )
         named = (name for name, record in self.records.items() if record.artifact == artifact)
         return SwarmReport(
-            summary=summary, references=tuple(named), published_s=time.time(), nodes=nodes
+            summary=summary,
+            references=tuple(named),
+            published_s=time.time(),
+            nodes=nodes,
+            returning_s=max([0.0, *(one.returns_s - self.now_s for one in self.machines)]),
         )
 
     async def board(self, artifact: ArtifactId) -> Any:

@@ -17,6 +17,7 @@ from strew.content.reference import parse_name
 from strew.discovery.announce.protocol import Holding
 from strew.errors import NotFoundError, ProtocolError, UnavailableError
 from strew.protocol.messages import PeerId
+from strew.protocol.releases import Deleted, Deployment
 from strew.telemetry.board import SILENT_MIN_S
 from strew.telemetry.board_copy import BoardCopy
 from strew.telemetry.protocol import (
@@ -108,6 +109,27 @@ async def test_a_board_shows_the_followers_and_their_telemetry(on: Served) -> No
     assert (rows[peer_id(3)].state, rows[peer_id(3)].cells) == ("waiting", "(")
     assert board.progress.total == 2 and board.progress.rarest is not None
     assert board.progress.rarest.copies == 2
+
+
+@pytest.mark.parametrize("state", ["fetching", "failed"])
+@pytest.mark.parametrize("is_on_purpose", [True, False])
+async def test_a_version_that_keep_has_deleted_is_not_missed(
+    on: Served, state: str, is_on_purpose: bool
+) -> None:
+    """The board also lists a newer pointer, which the machine has never seen."""
+    made, follows = await published(on, 2), ("app:*",)
+    version = (await on.client.resolve(parse_name("app:1"))).version
+    await on.client.publish(parse_name("app:current.canary"), made.id)
+    holding = Holding(artifact=made.id, have_chunks=0, chunk_count=1, state=state)
+    await on.client.announce(announce(2, holding, follows=follows))
+    assert (await on.client.board(made.id)).progress.total == 1
+    deleted = Deleted(name="app", up_to=version if is_on_purpose else version - 1)
+    await on.client.announce(
+        announce(2, follows=follows, deployment=Deployment(deleted=(deleted,)))
+    )
+    await on.tracker.observer.update()
+    [transfer] = await on.tracker.observer.listed()
+    assert (transfer.done, transfer.total) == (0, 0 if is_on_purpose else 1)
 
 
 async def test_times_and_curves_count_from_the_beginning_of_the_upload(
