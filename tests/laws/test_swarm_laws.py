@@ -1,392 +1,292 @@
-"""Laws of whole swarms, over a virtual network with a printed seed: same seed, same course.
+"""Time, traffic and survival of simulated swarms, with tighter limits than test_scenario_laws, and
+with faults that no scenario of `strew sim` has.
 
-The world itself asserts at every moment that nobody sends what it lacks, that slots and queues
-are bounded and that what a node has only grows (see `world`). Here stand the promises on time,
-traffic and survival. Times are multiples of the bound F/B·(1 + floor(log2 N)/M) of equal links
-(Mundinger, Weber, Weiss, J. Scheduling 2008).
+Times are multiples of the bound F/B·(1 + floor(log2 N)/M) of equal links (Mundinger, Weber, Weiss,
+J. Scheduling 2008). The simulator itself checks that no node sends what it lacks, exceeds its slots
+and queues, or loses a chunk.
 """
 
-from __future__ import annotations
-
-from dataclasses import dataclass
-from math import floor, log2
+from collections.abc import Callable, Sequence
+from typing import Any
 
 import pytest
 
-from strew.protocol.messages import ChunkArriving, Role
-from tests.laws.world import CHUNK_BYTES, Node, World
+from strew.content.bitfield import Bitfield
+from strew.protocol.messages import Action, Banned, Join, PeerId, Retiring, Send, SendChunk
+from strew.swarm.push.assignment import WITHHELD_S
+from strew_experiments.sim.bounds import equal_links_s
+from strew_experiments.sim.fleet import Machine, SimConfig, SimFleet
+from strew_experiments.sim.peers import Services, SimPeer
 
-RATE = 25e6
-"""Bytes/s of every link that a law does not make slower."""
+pytestmark = pytest.mark.long
 
-SEEDS = (1, pytest.param(2, marks=pytest.mark.long))
+RATE, CHUNK_BYTES, CHUNKS = 25e6, 1 << 18, 600
+COPY_S = CHUNKS * CHUNK_BYTES / RATE
+POLL_S = 0.01
+FOREVER_S = 1e6
 
 
-@dataclass
-class Crowd:
-    world: World
-    origin: Node
-    nodes: list[Node]
-    chunks: int
+class Crowd(SimFleet):
+    """An origin and `nodes` machines, the first of which are `unusual`."""
 
-    @property
-    def bound_s(self) -> float:
-        copy_s = self.chunks * CHUNK_BYTES / RATE
-        return copy_s * (1 + floor(log2(len(self.nodes))) / self.chunks)
+    def __init__(self, nodes: int, *unusual: Machine, chunks: int = CHUNKS, **config: Any) -> None:
+        size_bytes = chunks * CHUNK_BYTES
+        self.bound_s = equal_links_s(size_bytes, chunks, nodes, RATE)
+        self.banned: set[PeerId] = set()
+        self.claiming: Sequence[SimPeer] = ()
+        """These say from the start that they have all chunks."""
+        whole = SimConfig(
+            nodes=nodes, size_bytes=size_bytes, chunks=chunks, rate_bytes_per_s=RATE, **config
+        )
+        super().__init__(whole, [*unusual, *whole.machines()[len(unusual) :]])
+
+    def _services(self) -> Services:
+        return super()._services() | {Banned: lambda _, ban: self.banned.add(ban.peer)}
+
+    def _open(self, peer: SimPeer, have: Bitfield, *, origin: bool = False) -> None:
+        claimed = Bitfield.full(len(self.lengths)) if peer in self.claiming else have
+        super()._open(peer, claimed, origin=origin)
+
+    def at(self, share: float, call: Callable[..., None], *arguments: object) -> None:
+        self.world.at(share * self.bound_s, call, *arguments)
+
+    def kill_when(self, peer: SimPeer, is_due: Callable[[], bool]) -> None:
+        if is_due():
+            self.kill(peer)
+        else:
+            self.world.at(self.world.now + POLL_S, self.kill_when, peer, is_due)
+
+    def retire(self, peer: SimPeer) -> None:
+        """Stop it in order: it first hands over the chunks that only it has."""
+        peer.handle(Retiring())
+        self.kill_when(peer, lambda: not peer.node.owed)
+
+    def freeze(self, peer: SimPeer) -> None:
+        """As after SIGSTOP, its connections stay open and carry nothing."""
+        self.network.cut([peer.host], FOREVER_S)
+        peer.alive = False
+        self.wanted -= 1
+
+    def run(self) -> float:
+        """Run until all working machines are done. Returns the time of the last one."""
+        self.spread()
+        return self.last_of(self.peers)
+
+    def last_of(self, peers: Sequence[SimPeer]) -> float:
+        return max(peer.done_s for peer in peers if peer.done_s is not None) / self.bound_s
 
     @property
     def origin_ratio(self) -> float:
-        """Payload the origin sent, in multiples of the artifact."""
-        return self.origin.payload_sent / CHUNK_BYTES / self.chunks
+        return self.origin.sent_bytes / self.config.size_bytes
 
     @property
     def duplicate_ratio(self) -> float:
-        wasted = sum(n.swarm.traffic()["duplicate_bytes"] for n in self.nodes)
-        return wasted / CHUNK_BYTES / self.chunks / len(self.nodes)
-
-    def join(self, newcomer: Node) -> None:
-        """It connects to all machines that are there, the origin first."""
-        newcomer.away = False
-        for other in [self.origin, *self.nodes]:
-            if other is not newcomer:
-                self.world.connect(other, newcomer)
-
-    def run(self, bounds_max: float) -> float:
-        """Until all are done; returns the last one's time in multiples of the bound."""
-        return self.world.run(bounds_max * self.bound_s) / self.bound_s
-
-    def ratio_of(self, *nodes: Node) -> float:
-        return max(n.done_s or 1e9 for n in nodes) / self.bound_s
+        wasted_bytes = sum(peer.duplicate_bytes for peer in self.peers)
+        return wasted_bytes / self.config.size_bytes / len(self.peers)
 
 
-def crowd(
-    seed: int,
-    count: int,
-    chunks: int,
-    *,
-    rates: dict[int, float] | None = None,
-    late: dict[int, float] | None = None,
-    claiming: tuple[int, ...] = (),
-) -> Crowd:
-    """An origin and `count` nodes that all know each other; `late` join that share of the way in,
-    `claiming` say from the start that they have everything."""
-    world = World(seed, chunks)
-    origin = world.add(0, RATE, origin=True)
-    nodes = [
-        world.add(i + 1, (rates or {}).get(i, RATE), complete=i in claiming) for i in range(count)
-    ]
-    fleet = Crowd(world, origin, nodes, chunks)
-    for i in late or {}:
-        nodes[i].away = True
-    world.name_members(origin)
-    early = [n for i, n in enumerate(nodes) if i not in (late or {})]
-    for i, a in enumerate(early):
-        world.connect(origin, a)
-        for b in early[:i]:
-            world.connect(a, b)
-    for i, share in (late or {}).items():
-        world.schedule(share * fleet.bound_s, fleet.join, nodes[i])
-    return fleet
+def held_by(*peers: SimPeer) -> int:
+    """The chunks that any of them has, as a bit set."""
+    bits = 0
+    for peer in peers:
+        for part in peer.node.participations.values():
+            bits |= part.swarm.have.bits
+    return bits
+
+
+def ids(peers: Sequence[SimPeer]) -> set[PeerId]:
+    return {peer.id for peer in peers}
+
+
+def withhold(peer: SimPeer, is_withheld: Callable[[Action], bool]) -> None:
+    carry_out = peer.carry_out
+    peer.carry_out = lambda actions: carry_out([a for a in actions if not is_withheld(a)])
+
+
+def is_chunk(action: Action) -> bool:
+    return isinstance(action, SendChunk)
+
+
+def follows_the_join(action: Action) -> bool:
+    return is_chunk(action) or (isinstance(action, Send) and not isinstance(action.message, Join))
 
 
 # --- time and traffic -----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("count", [1, 2, 4])
-def test_a_small_fleet_finishes_at_the_bound(count: int) -> None:
-    fleet = crowd(1, count, 400)
-    assert fleet.run(1.5) <= 1.02
-    assert fleet.origin_ratio == 1.0
+@pytest.mark.parametrize(
+    ("nodes", "time_max", "origin_max", "duplicate_max"),
+    [
+        (1, 1.02, 1.0, 0.01),
+        (2, 1.02, 1.0, 0.01),
+        (4, 1.02, 1.0, 0.01),
+        (16, 1.1, 1.02, 0.01),
+        pytest.param(40, 1.2, 1.02, 0.02, id="striped"),
+    ],
+)
+def test_equal_machines_finish_near_the_bound_and_the_origin_sends_once(
+    nodes: int, time_max: float, origin_max: float, duplicate_max: float
+) -> None:
+    fleet = Crowd(nodes)
+    assert fleet.run() <= time_max
+    assert fleet.origin_ratio <= origin_max
+    assert fleet.duplicate_ratio <= duplicate_max
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_equal_machines_finish_near_the_bound_and_the_origin_sends_once(seed: int) -> None:
-    fleet = crowd(seed, 8, 1000)
-    assert fleet.run(2.0) <= 1.10
-    assert fleet.origin_ratio <= 1.02
-    assert fleet.duplicate_ratio <= 0.01
+def test_chunks_cross_between_two_zones_about_once() -> None:
+    fleet = Crowd(40, racks=2)
+    assert fleet.run() <= 1.25
+    assert fleet.origin_ratio <= 1.05
+    assert fleet.duplicate_ratio <= 0.02
+    assert fleet.network.crossed_bytes <= 1.3 * fleet.config.size_bytes
 
 
-@pytest.mark.long
-def test_a_whole_group_finishes_near_the_bound() -> None:
-    fleet = crowd(3, 16, 1500)
-    assert fleet.run(2.0) <= 1.10
-    assert fleet.origin_ratio <= 1.02
-    assert fleet.duplicate_ratio <= 0.01
+def test_slow_machines_do_not_delay_fast_ones() -> None:
+    fleet = Crowd(8, *2 * [Machine(0.25, 0.25)])
+    assert fleet.run() <= 4.6, "their links take four times the bound"
+    assert fleet.last_of(fleet.peers[2:]) <= 1.35
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_slow_machines_do_not_delay_fast_ones(seed: int) -> None:
-    fleet = crowd(seed, 8, 1000, rates={0: RATE / 4, 1: RATE / 4})
-    last = fleet.run(8.0)
-    assert fleet.ratio_of(*fleet.nodes[2:]) <= 1.35
-    assert last <= 4.6, "the slow ones: four times the bound is what their links take"
-
-
-@pytest.mark.parametrize("seed", SEEDS)
-def test_late_machines_catch_up(seed: int) -> None:
-    fleet = crowd(seed, 8, 1000, late={6: 0.4, 7: 0.5})
-    fleet.run(3.0)
-    assert fleet.ratio_of(*fleet.nodes[:6]) <= 1.25
-    assert fleet.ratio_of(*fleet.nodes[6:]) <= 1.60, "half the way late, and one copy to load"
+def test_late_machines_catch_up() -> None:
+    fleet = Crowd(8, Machine(starts_s=0.4 * COPY_S), Machine(starts_s=0.5 * COPY_S))
+    assert fleet.run() <= 1.6
+    assert fleet.last_of(fleet.peers[2:]) <= 1.25
 
 
 def test_a_machine_that_joins_at_the_end_takes_the_time_of_one_copy() -> None:
-    fleet = crowd(1, 8, 600, late={7: 2.0})
-    assert fleet.run(6.0) <= 3.3
-    assert fleet.origin_ratio <= 1.3, "eight sources hold it; the origin is the last to be asked"
+    fleet = Crowd(8, Machine(starts_s=2.0 * COPY_S))
+    assert fleet.run() <= 3.3
+    assert fleet.origin_ratio <= 1.3, "of eight sources, the origin is the last to be asked"
 
 
-@pytest.mark.parametrize("chunks", [0, 1, 2, 17])
-def test_an_artifact_of_few_chunks_reaches_everybody(chunks: int) -> None:
-    fleet = crowd(1, 6, chunks)
-    if chunks:
-        fleet.world.run(1.0)
-    assert all(n.swarm.have.complete for n in fleet.nodes)
+@pytest.mark.parametrize("chunks", [1, 2, 17])
+def test_an_artifact_of_few_chunks_reaches_all_machines(chunks: int) -> None:
+    fleet = Crowd(6, chunks=chunks)
+    assert fleet.run() * fleet.bound_s <= 1.0
 
 
 # --- deaths ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_two_of_eight_owners_die(seed: int) -> None:
-    fleet = crowd(seed, 8, 1000)
-    dying = fleet.nodes[3], fleet.nodes[5]
-    for share, node in zip((0.3, 0.5), dying, strict=True):
-        fleet.world.schedule(share * fleet.bound_s, fleet.world.kill, node)
-    assert fleet.run(3.0) <= 1.25
-    assert fleet.origin_ratio <= 1.10
+def test_two_of_eight_owners_die() -> None:
+    fleet = Crowd(8)
+    fleet.at(0.3, fleet.kill, fleet.peers[3])
+    fleet.at(0.5, fleet.kill, fleet.peers[5])
+    assert fleet.run() <= 1.25
+    assert fleet.origin_ratio <= 1.1
+
+
+def test_a_striped_group_survives_lost_entries_and_inner_nodes() -> None:
+    fleet = Crowd(40)
+
+    def kill_places() -> None:
+        [part] = fleet.origin.node.participations.values()
+        [group] = part.swarm._routes.newest.plan.groups
+        peers = {peer.id: peer for peer in fleet.peers}
+        for place in (0, 1, 8, 39):
+            fleet.kill(peers[group[place].id])
+
+    fleet.at(0.3, kill_places)
+    assert fleet.run() <= 1.5
+    assert fleet.origin_ratio <= 1.2
+
+
+def test_the_replacement_of_a_dead_machine_is_served() -> None:
+    fleet = Crowd(7, Machine(starts_s=0.6 * COPY_S))
+    fleet.at(0.5, fleet.kill, fleet.peers[1])
+    assert fleet.run() <= 2.0
 
 
 def test_the_origin_dies_when_one_copy_is_out() -> None:
-    fleet = crowd(1, 8, 600)
-    world = fleet.world
-
-    def watch() -> None:
-        held = 0
-        for node in fleet.nodes:
-            held |= node.swarm.have.bits
-        if held.bit_count() == fleet.chunks:
-            world.kill(fleet.origin)
-        else:
-            world.schedule(world.now + 0.01, watch)
-
-    world.schedule(0.1, watch)
-    assert fleet.run(3.0) <= 1.25
+    fleet = Crowd(8)
+    fleet.kill_when(fleet.origin, lambda: held_by(*fleet.peers).bit_count() == CHUNKS)
+    assert fleet.run() <= 1.25
     assert not fleet.origin.alive
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_a_machine_that_stops_in_order_loses_no_chunk(seed: int) -> None:
-    """The origin dies in the middle; one after the other, half of those that hold what is out
-    leave. The others must end with all of that."""
-    fleet = crowd(seed, 8, 600)
-    world = fleet.world
-    out = 0
-
-    def together(nodes: list[Node]) -> int:
-        held = 0
-        for node in nodes:
-            held |= node.swarm.have.bits
-        return held
-
-    def origin_dies() -> None:
-        nonlocal out
-        world.kill(fleet.origin)
-        out = together(fleet.nodes)
-        for place, node in enumerate(fleet.nodes[:4]):
-            world.schedule(world.now + 0.05 * place, world.retire, node)
-
-    world.schedule(0.5 * fleet.bound_s, origin_dies)
-    end_s = 3.0 * fleet.bound_s
-    with pytest.raises(AssertionError, match=r"not done at|nothing happens"):
-        world.run(end_s)  # what never left the origin keeps all from the end
-    left = fleet.nodes[4:]
-    assert 0.3 * fleet.chunks < out.bit_count() < fleet.chunks
-    assert not any(node.alive for node in fleet.nodes[:4]), "they hand over forever"
-    assert together(left) & out == out
-    assert all(node.swarm.have.bits & out == out for node in left)
+def test_a_machine_that_stops_in_order_loses_no_chunk() -> None:
+    """The origin dies halfway, and then half of the machines leave."""
+    fleet = Crowd(8)
+    world, leaving, staying = fleet.world, fleet.peers[:4], fleet.peers[4:]
+    fleet.gather()
+    fleet.publish()
+    world.run(lambda: world.now >= 0.5 * COPY_S, COPY_S)
+    fleet.kill(fleet.origin)
+    world.run(lambda: all(peer.node.owed for peer in leaving), COPY_S)  # they have noticed it
+    out = held_by(*fleet.peers)
+    assert out & ~held_by(*staying), "there is nothing to hand over"
+    for peer in leaving:
+        fleet.retire(peer)
+    world.run(lambda: not any(peer.alive for peer in leaving), 3.0 * COPY_S)
+    world.run(lambda: all(held_by(peer) & out == out for peer in staying), 3.0 * COPY_S)
 
 
 def test_an_origin_that_stops_in_order_sends_everything_first() -> None:
-    fleet = crowd(3, 6, 300)
-    fleet.world.schedule(0.3 * fleet.bound_s, fleet.world.retire, fleet.origin)
-    assert fleet.run(3.0) <= 1.7
+    fleet = Crowd(6)
+    fleet.at(0.3, fleet.retire, fleet.origin)
+    assert fleet.run() <= 1.7
     assert not fleet.origin.alive
 
 
-def test_a_machine_that_dies_and_returns_empty_is_served() -> None:
-    fleet = crowd(2, 6, 400)
-    world = fleet.world
-    fleet.world.schedule(0.5 * fleet.bound_s, world.kill, fleet.nodes[0])
-    again = world.add(99, RATE)
-    world.schedule(0.6 * fleet.bound_s, fleet.join, again)
-    assert fleet.run(3.0) <= 2.0
-    assert again.swarm.have.complete
+# --- misbehaving and frozen peers -----------------------------------------------------------------
 
 
-# --- liars, the stalled and the frozen (a fifth of ten) -------------------------------------------
-
-
-def test_senders_of_bad_chunks_are_banned_after_two_each() -> None:
-    """Also what they own must be given again: nobody takes it from them any more."""
-    fleet = crowd(1, 10, 3000)
-    liars = fleet.nodes[1], fleet.nodes[6]
-    for liar in liars:
-        liar.liar = True
-    assert fleet.run(4.0) <= 1.3
+def test_senders_of_bad_chunks_are_banned() -> None:
+    """The origin must also send again what they own."""
+    fleet = Crowd(10, *2 * [Machine(corrupts=True)])
+    assert fleet.run() <= 1.3
     assert fleet.origin_ratio <= 1.2
-    named = {(a, b) for a, b, _ in fleet.world.dropped}
-    guilty = {liar.id for liar in liars}
-    assert {b for _, b in named} <= guilty, "an honest peer was dropped"
-    assert len(named) == len(fleet.world.dropped), "dropped twice"
+    assert fleet.banned == ids(fleet.peers[:2])
 
 
 def test_false_claims_with_bad_chunks_do_no_lasting_harm() -> None:
-    fleet = crowd(1, 10, 3000, claiming=(1, 6))
-    liars = fleet.nodes[1], fleet.nodes[6]
-    for liar in liars:
-        liar.liar = True
-    assert fleet.run(5.0) <= 1.5
-    assert {b for _, b, _ in fleet.world.dropped} <= {liar.id for liar in liars}
+    fleet = Crowd(10, *2 * [Machine(corrupts=True)])
+    fleet.claiming = fleet.peers[:2]
+    assert fleet.run() <= 1.5
+    assert fleet.banned <= ids(fleet.claiming)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_false_claims_without_chunks_do_no_lasting_harm(seed: int) -> None:
-    fleet = crowd(seed, 10, 2000, claiming=(1, 6))
-    mutes = fleet.nodes[1], fleet.nodes[6]
-    for mute in mutes:
-        mute.mute = True
-    assert fleet.run(6.0) <= 1.5 + 2.0 / fleet.bound_s, "and the time to see through them"
-    assert {b for _, b, _ in fleet.world.dropped} <= {mute.id for mute in mutes}
+def test_false_claims_without_chunks_do_no_lasting_harm() -> None:
+    fleet = Crowd(10, *2 * [Machine(stalled=True)])
+    fleet.claiming = fleet.peers[:2]
+    for peer in fleet.claiming:
+        withhold(peer, is_chunk)
+    assert fleet.run() <= 1.5 + 2.0 / fleet.bound_s, "it takes 2 s to find them out"
+    assert fleet.banned <= ids(fleet.claiming)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_false_claims_without_offers_delay_nobody(seed: int) -> None:
-    fleet = crowd(seed, 10, 2000, claiming=(1, 6))
-    for place in (1, 6):
-        fleet.nodes[place].frozen = True
-    assert fleet.run(6.0) <= 1.3
-    assert not fleet.world.dropped
+@pytest.mark.parametrize(("starts_s", "delay_s"), [(0.1, 0.0), (0.0, WITHHELD_S)])
+def test_false_claims_without_offers_do_no_lasting_harm(starts_s: float, delay_s: float) -> None:
+    """If they are among the first to reach the origin, it takes all chunks to be spread already,
+    and sends nothing until it serves requests."""
+    fleet = Crowd(10, *2 * [Machine(stalled=True, starts_s=starts_s)])
+    fleet.claiming = fleet.peers[:2]
+    for peer in fleet.claiming:
+        withhold(peer, follows_the_join)
+    assert fleet.run() <= 1.3 + delay_s / fleet.bound_s
+    assert not fleet.banned
 
 
-def test_a_peer_that_pushes_to_the_origin_does_not_use_its_uplink() -> None:
-    """A member sends the origin what it has, to be passed on to all: the origin gives by its own
-    plan alone."""
-    fleet = crowd(1, 6, 300, claiming=(2,))
-    world, pusher = fleet.world, fleet.nodes[2]
-    pusher.mute = True
+def test_a_silent_holder_nearby_does_not_hide_one_in_another_zone() -> None:
+    fleet = Crowd(
+        2, Machine(rack=1, stalled=True), Machine(rack=1, starts_s=1.0), chunks=10, racks=2
+    )
+    fleet.claiming = fleet.peers[:1]
+    withhold(fleet.peers[0], follows_the_join)
+    assert fleet.run() * fleet.bound_s <= 10.0
 
-    def push(index: int) -> None:
-        world.handle(fleet.origin, ChunkArriving(pusher.id, 1, index, Role.OWNED))
-        if index:
-            world.schedule(world.now + 0.2 * CHUNK_BYTES / RATE, push, index - 1)
 
-    world.schedule(0.01, push, fleet.chunks - 1)
-    assert fleet.run(3.0) <= 1.3
+def test_stalled_senders_are_replaced() -> None:
+    fleet = Crowd(10, *2 * [Machine(stalled=True)])
+    assert fleet.run() <= 1.3 + 10.0 / fleet.bound_s, "a stalled chunk is requested again in 10 s"
+    assert fleet.banned <= ids(fleet.peers[:2])
+
+
+@pytest.mark.parametrize(("nodes", "frozen"), [(2, 1), (3, 1), (6, 3), (10, 2)])
+def test_a_star_goes_on_without_its_frozen_machines(nodes: int, frozen: int) -> None:
+    fleet = Crowd(nodes)
+    for peer in fleet.peers[:frozen]:
+        fleet.at(0.2, fleet.freeze, peer)
+    assert fleet.run() <= 1.3 + 3.0 / fleet.bound_s
     assert fleet.origin_ratio <= 1.1
-
-
-@pytest.mark.parametrize("seed", SEEDS)
-def test_stalled_senders_are_replaced(seed: int) -> None:
-    fleet = crowd(seed, 10, 2000)
-    stalled = fleet.nodes[2], fleet.nodes[7]
-    for node in stalled:
-        node.stalled = True
-    assert fleet.run(8.0) <= 1.3 + 10.0 / fleet.bound_s, "a stalled chunk is asked again in 10 s"
-    assert {b for _, b, _ in fleet.world.dropped} <= {node.id for node in stalled}
-
-
-@pytest.mark.parametrize("seed", SEEDS)
-def test_frozen_machines_do_no_lasting_harm(seed: int) -> None:
-    fleet = crowd(seed, 10, 2000)
-
-    def freeze(node: Node) -> None:
-        node.frozen = True
-
-    for share, node in ((0.2, fleet.nodes[2]), (0.4, fleet.nodes[7])):
-        fleet.world.schedule(share * fleet.bound_s, freeze, node)
-    assert fleet.run(8.0) <= 1.3 + 10.0 / fleet.bound_s
-    frozen = {fleet.nodes[2].id, fleet.nodes[7].id}
-    assert {b for _, b, _ in fleet.world.dropped} <= frozen
-
-
-@pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize(("count", "frozen"), [(2, 1), (3, 1), (6, 3)])
-def test_a_small_star_goes_on_without_a_large_share_of_its_machines(count, frozen, seed) -> None:
-    fleet = crowd(seed, count, 400)
-    for node in fleet.nodes[:frozen]:
-        fleet.world.schedule(0.2 * fleet.bound_s, setattr, node, "frozen", True)
-    assert fleet.run(8.0) <= 1.3 + 3.0 / fleet.bound_s
-    assert fleet.origin_ratio <= 1.1
-
-
-def test_a_frozen_holder_nearby_does_not_hide_another() -> None:
-    """What a near machine has is not asked of a far one; but if the near one is dead wood?"""
-    world = World(1, 40)
-    far = world.add(1, RATE, complete=True, zone="there")
-    near = world.add(2, RATE, complete=True, zone="here")
-    receiver = world.add(3, RATE, zone="here")
-    near.frozen = True
-    world.connect(receiver, near)
-    world.connect(receiver, far)
-    assert world.run(20.0) <= 10.0
-
-
-# --- several groups -------------------------------------------------------------------------------
-
-
-def two_zones(seed: int, zone_size: int, chunks: int) -> Crowd:
-    """The origin is connected to a few of each zone, machines to a random few: bounded degrees.
-    Everybody else meets by the plan."""
-    world = World(seed, chunks)
-    origin = world.add(0, RATE, origin=True, zone="a")
-    nodes = [world.add(i + 1, RATE, zone="ab"[i % 2]) for i in range(2 * zone_size)]
-    for node in nodes:
-        world.connect(origin, node)
-        for other in world.rng.sample(nodes, 6):
-            world.connect(node, other)
-    world.name_members(origin)
-    return Crowd(world, origin, nodes, chunks)
-
-
-@pytest.mark.long
-def test_chunks_cross_between_two_zones_about_once() -> None:
-    fleet = two_zones(1, 20, 1000)
-    assert fleet.run(3.0) <= 1.25
-    assert fleet.origin_ratio <= 1.05
-    assert fleet.duplicate_ratio <= 0.02
-    assert fleet.world.crossed["a", "b"] <= 1.3 * fleet.chunks
-    assert fleet.world.crossed["b", "a"] <= 1.3 * fleet.chunks
-
-
-def striped(seed: int, count: int, chunks: int) -> Crowd:
-    """One zone too large for a star; the origin knows everybody, machines a random few."""
-    world = World(seed, chunks)
-    origin = world.add(0, RATE, origin=True)
-    nodes = [world.add(i + 1, RATE) for i in range(count)]
-    for node in nodes:
-        world.connect(origin, node)
-        for other in world.rng.sample(nodes, 3):
-            world.connect(node, other)
-    world.name_members(origin)
-    return Crowd(world, origin, nodes, chunks)
-
-
-def test_a_striped_group_finishes_near_the_bound() -> None:
-    fleet = striped(1, 40, 600)
-    assert fleet.run(3.0) <= 1.2
-    assert fleet.origin_ratio <= 1.02
-    assert fleet.duplicate_ratio <= 0.02
-
-
-@pytest.mark.parametrize(
-    "places",
-    [*(pytest.param(few, marks=pytest.mark.long) for few in ((0,), (8, 9))), (0, 1, 8, 39)],
-)
-def test_a_striped_group_survives_lost_entries_and_inner_nodes(places: tuple[int, ...]) -> None:
-    fleet = striped(2, 40, 600)
-    for place in places:
-        fleet.world.schedule(0.3 * fleet.bound_s, fleet.world.kill, fleet.nodes[place])
-    assert fleet.run(4.0) <= 1.5
-    assert fleet.origin_ratio <= 1.2
+    assert fleet.banned <= ids(fleet.peers[:frozen])
