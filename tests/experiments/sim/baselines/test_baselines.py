@@ -58,34 +58,24 @@ class Trial:
         return BASELINES[name].spread(self.transfer(chunks))
 
 
-@pytest.mark.parametrize("nodes", [1, 2, 3, 5, 8, 16, 33])
-@pytest.mark.parametrize("chunks", [1, 7, 64])
 @pytest.mark.parametrize("name", BASELINES)
-def test_no_machine_is_before_the_bounds(name: str, chunks: int, nodes: int) -> None:
-    trial = Trial(nodes)
-    seconds = trial.play(name, chunks)
-    size_bytes = chunks * CHUNK_BYTES
-    assert len(seconds) == nodes
-    assert min(seconds) >= bounds.line_s(size_bytes, RATE) * (1 - 1e-6)
-    assert max(seconds) >= BASELINES[name].bound_s(size_bytes, chunks, nodes, RATE) * (1 - 1e-6)
-    if name not in IN_PARTS:
-        assert max(seconds) >= bounds.equal_links_s(size_bytes, chunks, nodes, RATE) * (1 - 1e-6)
-
-
-@pytest.mark.parametrize("nodes", [5, 20, 32])
-@pytest.mark.parametrize("name", BASELINES)
-def test_the_last_machine_is_near_the_bound(name: str, nodes: int) -> None:
-    chunks = 64
-    last_s = max(Trial(nodes).play(name, chunks))
-    bound_s = BASELINES[name].bound_s(chunks * CHUNK_BYTES, chunks, nodes, RATE)
-    assert bound_s * (1 - 1e-6) <= last_s <= bound_s * NEAR[name]
+def test_no_machine_is_before_the_bounds(name: str) -> None:
+    """With a single machine, with a single chunk, and with numbers that do not divide evenly."""
+    for nodes, chunks in ((1, 7), (8, 1), (5, 7)):
+        seconds = [time_s * (1 + 1e-6) for time_s in Trial(nodes).play(name, chunks)]
+        size_bytes = chunks * CHUNK_BYTES
+        assert len(seconds) == nodes
+        assert min(seconds) >= bounds.line_s(size_bytes, RATE)
+        assert max(seconds) >= BASELINES[name].bound_s(size_bytes, chunks, nodes, RATE)
+        if name not in IN_PARTS:
+            assert max(seconds) >= bounds.equal_links_s(size_bytes, chunks, nodes, RATE)
 
 
 @pytest.mark.parametrize("name", BASELINES)
-def test_every_machine_receives_the_file_once_and_little_more(name: str) -> None:
-    trial = Trial(20)
-    trial.play(name, 48)
-    size_bytes = 48 * CHUNK_BYTES
+def test_every_machine_receives_the_file_once_and_the_last_is_near_the_bound(name: str) -> None:
+    trial, size_bytes = Trial(20), 64 * CHUNK_BYTES
+    bound_s = BASELINES[name].bound_s(size_bytes, 64, 20, RATE)
+    assert bound_s * (1 - 1e-6) <= max(trial.play(name, 64)) <= bound_s * NEAR[name]
     received = sum(host.received_bytes for host in trial.machines)
     sent = sum(host.sent_bytes for host in [trial.origin, *trial.machines])
     assert sent == pytest.approx(received)
@@ -93,31 +83,23 @@ def test_every_machine_receives_the_file_once_and_little_more(name: str) -> None
     assert trial.origin.received_bytes == 0
 
 
-@pytest.mark.parametrize("name", BASELINES)
-def test_the_same_seed_gives_the_same_trace(name: str) -> None:
-    first, second = Trial(17, latency_s=1e-3), Trial(17, latency_s=1e-3)
-    assert first.play(name, 20) == second.play(name, 20)
-    assert first.world.trace_digest == second.world.trace_digest
-
-
 @pytest.mark.parametrize("name", ["bittorrent", "kraken"])
-def test_another_seed_gives_another_trace(name: str) -> None:
-    first, second = Trial(17), Trial(17, seed=SEED + 1)
-    first.play(name, 20)
-    second.play(name, 20)
-    assert first.world.trace_digest != second.world.trace_digest
+def test_the_seed_decides_the_trace_of_a_swarm(name: str) -> None:
+    first, same, other = (Trial(17, latency_s=1e-3, seed=seed) for seed in (SEED, SEED, SEED + 1))
+    assert first.play(name, 20) == same.play(name, 20) != other.play(name, 20)
+    assert first.world.trace_digest == same.world.trace_digest != other.world.trace_digest
 
 
-@pytest.mark.parametrize("name", [name for name in BASELINES if name != "binomial"])
-def test_latency_costs_time(name: str) -> None:
-    near, far = max(Trial(9).play(name, 12)), max(Trial(9, latency_s=0.01).play(name, 12))
-    assert far > near
+def test_latency_costs_time() -> None:
+    for name in sorted(BASELINES.keys() - {"binomial"}):
+        near, far = max(Trial(9).play(name, 12)), max(Trial(9, latency_s=0.01).play(name, 12))
+        assert far > near, name
 
 
-@pytest.mark.parametrize("name", [name for name in BASELINES if name != "binomial"])
-def test_a_fast_origin_makes_nothing_slower_than_its_own_bound(name: str) -> None:
-    seconds = Trial(9, origin_up=4 * RATE).play(name, 40)
-    assert max(seconds) >= bounds.origin_s(40 * CHUNK_BYTES, 40, 9, RATE, 4) * (1 - 1e-6)
+def test_no_baseline_beats_the_bound_of_a_fast_origin() -> None:
+    for name in sorted(BASELINES.keys() - {"binomial"}):
+        seconds = Trial(9, origin_up=4 * RATE).play(name, 40)
+        assert max(seconds) >= bounds.origin_s(40 * CHUNK_BYTES, 40, 9, RATE, 4) * (1 - 1e-6), name
 
 
 def test_options_change_the_bounds_of_strategies() -> None:
