@@ -1,5 +1,5 @@
-"""Every method of downloading, crossed with every rule of a download. Each cell runs in a fleet of
-its own: `python -m tests.fleets.download_methods RULE [METHOD ...]`."""
+"""Every rule of a download, crossed with the two engines, and one download by every method. Each
+cell runs in a fleet of its own: `python -m tests.fleets.download_methods RULE METHOD`."""
 
 import itertools
 import json
@@ -9,15 +9,15 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import cache, cached_property, partial
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import strew
-from tests.fleets.branches import Branching, failures
 from tests.fleets.contents import Content
+from tests.fleets.running import Run, run_scenario
 from tests.fleets.scenarios import LAPTOP, Scenario, Shape, Step
 from tests.virtual.machines import Link, Site
 
@@ -35,6 +35,9 @@ METHODS = [
     if (tool, access) != ("strew.open", "ticket")  # it refuses tickets
 ]
 
+ENGINES = ("get key", "get token")
+"""The first downloads from a swarm, the second over HTTP."""
+
 
 @dataclass
 class Download:
@@ -46,37 +49,22 @@ class Download:
 
 
 class Cell:
-    """A fleet in which somebody downloads a large file of a folder by one method.
+    """A fleet in which somebody downloads a large file of a folder by one method."""
 
-    All `methods` publish alike. They share what happens until `tool` or `access` is first read.
-    """
-
-    def __init__(self, run: Branching, methods: Sequence[str]) -> None:
+    def __init__(self, run: Run, method: str) -> None:
         self.run, self.fleet, self._numbers = run, run.fleet, itertools.count(1)
-        self._methods = methods
+        self.tool, _, self.access = method.rpartition(" ")
         self._reference, self._data = "", b""
         far = Site("eu/ams", ROUND_TRIP_S / 2, "", Link(LINK_RATE), Link(LINK_RATE))
         self.fleet.add(OFFICE, "10.2.1.1", far, "")
         self.fleet.add(HOME, "10.3.1.1", Site("eu/home", 0.01, "", Link(2e6), Link(2e6)), "")
         self.fleet.add(NEIGHBOUR, "10.1.1.99", self.fleet.first_site, "")
 
-    @cached_property
-    def _method(self) -> str:
-        return self.run.branch(self._methods)
-
-    @property
-    def tool(self) -> str:
-        return self._method.rpartition(" ")[0]
-
-    @property
-    def access(self) -> str:
-        return self._method.rpartition(" ")[2]
-
     def publish(self, data: bytes, name: str = "app") -> str:
         fleet, number = self.fleet, next(self._numbers)
         self._data, content = data, Content("folder", {"a.bin": data, "b.txt": b"%d" % number})
         self._reference = f"{name}:{number}"
-        if not _has_ticket(self._methods[0]):
+        if self.access != "ticket":
             pushed = self.run.operations.push(version=self._reference, content=content, waits=True)
             assert pushed.code == 0, pushed
             return self._reference
@@ -167,15 +155,10 @@ class Cell:
         timer.join()
 
 
-def _has_ticket(method: str) -> bool:
-    return method.endswith("ticket")
-
-
 def _random(size_bytes: int, seed: int = 1) -> bytes:
     return random.Random(seed).randbytes(size_bytes)
 
 
-@cache
 def _table(rows: int) -> bytes:
     """Text that compresses well."""
     return b"%d,in stock\n" * rows % tuple(range(rows))
@@ -200,9 +183,11 @@ def distance(cell: Cell) -> None:
     assert seconds < 1.3 * size_bytes / LINK_RATE + 24 * ROUND_TRIP_S, seconds
 
 
-def rate_down(cell: Cell) -> None:
+def rate_and_progress(cell: Cell) -> None:
+    """Each method must pass the settings to its engine, and show how far that has come."""
     cell.publish(_random(SIZE))
-    _keeps_limit(cell.download(NEIGHBOUR, rate_down=f"{LIMIT}B"))
+    _keeps_limit(seen := cell.download(NEIGHBOUR, rate_down=f"{LIMIT}B"))
+    assert any(0.2 < share < 0.8 for share in seen.shares), seen.shares
 
 
 def site_rate(cell: Cell) -> None:
@@ -234,7 +219,7 @@ def compression(cell: Cell) -> None:
 
 def packed_rate(cell: Cell) -> None:
     """A limit counts what travels, also on a long path and where the content changes."""
-    text = _table(ROWS[packed_rate])
+    text = _table(SIZE // 3)
     cell.publish(text + _random(SIZE // 3))
     for machine, start_s in ((NEIGHBOUR, 1.0), (OFFICE, 30 * ROUND_TRIP_S)):
         seen = cell.download(machine, rate_down=f"{LIMIT}B")
@@ -244,15 +229,15 @@ def packed_rate(cell: Cell) -> None:
 
 def measured_link(cell: Cell) -> None:
     """Nobody says that the link is slow."""
-    cell.publish(_table(ROWS[measured_link]))
+    cell.publish(_table(10 * SIZE // 17))
     assert (received_bytes := cell.download(HOME).received_bytes) < 3 * SIZE, received_bytes
 
 
 def patches(cell: Cell, between: Callable[[Path], None] = lambda file: None) -> None:
-    """All chunks change a little. `strew.open` has no earlier version, as it keeps no file."""
+    """All chunks change a little."""
     earlier = _publish_twice(cell, _random(SIZE))
     seen = cell.download(after=earlier, between=between, pack="always")
-    assert seen.received_bytes < SIZE * (1.2 if cell.tool == "strew.open" else 0.3), seen
+    assert seen.received_bytes < 0.3 * SIZE, seen
 
 
 def edited_base(cell: Cell) -> None:
@@ -276,30 +261,20 @@ def lost_base(cell: Cell) -> None:
 
     earlier = _publish_twice(cell, _random(SIZE // 2).hex().encode())
     damages = {HOME: Path.unlink, NEIGHBOUR: partial(os.truncate, length=1000)}
-    if cell.tool != "strew.open":  # it has no old file
-        for machine, damage in (
-            damages | ({OFFICE: rot} if cell.access == "token" else {})
-        ).items():
-            seen = cell.download(machine, after=earlier, between=damage, pack="always")
-            assert seen.received_bytes < 0.62 * SIZE, (machine, seen)
+    for machine, damage in (damages | ({OFFICE: rot} if cell.access == "token" else {})).items():
+        seen = cell.download(machine, after=earlier, between=damage, pack="always")
+        assert seen.received_bytes < 0.62 * SIZE, (machine, seen)
 
 
 def other_selection(cell: Cell) -> None:
     """Nor does a file that the last download has left out."""
     earlier = _publish_twice(cell, _random(SIZE // 2).hex().encode())
-    if cell.tool != "strew.open":
-        seen = cell.download(after=earlier, selected="b.txt", pack="always")
-        assert seen.received_bytes < 0.62 * SIZE, seen
+    seen = cell.download(after=earlier, selected="b.txt", pack="always")
+    assert seen.received_bytes < 0.62 * SIZE, seen
 
 
 def retries(cell: Cell) -> None:
     cell.download_during(partial(cell.run.faults.partition, [OFFICE], False, 25.0))
-
-
-def progress(cell: Cell) -> None:
-    cell.publish(_random(SIZE))
-    shares = cell.download(rate_down=f"{LIMIT}B").shares
-    assert any(0.2 < share < 0.8 for share in shares), shares
 
 
 def no_tracker(cell: Cell) -> None:
@@ -324,13 +299,10 @@ def frozen_node(cell: Cell) -> None:
     assert (seconds := cell.download(NODE).seconds) < 22.0, seconds
 
 
-ROWS = {packed_rate: SIZE // 3, measured_link: 10 * SIZE // 17}
-"""The large tables, which are made once for all cells."""
-
 RULES = {
     rule.__name__: rule
     for rule in (
-        *(distance, rate_down, site_rate, hold, reuse, retries, progress),
+        *(distance, rate_and_progress, site_rate, hold, reuse, retries),
         *(
             compression,
             packed_rate,
@@ -344,24 +316,30 @@ RULES = {
     )
 }
 
+CELLS = [
+    *itertools.product(RULES, ENGINES),
+    *(("rate_and_progress", method) for method in METHODS if method not in ENGINES),
+    # these methods have their own code for the rule
+    ("hold", "strew.open token"),
+    ("reuse", "strew.open token"),
+    ("no_tracker", "strew.open key"),
+    ("patches", "get ticket"),
+    ("other_selection", "get --include key"),
+]
 
-def _story(rule: Callable[[Cell], None], methods: Sequence[str], run: Branching) -> None:
+
+def _story(rule: Callable[[Cell], None], method: str, run: Run) -> None:
     try:
-        rule(Cell(run, methods))
+        rule(Cell(run, method))
     except AssertionError as error:
         run.fleet.violated("rule", str(error))
 
 
 if __name__ == "__main__":
-    name, *methods = sys.argv[1:]
+    name, method = sys.argv[1:]
     keep = 2 if RULES[name] in (patches, edited_base, lost_base, other_selection) else 1
     settings = {machine: {"keep": keep} for machine in ("tracker1", NODE)}
     shape = Shape(nodes=1, has_zones=True, settings=settings)
     scenario = Scenario(10**6 + list(RULES).index(name), shape, {0: Step("get", {"way": "token"})})
-    _table(ROWS.get(RULES[name], 0))
-    lines = []
-    for _, alike in itertools.groupby(sorted(methods or METHODS, key=_has_ticket), _has_ticket):
-        for method, outcome in failures(scenario, partial(_story, RULES[name]), list(alike)):
-            violation = outcome.violation or "it fails only in a fork"
-            lines += [*(outcome.log if methods else ()), f"{name}, {method}: {violation}"]
-    sys.exit("\n".join(lines) or 0)
+    outcome = run_scenario(scenario, partial(_story, RULES[name], method))
+    sys.exit("\n".join([*outcome.log, outcome.violation]) if outcome.promise else 0)

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.fleets.download_methods import RULES
+from tests.fleets.download_methods import CELLS
 from tests.fleets.forks import ROOT, check_module, environment
 from tests.fleets.found import FOUND
 from tests.fleets.lasting.found import FOUND as FOUND_IN_YEARS
@@ -65,6 +65,7 @@ def test_what_seeds_have_found_stays_mended(name: str) -> None:
     check_module(f"{FAMILIES[name]}.found", name)
 
 
-@pytest.mark.parametrize("rule", RULES)
-def test_a_rule_holds_for_every_way_to_download(rule: str) -> None:
-    check_module("tests.fleets.download_methods", rule)
+@pytest.mark.long
+@pytest.mark.parametrize(("rule", "method"), CELLS)
+def test_a_download_keeps_a_rule(rule: str, method: str) -> None:
+    check_module("tests.fleets.download_methods", rule, method)
