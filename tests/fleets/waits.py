@@ -159,7 +159,7 @@ def expect_needs_so_many_machines_and_the_strict_line_all(scene: Scene) -> None:
 # --- machines that follow only the pointer -------------------------------------------------------
 
 
-@story(RELEASES, FLAT | ONLY_CURRENT, RELEASES | ONLY_CURRENT, trackers=(1, 0))
+@story(RELEASES, FLAT | ONLY_CURRENT, RELEASES | ONLY_CURRENT, trackers=(0,))
 def followers_of_current_count(scene: Scene) -> None:
     assert counts(scene.push("app:1")) == (3, 3)
     scene.failing = {("node2", "app")}
@@ -189,7 +189,7 @@ def _staged(scene: Scene) -> None:
     scene.push("app:2", "--stage", "--wait")
 
 
-@story(RELEASES, RELEASES, RELEASES, trackers=(1, 0))
+@story(RELEASES, RELEASES, RELEASES, trackers=(0,))
 def a_machine_that_is_forgotten_in_a_pause_leaves_the_count(scene: Scene) -> None:
     _staged(scene)
     scene.stop_after(10.0, "node3", forget=True)

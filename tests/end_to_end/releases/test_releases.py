@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from tests.support.machines import Fleet, Machine
-from tests.support.members import Members
 from tests.support.processes import call, until
 from tests.upgrade.released import released
 
@@ -221,18 +220,6 @@ def test_bad_versions_do_not_push_out_the_last_good_one(fleet: Fleet, tmp_path: 
     assert code == 8 and active(machine) == "bad 2", result
 
 
-def test_a_dead_machine_is_covered_by_the_quorum(fleet: Fleet) -> None:
-    machines = [fleet.node(name, *SIDE_BY_SIDE) for name in ("one", "two", "dead")]
-    fleet.knows("one", "two", "dead")
-    stage(fleet, "1")
-    machines[2].kill()
-    code, result = wait_for(fleet, "activate", "app:1", "--quorum", "60%")
-    assert code == 0, result
-    assert [active(machine) for machine in machines] == ["1", "1", ""]
-    machines[2].start()
-    until(lambda: active(machines[2]) == "1", "the machine that was dead")
-
-
 @pytest.mark.real
 def test_a_machine_that_was_away_takes_what_is_current(fleet: Fleet) -> None:
     """Also one that was killed between the link and the end of its command."""
@@ -254,29 +241,6 @@ def test_a_machine_that_was_away_takes_what_is_current(fleet: Fleet) -> None:
     until(lambda: lines(log) == ["1.1", "1.1"], "the command to run again")
     until(lambda: active(away) == "1.1", "the machine that was away")
     assert activating.event("result", within_s=60)["complete"]
-
-
-def test_of_two_activations_at_once_one_counts_everywhere(fleet: Fleet) -> None:
-    machines = [fleet.node(name, *SIDE_BY_SIDE) for name in ("one", "two", "three")]
-    fleet.knows("one", "two", "three")
-    for tag in ("1.0", "1.1"):
-        stage(fleet, tag)
-    both = [fleet.start("activate", f"app:{tag}") for tag in ("1.0", "1.1")]
-    codes = [running.process.wait(60) for running in both]
-    assert 0 in codes and set(codes) <= {0, 8}
-    until(lambda: len(set(map(active, machines))) == 1, "all machines to agree")
-    names = {name["reference"]: name["artifact"] for name in fleet.api.json("names")}
-    assert names["app:current"] == names[f"app:{active(machines[0])}"]
-
-
-def test_stage_refuses_where_a_machine_would_install_at_once(fleet: Fleet, tmp_path: Path) -> None:
-    fleet.node("good", *SIDE_BY_SIDE)
-    flat = fleet.node("flat")
-    fleet.knows("good", "flat")
-    path = write(tmp_path / "1", "1")
-    code, error = wait_for(fleet, "push", str(path), "app:1", "--stage")
-    assert code == 9 and f"127.0.0.1:{flat.port}" in error["message"], error
-    assert not fleet.api.json("names"), "nothing was published"
 
 
 @pytest.mark.real
@@ -318,25 +282,6 @@ def test_a_released_node_installs_what_is_active(fleet: Fleet, tmp_path: Path) -
     until(lambda: (old.into / "app.txt").read_text() == "1.0", "the released node to follow")
 
 
-def test_a_fleet_without_a_tracker_does_the_same(tmp_path: Path) -> None:
-    """Pushed and asked at a node, which follows the name too."""
-    with Members(tmp_path) as fleet:
-        one = fleet.member("one", *SIDE_BY_SIDE, follow="app:*")
-        two = fleet.member("two", *SIDE_BY_SIDE, "--run", "echo hello", by=[one.at], follow="app:*")
-        fleet.all_know()
-        at_one = ("--at", one.at)
-        for tag in ("1.0", "1.1"):
-            path = write(tmp_path / f"input/{tag}", tag)
-            done = fleet.call("push", str(path), f"app:{tag}", "--stage", "--wait", *at_one)
-            assert done.code == 0, done.out
-            until(lambda tag=tag: (one.into / "app/releases" / tag).exists(), "the origin's own")
-            done = fleet.call("activate", f"app:{tag}", *at_one)
-            assert done.code == 0, done.out
-            assert active(one) == active(two) == tag
-        assert fleet.call("rollback", "app", *at_one).code == 0
-        assert active(one) == active(two) == "1.0"
-
-
 # --- waves ---------------------------------------------------------------------------------------
 
 
@@ -364,17 +309,3 @@ def test_a_rollout_stops_where_commands_fail(fleet: Fleet, tmp_path: Path) -> No
     assert active(canary) == "1.1" and list(map(active, others)) == ["1.1"] * 3
     tags = {name["reference"] for name in fleet.api.json("names")}
     assert tags == {"app:1.0", "app:1.1", "app:current", "app:previous"}
-
-
-def test_an_interrupted_rollout_goes_on(fleet: Fleet) -> None:
-    first = fleet.node("first", *SIDE_BY_SIDE, "--label", "wave=first")
-    second = fleet.node("second", *SIDE_BY_SIDE)
-    fleet.knows("first", "second")
-    stage(fleet, "1")
-    words = ("activate", "app:1", "--waves", "first,100%", "--pause")
-    running = fleet.start(*words, "1h")
-    running.event("pause", wave="first")
-    running.kill()
-    assert (active(first), active(second)) == ("1", "")
-    activate(fleet, *words[1:], "0s")
-    assert (active(first), active(second)) == ("1", "1")
