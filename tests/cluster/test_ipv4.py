@@ -36,7 +36,7 @@ from tests.cluster.release import (
     installed,
 )
 from tests.support.members import make_file
-from tests.upgrade.released import FOURTH, LAST
+from tests.upgrade.released import FIFTH, FOURTH
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
 
@@ -452,7 +452,7 @@ def test_one_value_locks_the_fleet_and_reverting_it_shuts_nobody_out(
         release.push("model:v7", V7)
         release.apply(VOLUMES)
     else:
-        release.install(VOLUMES, chart=checkout(LAST, tmp_path) / "deploy/helm/strew")
+        release.install(VOLUMES, chart=checkout(FIFTH, tmp_path) / "deploy/helm/strew")
         release.push("model:v7", V7)
         ids = release.node_ids()
         release.upgrade({})

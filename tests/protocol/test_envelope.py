@@ -18,6 +18,7 @@ from strew.protocol.records import (
     Encryption,
     Eviction,
     Forgetting,
+    Issuing,
     Lock,
     NameChange,
     Page,
@@ -27,7 +28,7 @@ from strew.protocol.records import (
     Unknown,
     Withdrawal,
 )
-from tests.upgrade.released import FOURTH, HERE, LAST
+from tests.upgrade.released import FIFTH, FOURTH, HERE, LAST
 
 PEER, TOKEN, ARTIFACT = "a" * 32, "b" * 16, ArtifactId("blake3:" + "c" * 64)
 FAILED = Activation(artifact=ARTIFACT[:31], activated_s=5, result="failed", rolled_back=True)
@@ -131,7 +132,7 @@ def test_the_index_keeps_records_apart_from_names(is_loaded):
 
 def test_the_envelopes_of_released_versions_are_made_again_field_by_field():
     kinds = set()
-    for version in (FOURTH, LAST):
+    for version in (FOURTH, FIFTH, LAST):
         with tarfile.open(HERE / f"data-{version}.tar.xz") as archive:
             files = (archive.extractfile(m) for m in archive if m.name.endswith("/names.json"))
             saved = [named[1] for file in files for named in json.load(file)]
@@ -140,4 +141,13 @@ def test_the_envelopes_of_released_versions_are_made_again_field_by_field():
                 made = envelope_of(record, envelope.version, envelope.published_s)
                 assert made == replace(envelope, signatures=())
                 kinds.add(type(record))
-    assert kinds == {Withdrawal, SavedHistory, Page, Revocation, Eviction, Lock, Forgetting}
+    assert kinds == {
+        Withdrawal,
+        SavedHistory,
+        Page,
+        Revocation,
+        Eviction,
+        Lock,
+        Forgetting,
+        Issuing,
+    }

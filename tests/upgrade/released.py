@@ -27,11 +27,13 @@ FIRST = "0.1.0"
 SECOND = "49a1eb0"
 THIRD = "255167a6"
 FOURTH = "753d1ef8"
-LAST = "567ffc8b"
+FIFTH = "567ffc8b"
 """The last development build before 0.2.0."""
+LAST = "4c2d005e"
+"""The last version that machines have: 0.2.0 with some fixes."""
 
 TAGGED = ("0.2.0",)
-"""The later releases. `tests.upgrade.kept` has written their archives."""
+"""The tagged releases after FIRST. `tests.upgrade.kept` has written their archives."""
 
 
 def unpack(archive: str, folder: Path) -> None:

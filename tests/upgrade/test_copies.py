@@ -17,7 +17,7 @@ SECOND = rebuilt(FIRST)
 TODAY: tuple[str, ...] = ()
 
 
-@pytest.fixture(params=["fourth", "last"])
+@pytest.fixture(params=["fourth", "fifth", "last"])
 def release(request: pytest.FixtureRequest) -> tuple[str, ...]:
     words: tuple[str, ...] = request.getfixturevalue(request.param)
     return words

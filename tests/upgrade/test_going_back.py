@@ -25,8 +25,8 @@ from tests.support.processes import environment, run
 if TYPE_CHECKING:
     from strew.tracker.postgres.shared_files import SharedVault
 
-RELEASES = ("old", "second", "third", "fourth", "last")
-"""The fixtures that run them."""
+RELEASES = ("old", "second", "third", "fourth", "fifth")
+"""The fixtures that run those before 0.2.0."""
 
 MAY_BE_DROPPED = {"pinned", "owner", "gets_key"}
 """docs/upgrade.md says what follows from that."""
@@ -40,15 +40,16 @@ def refusal(version: tuple[str, ...], home: Path, *words: str) -> str:
     return done.err
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", [*RELEASES, "last"])
 def test_each_field_has_a_version_whose_readers_keep_it(
     request: pytest.FixtureRequest, release: str
 ) -> None:
     fields = set(Record.__struct_fields__)
     assert fields <= set(FIELD_VERSIONS)
     source = request.getfixturevalue(release).folder / "strew"
-    (vault,) = (path.read_text() for path in source.rglob("vault.py"))
-    (reads,) = map(int, re.findall(r"^FORMAT_VERSION = (\d+)", vault, re.MULTILINE))
+    modules = (*source.rglob("vault.py"), *source.rglob("fleet_state.py"))
+    text = "".join(path.read_text() for path in modules)
+    (reads,) = map(int, re.findall(r"^(?:FORMAT|LOCKED)_VERSION = (\d+)", text, re.MULTILINE))
     (kept,) = (
         {line.target.id for line in found.body if isinstance(line, ast.AnnAssign)}
         for path in source.rglob("tokens.py")

@@ -4,7 +4,8 @@ The archives have more than `kept.py` makes: a command that failed, a revoked to
 images, and a node that was killed before app:3. That of 753d1ef8 also has zones, a node that joined
 with a token, the folders of `strew cp` and `strew get`, the copies that they and `strew push` keep
 for patches, and a ticket. That of 567ffc8b also has a history, a merged folder, an interrupted
-download, and the fleet of `test_kept_lock.py`. `expected.json` in each has the state.
+download, and the fleet of `test_kept_lock.py`. That of 4c2d005e also has numbered folders in
+`.before-strew`, and the fleet of `test_kept_pair.py`. `expected.json` in each has the state.
 """
 
 import fcntl
@@ -16,6 +17,7 @@ import struct
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -28,7 +30,7 @@ from tests.mirrors.web_server import Source
 from tests.support.members import Members, Process, make_file
 from tests.support.processes import environment, run, until
 from tests.upgrade.kept import LIFE, DatedFleet, clock_after, relocate
-from tests.upgrade.released import FOURTH, LAST, THIRD, released, restore_attributes, unpack
+from tests.upgrade.released import FIFTH, FOURTH, LAST, THIRD, released, restore_attributes, unpack
 
 SOURCE_PORT = 24209
 """Mirrored contents are known by an address with this port."""
@@ -44,6 +46,16 @@ COMMAND = 'echo "$STREW_NAME:$STREW_TAG" >> {log}; test "$STREW_NAME" != bad'
 IN_PLACE = {"flat": ["app:3", "tree:3"], "releases": ["rel:2", "rel:3", "rel:4"]}
 VISIBLE = (*IN_PLACE, "site", "copied", "got")
 
+KEPT_ASIDE = {
+    FIFTH: {"first/many/settings": "merged/many\n", "1/many/0": "small\n"},
+    LAST: {
+        "1/many/settings": "merged/many\n",
+        "2/many/leaves": "has left\n",
+        "3/many/0": "small\n",
+    },
+}
+"""What `.before-strew` has after a further merge, for which the file `0` has left the source."""
+
 HISTORY = {
     "activations": ("reference", "activated_unix_s", "result", "partial", "rolled_back", "removed"),
     "changes": ("reference", "unix_s", "action", "token", "token_name", "source"),
@@ -51,12 +63,13 @@ HISTORY = {
 """The fields that `expected.json` has of each entry."""
 
 
-@pytest.fixture
-def _source_port() -> Iterator[None]:
-    """Tests that run side by side take turns at the port."""
+@contextmanager
+def source_of(files: dict[str, bytes]) -> Iterator[Source]:
+    """Serve files at SOURCE. Tests that run side by side take turns at the port."""
     with open(__file__) as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
+        with Source(files, port=SOURCE_PORT) as source:
+            yield source
 
 
 def unpack_fleet(folder: Path, version: str) -> dict[str, Any]:
@@ -199,10 +212,15 @@ def check_history(fleet: Members, name: str, expected: dict[str, Any]) -> None:
     assert shown["rollback_artifact"] == expected["rollback"]
 
 
+def renumber_parts(folder: Path) -> None:
+    """The list of a part's chunks begins with the part's inode, which no archive keeps."""
+    for have in folder.rglob("*.have"):
+        inode = struct.pack("<Q", have.with_suffix(".part").stat().st_ino)
+        have.write_bytes(inode + have.read_bytes()[len(inode) :])
+
+
 def check_interrupted_download(fleet: Members) -> None:
-    (have,) = (fleet.folder / "resumed").glob("*.have")
-    inode = struct.pack("<Q", have.with_suffix(".part").stat().st_ino)  # no archive keeps it
-    have.write_bytes(inode + have.read_bytes()[len(inode) :])
+    renumber_parts(fleet.folder / "resumed")
     got = fleet.call("get", "slow:1", "-o", "resumed/slow.bin", "--pack", "never").final
     assert got["reused_bytes"] > 300_000
     assert (fleet.folder / "resumed/slow.bin").read_bytes() == blocks(700)
@@ -219,8 +237,9 @@ def cp(folder: Path, source: str, target: str, *flags: str) -> dict[str, Any]:
     return done.final
 
 
-def test_cp_merges_into_the_folder_of_the_last_release(tmp_path: Path) -> None:
-    unpack_fleet(tmp_path, LAST)
+@pytest.mark.parametrize("release", [FIFTH, LAST])
+def test_cp_merges_into_the_folder_of_a_release(tmp_path: Path, release: str) -> None:
+    unpack_fleet(tmp_path, release)
     many = tmp_path / "merged/many"
     (mark,) = many.parent.glob(".strew-many-*.mark")
     mark.rename(mark.with_name(f".strew-many-{many.stat().st_ino:x}.mark"))  # no archive keeps it
@@ -230,11 +249,13 @@ def test_cp_merges_into_the_folder_of_the_last_release(tmp_path: Path) -> None:
     assert not (many / "0").exists() and (many / "1").read_text() == "other\n"
     assert (many / "large").read_bytes() == blocks(1100)
     assert (many / "results").read_text() == "mine\n"
-    assert (many.parent / ".before-strew/first/many/settings").read_text() == "merged/many\n"
+    aside = many.parent / ".before-strew"
+    kept = {str(path.relative_to(aside)): path.read_text() for path in aside.glob("*/many/*")}
+    assert kept == KEPT_ASIDE[release]
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [FOURTH, LAST])
+@pytest.mark.parametrize("release", [FOURTH, FIFTH, LAST])
 def test_cp_updates_the_folder_of_a_release_and_keeps_the_users_files(
     tmp_path: Path, release: str
 ) -> None:
@@ -258,27 +279,17 @@ def test_cp_updates_the_folder_of_a_release_and_keeps_the_users_files(
     assert b"edited\n" in map(Path.read_bytes, aside)
 
 
-@pytest.mark.parametrize(
-    ("version", "goes_back"),
-    [
-        pytest.param(LAST, False, id="567ffc8b"),
-        pytest.param(LAST, True, id="567ffc8b and back", marks=pytest.mark.long),
-        pytest.param(FOURTH, True, id="753d1ef8 and back", marks=pytest.mark.long),
-        pytest.param(THIRD, True, id="255167a6 and back", marks=pytest.mark.long),
-    ],
-)
+@pytest.mark.long
+@pytest.mark.parametrize("version", [LAST, FIFTH, FOURTH, THIRD])
 @pytest.mark.timeout(900)  # each also waits for the others
-@pytest.mark.usefixtures("_source_port")
-def test_names_files_commands_tokens_and_images_are_as_before(
-    version: str, goes_back: bool, tmp_path: Path
-) -> None:
+def test_names_files_commands_tokens_and_images_are_as_before(version: str, tmp_path: Path) -> None:
     expected = unpack_fleet(tmp_path, version)
-    kind = DatedFleet if version == LAST else Members  # earlier ones have no certificates
-    with kind(tmp_path) as fleet, Source({}, port=SOURCE_PORT) as source:
+    kind = DatedFleet if version in (FIFTH, LAST) else Members  # only these have certificates
+    with source_of({}) as source, kind(tmp_path) as fleet:
         source.limited, source.limiting = 1_000_000, (503, {})
         fleet.key = FleetKey.parse((tmp_path / "serve.data/fleet.key").read_text().strip())
         fleet.env |= {"STREW_FLEET_KEY": fleet.key.text, "STREW_NAME_LIFE": LIFE}
-        for wrapped in ((), released(tmp_path / version, version)) if goes_back else ((),):
+        for wrapped in ((), released(tmp_path / version, version)):
             for process in reversed(fleet.machines.values()):
                 assert process.running.stop() == 0
             serve = start(fleet, wrapped)
@@ -290,7 +301,7 @@ def test_names_files_commands_tokens_and_images_are_as_before(
             check_files(fleet, expected)
             if not wrapped:  # after a slow start, a release counts the machine as done
                 until(lambda: fleet.call("status", "bad:1").final.get("failed") == 1, "the count")
-        if version == LAST:
+        if version in (FIFTH, LAST):
             assert serve.api.json("state")["state"] == expected["encrypted"]
             check_history(fleet, "rel", expected["history"])
             check_interrupted_download(fleet)

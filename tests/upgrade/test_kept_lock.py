@@ -1,4 +1,4 @@
-"""The locked fleet in the archive of 567ffc8b opens in today's version, and stays locked.
+"""The locked fleet in the archives since 567ffc8b opens in today's version, and stays locked.
 
 `keeper` is its tracker. `web` joined with the token `image`, which is for five machines. `member`
 has the fleet key and a volume. `stolen` was evicted while it was off, and so was the holder of the
@@ -11,7 +11,7 @@ import ssl
 import urllib.error
 import urllib.request
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import pytest
 
@@ -21,7 +21,7 @@ from tests.support.members import Process
 from tests.support.ports import own_port
 from tests.support.processes import PATIENCE_S, Done, run, until
 from tests.upgrade.kept import LIFE, DatedFleet, relocate
-from tests.upgrade.released import LAST
+from tests.upgrade.released import FIFTH, LAST
 from tests.upgrade.test_kept_fleet import blocks, check_history, unpack_fleet
 
 NO_CHECK_TIME = 0x200000
@@ -35,21 +35,25 @@ WEB = ("--follow", "web:*", "--layout", "releases", "--run", 'test "$STREW_TAG" 
 class LockedFleet(DatedFleet):
     """Its commands run on the tracker's machine, unless they are those of a token's holder."""
 
-    def __init__(self, folder: Path, age_days: int) -> None:
-        unpack_fleet(folder, LAST)
-        folder /= "locked"
-        names = ("keeper", "web", "member", "stolen")
+    def __init__(self, folder: Path, age_days: int = 0) -> None:
+        """`folder` is one of an unpacked archive."""
+        names = [path.parent.name for path in folder.glob("*/node.id")]
         for name in names:
             (folder / name).rename(folder / f"{name}.data")
         renamed = {f"/{name}/".encode(): f"/{name}.data/".encode() for name in names}
         renamed[b"/web.files/web.data/"] = b"/web.files/web/"
-        relocate(folder, b"/strew-kept/locked", renamed)
+        relocate(folder, f"/strew-kept/{folder.name}".encode(), renamed)
         super().__init__(folder, age_days)
+        self.authority = folder / "authority.pem"
+        self.env["STREW_NAME_LIFE"] = LIFE
+
+    def __enter__(self) -> Self:
+        super().__enter__()
+        del self.env["STREW_FLEET_KEY"]
+        return self
 
     def begin(self) -> None:
         self.fleet_key = (self.folder / "keeper.data/fleet.key").read_text().strip()
-        del self.env["STREW_FLEET_KEY"]
-        self.env["STREW_NAME_LIFE"] = LIFE
         self.keeper = self.tracker("keeper", "--zone", "eu/fra/1")
         self.env["STREW_AT"] = self.keeper.at
         words = ("--join-token", "image.token", "--zone", "eu/ams/1", "--into", "web.files")
@@ -65,7 +69,7 @@ class LockedFleet(DatedFleet):
     def get(self, name: str, path: str, token: str = "") -> bytes | int:
         """The body or the status of a machine, which must have a certificate of the authority."""
         machine = self.machines[name]
-        context = ssl.create_default_context(cafile=self.folder / "authority.pem")
+        context = ssl.create_default_context(cafile=self.authority)
         context.verify_flags |= NO_CHECK_TIME
         token = token or (machine.data / ADMIN_FILE).read_text().strip()
         headers = {"Authorization": f"Bearer {token}"}
@@ -96,10 +100,12 @@ class LockedFleet(DatedFleet):
     [0, pytest.param(300, marks=pytest.mark.long)],
     ids=["at once", "with expired certificates"],
 )
+@pytest.mark.parametrize("version", [FIFTH, LAST])
 def test_machines_tokens_evictions_history_and_volumes_are_as_before(
-    tmp_path: Path, age_days: int
+    tmp_path: Path, version: str, age_days: int
 ) -> None:
-    with LockedFleet(tmp_path, age_days) as fleet:
+    unpack_fleet(tmp_path, version)
+    with LockedFleet(tmp_path / "locked", age_days) as fleet:
         folder = fleet.folder
         expected = json.loads((folder / "expected.json").read_text())
         audit = (folder / "keeper.data/audit.log").read_bytes()
@@ -115,8 +121,8 @@ def test_machines_tokens_evictions_history_and_volumes_are_as_before(
         until(lambda: machines() == sorted(expected["machines"].values()), "the machines")
         assert [fleet.json(name, "state")["state"] for name in fleet.machines] == expected["locked"]
         records = (record["reference"] for record in fleet.json("keeper", "gossip/names?access=1"))
-        issuer = "strew.fleet:issuer-" + fleet.json("keeper", "node")["id"]  # this version adds it
-        assert sorted({*records} - {issuer}) == expected["records that take access away"]
+        issuer = "strew.fleet:issuer-" + fleet.json("keeper", "node")["id"]  # 567ffc8b lacks it
+        assert {*records, issuer} == {*expected["records that take access away"], issuer}
         assert expected["named tokens"] == {
             token["name"]: [token[key] for key in ("id", "role", "scope", "uses", "joined")]
             for token in fleet.json("keeper", "tokens")

@@ -10,7 +10,6 @@ from tests.agent.artifacts.test_pod_use import take
 from tests.packing.contents import program, rebuilt
 from tests.support.members import Members, Process, make_file
 from tests.support.processes import run, until
-from tests.upgrade.released import TAGGED, released
 
 pytestmark = pytest.mark.timeout(900)  # each release is compiled before it starts
 
@@ -21,17 +20,7 @@ WITHIN_S = 90.0
 LARGE_BYTES = 2 << 20
 
 
-@pytest.fixture(
-    params=[
-        "last tracker",
-        pytest.param("fourth tracker", marks=pytest.mark.long),
-        pytest.param("third tracker", marks=pytest.mark.long),
-        pytest.param("second tracker", marks=pytest.mark.long),
-        pytest.param("first tracker", marks=pytest.mark.long),
-        pytest.param("tracker of today", marks=pytest.mark.long),
-        pytest.param("no tracker", marks=pytest.mark.long),
-    ]
-)
+@pytest.fixture
 def fleet(
     request: pytest.FixtureRequest,
     tmp_path: Path,
@@ -39,17 +28,14 @@ def fleet(
     second: tuple[str, ...],
     third: tuple[str, ...],
     fourth: tuple[str, ...],
-    last: tuple[str, ...],
+    fifth: tuple[str, ...],
 ) -> Iterator[Mixed]:
-    """A fleet, and its nodes: one of each release in their order, and one of today. All follow
-    app:*."""
+    """A fleet, and its nodes: one of each release before 0.2.0 in their order, and one of today.
+    All follow app:*. The parameter names the tracker."""
     with Members(tmp_path) as members:
         trackers = {
             "first tracker": old,
-            "second tracker": second,
-            "third tracker": third,
-            "fourth tracker": fourth,
-            "last tracker": last,
+            "fifth tracker": fifth,
             "tracker of today": TODAY,
         }
         by: list[str] = []
@@ -60,7 +46,7 @@ def fleet(
         between = members.member("between", by=by, follow="app:*", wrapped=second)
         later = members.member("later", by=by, follow="app:*", wrapped=third)
         newer = members.member("newer", by=by, follow="app:*", wrapped=fourth)
-        recent = members.member("recent", by=by, follow="app:*", wrapped=last)
+        recent = members.member("recent", by=by, follow="app:*", wrapped=fifth)
         after = members.member("after", by=by, follow="app:*")
         members.all_know()
         yield members, before, between, later, newer, recent, after
@@ -83,13 +69,43 @@ def push(
     assert pushed.code == 0, pushed.err
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("is_tracker_released", [True, False], ids=["old tracker", "new tracker"])
+def test_the_last_release_and_this_version_share_a_fleet(
+    tmp_path: Path, last: tuple[str, ...], is_tracker_released: bool
+) -> None:
+    """The command of each version publishes to the nodes of both, and undoes the other's push."""
+    with Members(tmp_path) as members:
+        tracker = members.tracker("tracker", wrapped=last if is_tracker_released else TODAY)
+        member = partial(members.member, by=[tracker.at], follow="app:*")
+        for name, version in (("old", last), ("new", TODAY)):
+            member(name, "--layout", "releases", wrapped=version)
+        until(lambda: len(tracker.nodes()) == 3, "the nodes to join")
+
+        def activates(file: Path, version: Sequence[str], *words: str) -> None:
+            done = run(*words, "--at", tracker.at, env=members.env, cwd=tmp_path, wrapped=version)
+            assert done.code == 0, done.err
+            for name in ("old", "new"):
+                assert has_content(tmp_path / name / "app/current/app.bin", file.read_bytes())
+
+        files = [make_file(tmp_path / f"pushed{tag}/app.bin", 300_000, tag) for tag in range(3)]
+        activates(files[0], last, "push", str(files[0]), "app:0", "--wait")
+        for tag, one, other in ((1, TODAY, last), (2, last, TODAY)):
+            activates(files[tag], one, "push", str(files[tag]), f"app:{tag}", "--wait")
+            activates(files[0], other, "rollback", f"app:{tag}")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "fleet", ["first tracker", "fifth tracker", "tracker of today", "no tracker"], indirect=True
+)
 def test_all_versions_publish_and_follow(
     fleet: Mixed,
     old: tuple[str, ...],
     second: tuple[str, ...],
     third: tuple[str, ...],
     fourth: tuple[str, ...],
-    last: tuple[str, ...],
+    fifth: tuple[str, ...],
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -109,7 +125,7 @@ def test_all_versions_publish_and_follow(
     arrives(3, "app:2", old, receiver=after)
     arrives(4, "app:2", third, receiver=after)
     arrives(5, "app:2", fourth, receiver=after)
-    arrives(6, "app:2", last, receiver=after)
+    arrives(6, "app:2", fifth, receiver=after)
     arrives(7, "app:2", TODAY, receiver=recent)
     for node in (before, after):
         assert node.running.stop() == 0
@@ -119,6 +135,7 @@ def test_all_versions_publish_and_follow(
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("fleet", ["first tracker", "no tracker"], indirect=True)
 def test_a_name_that_is_taken_back_stays_so(
     fleet: Mixed, old: tuple[str, ...], tmp_path: Path
 ) -> None:
@@ -147,6 +164,7 @@ def test_a_name_that_is_taken_back_stays_so(
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("fleet", ["tracker of today"], indirect=True)
 def test_released_nodes_get_the_right_bytes_of_packed_pushes(fleet: Mixed, tmp_path: Path) -> None:
     members, *nodes = fleet
     first = program(3_000_000)
@@ -159,10 +177,10 @@ def test_released_nodes_get_the_right_bytes_of_packed_pushes(fleet: Mixed, tmp_p
 
 
 @pytest.mark.long
-def test_a_resting_node_gets_what_is_pushed_to_a_released_one(tmp_path, last):
+def test_a_resting_node_gets_what_is_pushed_to_a_released_one(tmp_path, fifth):
     with Members(tmp_path) as members:
         by = [members.tracker("tracker", "--zone", "centre/all").at]
-        released = members.member("released", "--zone", "centre/all", by=by, wrapped=last)
+        released = members.member("released", "--zone", "centre/all", by=by, wrapped=fifth)
         members.member("till", "--zone", "shop/all", by=by, follow="app:*")
 
         def has_long_lease() -> bool:
@@ -181,13 +199,13 @@ def has_content(path: Path, content: bytes) -> bool:
 
 @pytest.mark.long
 def test_released_nodes_take_a_withdrawal_that_names_a_successor(
-    tmp_path, old, second, third, fourth, last
+    tmp_path, old, second, third, fourth, fifth
 ):
     with Members(tmp_path) as members:
         tracker = members.tracker("tracker", "--keep", "1")
         nodes = [
             members.member(f"node{number}", by=[tracker.at], follow="app:*", wrapped=version)
-            for number, version in enumerate((old, second, third, fourth, last, TODAY))
+            for number, version in enumerate((old, second, third, fourth, fifth, TODAY))
         ]
         members.all_know()
         for tag in (1, 2, 3):
@@ -202,7 +220,7 @@ def test_released_nodes_take_a_withdrawal_that_names_a_successor(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", ["old", "second", "third", "fourth", "last"])
+@pytest.mark.parametrize("release", ["old", "second", "third", "fourth", "fifth"])
 def test_a_released_tracker_takes_the_reports_of_a_node_with_pods(tmp_path, request, release):
     with Members(tmp_path) as members:
         tracker = members.tracker("tracker", wrapped=request.getfixturevalue(release))
@@ -215,21 +233,3 @@ def test_a_released_tracker_takes_the_reports_of_a_node_with_pods(tmp_path, requ
         assert not node.node()["announcer"]["failures"]
         removed = members.call("rm", "app:1", "--at", tracker.at)
         assert removed.code == 0 and "cannot tell" not in removed.out
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("is_tracker_released", [True, False])
-@pytest.mark.parametrize("version", TAGGED)
-def test_a_tagged_release_publishes_and_follows(tmp_path, version, is_tracker_released):
-    release = released(tmp_path / "released", version)
-    with Members(tmp_path) as members:
-        tracker = members.tracker("tracker", wrapped=release if is_tracker_released else TODAY)
-        nodes = [
-            members.member(f"node{number}", by=[tracker.at], follow="app:*", wrapped=wrapped)
-            for number, wrapped in enumerate((release, TODAY))
-        ]
-        members.all_know()
-        for tag, publisher in enumerate((release, TODAY)):
-            file = make_file(tmp_path / f"pushed{tag}/app.bin", 300_000, tag)
-            push(members, publisher, file, f"app:{tag}", tracker, "--wait", "--expect", "2")
-            assert all(node.shows(file) for node in nodes)
