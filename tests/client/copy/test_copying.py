@@ -36,7 +36,7 @@ from tests.client.listening import Heard
 from tests.library.test_sharing import LOCAL
 from tests.library.test_sharing import alone as alone
 
-READY = {"type": "ready", "merges": True, "revision": 2}
+READY = {"type": "ready", "merges": True, "revision": 3}
 FETCHED = {"type": "fetched", **Downloaded("id", "/there/src", 5, 5, 0, 1.0, 1.0).facts()}
 SERVING = {"type": "serving", "hosts": [LOCAL], "port": 7301}
 

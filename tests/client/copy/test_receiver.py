@@ -91,7 +91,7 @@ async def test_a_host_serves_at_the_given_port_until_its_input_ends():
     async with sharing() as order:
         async with host_with(order("new/folder", port=port)) as (out, task):
             result = await out.first("fetched", task)
-            assert out.events[0] == {"type": "ready", "merges": True, "revision": 2}
+            assert out.events[0] == {"type": "ready", "merges": True, "revision": 3}
             assert result["path"] == f"{os.getcwd()}/new/folder/src"
             ticket = order.offer.ticket
             await strew.aio.get(msgspec.structs.replace(ticket, port=port).text, "from the host")

@@ -63,11 +63,11 @@ def test_a_dry_run_shows_each_plan_once_and_claims_no_copy(tmp_path):
     ]
 
 
-@pytest.mark.parametrize("ready", [{}, {"merges": True}, {"merges": True, "revision": 2}])
+@pytest.mark.parametrize("ready", [{}, {"merges": True}, {"revision": 2}, {"revision": 3}])
 def test_the_user_is_warned_of_an_older_host(ready):
     host = copied("a")
     host.greet(ready, lambda revision: "")
-    assert ["is older" in each for each in host.notes] == [True] * ("revision" not in ready)
+    assert ["is older" in each for each in host.notes] == [True] * (ready != {"revision": 3})
 
 
 def test_one_cause_on_many_hosts_is_one_message(tmp_path):

@@ -16,7 +16,7 @@ from strew.store.system.textfile import expanded
 
 ORDER_BYTES_MAX: Final = 64 << 10
 
-REVISION: Final = 2
+REVISION: Final = 3
 """The revision of `Order`, as the event `ready` tells it. A host ignores the fields that it does
 not know, so a field that changes what a host does needs a new revision. The event of revision 1 has
 only `merges`, and that of revision 0 has neither."""

@@ -26,6 +26,8 @@ _OLDER: Final = (
     "count (update it there)",
     "strew there is older: it may delete files that have left the source if an earlier copy spared "
     "them, as with --no-delete (update it there)",
+    "strew there is older: it overwrites the file behind a link at the target, and does not check "
+    "--exclude before it deletes (update it there)",
 )
 """The warnings about a host with an older strew, by its revision."""
 
