@@ -56,7 +56,7 @@ def run(argv: Sequence[str], text: str = "") -> str:
             start_new_session=True,
             check=False,
         )
-    except FileNotFoundError:
+    except (FileNotFoundError, PermissionError):  # the PATH may have a folder that is closed
         raise ConfigurationError(
             f"'{argv[0]}' is not installed", hint="'make lab' installs what the lab needs"
         ) from None

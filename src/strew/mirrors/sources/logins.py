@@ -7,6 +7,7 @@ import base64
 import hashlib
 import os
 import re
+import shutil
 import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -212,6 +213,11 @@ def _from_helper(name: str, registry: str) -> Login | None:
     hint = f"run '{program} get' as the user of that process to see why"
     if not _HELPER.fullmatch(name):
         raise ConfigurationError(f"{name[:100]!a} is not the name of a credential helper")
+    if shutil.which(program) is None:
+        raise ConfigurationError(
+            f"the credential helper {program} is missing",
+            hint="install it in the PATH of that process",
+        )
     server = _DOCKER_HUB_KEY if registry == DOCKER_HUB else registry
     try:
         done = subprocess.run(
@@ -225,11 +231,6 @@ def _from_helper(name: str, registry: str) -> Login | None:
             return None
         done.check_returncode()
         found = msgspec.convert(_as_in_go(msgspec.json.decode(done.stdout)), _HelperAnswer)
-    except FileNotFoundError:
-        raise ConfigurationError(
-            f"the credential helper {program} is missing",
-            hint="install it in the PATH of that process",
-        ) from None
     except subprocess.TimeoutExpired:
         raise ConfigurationError(
             f"{program} gave no login for {registry} within {HELPER_WITHIN_S:g} s", hint=hint
