@@ -79,7 +79,8 @@ async def test_nodes_and_pushes_go_to_the_trackers_that_have_the_database(
         await anext(stream)
         await asyncio.to_thread(cable.cut)
         with pytest.raises(UnavailableError):  # its end tells a node to announce
-            await anext(stream)
+            while True:  # the event of the first publication may still come
+                await anext(stream)
         assert (await answers(one.client), await answers(two.client)) == (False, True)
 
         node = announce(5, follows=("app:*",))
