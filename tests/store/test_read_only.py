@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from strew.client.get.download_folder import download_folder
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
 from strew.store.disk import DiskStore
@@ -18,6 +19,7 @@ from strew.store.reuse import incomplete
 from strew.store.system import temporary
 from strew.store.target import swap
 from tests.store.makers import copy_chunks, fetch, overwrite, portrait, write_file
+from tests.store.merges import merge
 from tests.support.memory_store import MemoryStore
 
 pytestmark = pytest.mark.usefixtures("no_flushes", "no_other_processes")
@@ -173,3 +175,24 @@ def test_the_temporary_folder_of_a_killed_command_is_deleted(tmp_path: Path, int
     (tmp_path / "link").symlink_to(into)
     temporary.delete_left(tmp_path / "link")
     assert not folder.exists()
+
+
+def test_the_store_of_a_finished_download_is_deleted(into: Path) -> None:
+    with download_folder(into / "store") as folder:
+        read_only_tree(folder / "app")
+    assert not folder.exists()
+
+
+@both_kinds
+def test_a_merge_updates_it(tmp_path: Path, into: Path, make: Maker) -> None:
+    for end in "12":
+        merge(source := make(tmp_path / end, end.encode()), into / "app")
+        assert portrait(into / "app") == portrait(source)
+
+
+def test_a_merge_keeps_a_folder_aside_that_is_in_the_way(tmp_path: Path, into: Path) -> None:
+    source = read_only_tree(tmp_path / "app")
+    before = portrait(read_only_tree(into / "app/version-1"))
+    merge(source, into / "app", replaces=True)
+    assert portrait(into / ".before-strew/1/app/version-1") == before
+    assert portrait(into / "app") == portrait(source)

@@ -8,7 +8,6 @@ import asyncio
 import contextlib
 import fcntl
 import os
-import shutil
 import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -23,6 +22,7 @@ from strew.client.output.listener import Listener
 from strew.content.digest import ArtifactId
 from strew.errors import DiskError, StrewError
 from strew.settings.settings import Settings
+from strew.store.system.folders import remove_resolved
 from strew.store.system.identity import boot_id
 from strew.store.system.posix import is_local_disk
 from strew.store.system.private import make_private_folder
@@ -85,7 +85,8 @@ def download_folder(
             hint="set STREW_DATA to a writable folder",
         ) from None
     yield folder
-    shutil.rmtree(folder, ignore_errors=True)
+    with contextlib.suppress(OSError):
+        remove_resolved(folder)
     _clear(folder.parent)
 
 
@@ -122,7 +123,7 @@ def _clear(parent: Path) -> None:
                         store.drop(stored.artifact)
                 finally:
                     store.close()
-                shutil.rmtree(folder, ignore_errors=True)
+                remove_resolved(folder)
 
 
 def _used_unix_s(folder: Path) -> float:

@@ -21,6 +21,7 @@ from strew.store.system.folders import (
     open_below,
     open_folder,
     opened_folder,
+    rename_between,
     walk,
 )
 from strew.store.system.linking import copy_file
@@ -158,7 +159,7 @@ def _is_own_folder(parent_fd: int, name: str, *, has_owners: bool) -> bool:
 def _move(from_fd: int, name: str, to_fd: int, new_name: str) -> None:
     """Rename something. A file or a link on another disk is copied, and stays."""
     try:
-        os.rename(name, new_name, src_dir_fd=from_fd, dst_dir_fd=to_fd)
+        rename_between(from_fd, name, to_fd, new_name)
     except OSError as error:
         mode = os.stat(name, dir_fd=from_fd, follow_symlinks=False).st_mode
         if error.errno != errno.EXDEV or not (stat.S_ISREG(mode) or stat.S_ISLNK(mode)):
