@@ -1,5 +1,5 @@
-"""Settings of the whole test run: where nothing may be skipped, which tests are guards, seeded
-properties, and what was measured of a promise."""
+"""Settings of the whole test run: where nothing may be skipped, seeded properties, and what was
+measured of a promise."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ from hypothesis import HealthCheck, settings
 
 from strew.logs import write_with
 from tests.support.arguments import derive_arguments_once
-from tests.support.guards import is_guard
 from tests.support.postgres import database_url as database_url
 from tests.support.postgres import postgres as postgres
 from tests.support.promises import PROPERTY, Measured
@@ -50,13 +49,6 @@ derive_arguments_once()
 # A shell that starts this run in the background has it ignore Ctrl-C, and every process that the
 # tests start and interrupt would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
-
-
-@pytest.hookimpl(tryfirst=True)  # before -m selects
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    for item in items:
-        if is_guard(item.nodeid.partition("::")[0], item.name.partition("[")[0]):
-            item.add_marker(pytest.mark.guards)
 
 
 def pytest_collection_finish() -> None:

@@ -41,6 +41,7 @@ def source(tmp_path: Path) -> Path:
     return root
 
 
+@pytest.mark.system
 def test_a_checkout_has_the_time_of_its_commit(source: Path, tmp_path: Path) -> None:
     git(source, "init", "-q")
     assert source_version(str(source)) == "0.2.0.dev20261223034648", "nothing is committed yet"
@@ -65,6 +66,7 @@ def test_without_git_it_has_the_time_given_or_that_of_the_newest_file(
     assert source_version(str(source)) == "0.2.0.dev20261223042640", "git is not installed"
 
 
+@pytest.mark.system
 def test_a_copy_in_another_project_has_not_the_time_of_that(tmp_path: Path) -> None:
     git(tmp_path, "init", "-q")
     git(tmp_path, "commit", "-q", "--allow-empty", "-m", "change")
@@ -102,6 +104,7 @@ def test_versions_sort_as_package_managers_sort_them() -> None:
     assert sorted(["local build", *reversed(VERSIONS)], key=rank) == ["local build", *VERSIONS]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("tool", ["dpkg", "rpm"])
 def test_a_later_package_is_an_upgrade(tool: str) -> None:
     if not shutil.which(tool):

@@ -57,6 +57,7 @@ async def after_a_push(folder, zones, **settings):
         return found, list(node.fallbacks)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("zones", "expected"),
     [
@@ -70,6 +71,7 @@ async def test_a_site_rate_that_limits_nothing_is_named(tmp_path, zones, expecte
     assert await after_a_push(tmp_path, zones, site_rate_bytes_per_s=10**6) == (expected, [])
 
 
+@pytest.mark.slow
 async def test_a_peer_that_knows_no_limits_is_named(tmp_path, monkeypatch):
     on_message = Pacer.on_message
 
@@ -82,6 +84,7 @@ async def test_a_peer_that_knows_no_limits_is_named(tmp_path, monkeypatch):
     assert found == ([EARLIER_PEER], [])
 
 
+@pytest.mark.slow
 def test_doctor_names_a_refused_bbr_and_a_source_without_the_limit(tmp_path, monkeypatch):
     set_option = sockets.Socket.setsockopt
 
@@ -105,6 +108,7 @@ def test_doctor_names_a_refused_bbr_and_a_source_without_the_limit(tmp_path, mon
             assert node.running.errors.count(fallback.cause) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_key", [True, False], ids=["from peers", "over HTTP"])
 def test_get_says_when_the_fleet_no_longer_has_its_base(virtual, has_key):
     def push(number):
@@ -128,6 +132,7 @@ def test_get_says_when_the_fleet_no_longer_has_its_base(virtual, has_key):
     assert warns(3)
 
 
+@pytest.mark.guard("security hole")
 def test_a_limited_token_learns_no_file_name_from_fallbacks():
     fallbacks = Fallbacks()
     fallbacks.begin(NO_SENDER, "secret.bin")

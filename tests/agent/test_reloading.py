@@ -51,6 +51,8 @@ def releases_of(node: Process) -> list[tuple[str, str]]:
     return [(release.tag, release.state) for release in deployment.releases]
 
 
+@pytest.mark.slow
+@pytest.mark.story
 async def test_follow_goes_from_no_names_to_some_and_back(tmp_path: Path) -> None:
     into = tmp_path / "files"
     into.mkdir()
@@ -77,6 +79,7 @@ async def test_follow_goes_from_no_names_to_some_and_back(tmp_path: Path) -> Non
         await until(lambda: sorted(releases_of(node)) == [("1", "done"), ("2", "done")])
 
 
+@pytest.mark.slow
 async def test_a_download_goes_on_when_its_timetable_lifts_the_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -101,6 +104,7 @@ async def test_a_download_goes_on_when_its_timetable_lifts_the_limit(
         assert node.artifacts.transfers[artifact] is transfer
 
 
+@pytest.mark.slow
 async def test_a_new_limit_holds_for_a_connection_that_is_in_use(tmp_path: Path) -> None:
     into, rate, data = tmp_path / "files", 2 << 20, os.urandom(1 << 20)
     into.mkdir()
@@ -117,6 +121,7 @@ async def test_a_new_limit_holds_for_a_connection_that_is_in_use(tmp_path: Path)
         assert node.buckets.down.waited_s and time.monotonic() - began_s > 0.9 * len(data) / rate
 
 
+@pytest.mark.slow
 def test_a_reloaded_site_rate_holds_for_the_site_and_is_in_the_report(tmp_path: Path) -> None:
     """The lowest value in the site counts, whichever machine has it."""
     size_bytes, file = 1_000_000, tmp_path / "settings.toml"
@@ -135,6 +140,7 @@ def test_a_reloaded_site_rate_holds_for_the_site_and_is_in_the_report(tmp_path: 
             assert report["link_bytes_per_s"] == pytest.approx(rate, rel=0.01)
 
 
+@pytest.mark.slow
 async def test_keep_goes_from_all_versions_to_some_and_back(tmp_path: Path) -> None:
     into = tmp_path / "files"
     into.mkdir()
@@ -155,6 +161,7 @@ async def test_keep_goes_from_all_versions_to_some_and_back(tmp_path: Path) -> N
         await until(lambda: installed() == ["1", "2", "3"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "kept"),
     [
@@ -210,6 +217,7 @@ async def test_trust_labels_and_commands_change(tmp_path: Path) -> None:
         assert releases_of(node) == [("1", "done")]
 
 
+@pytest.mark.slow
 async def test_a_machine_with_a_new_label_activates_the_version_of_its_wave(tmp_path: Path) -> None:
     into = tmp_path / "files"
     async with (
@@ -226,6 +234,7 @@ async def test_a_machine_with_a_new_label_activates_the_version_of_its_wave(tmp_
         await until(lambda: content(into / "app/current/app") == b"2", SETTLED_S)
 
 
+@pytest.mark.guard("Signed versions")
 async def test_a_download_is_cancelled_when_its_key_is_no_longer_trusted(tmp_path: Path) -> None:
     into = tmp_path / "files"
     async with (
@@ -241,6 +250,7 @@ async def test_a_download_is_cancelled_when_its_key_is_no_longer_trusted(tmp_pat
         assert not (into / "app").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.real
 async def test_a_hook_is_ended_after_a_timeout_that_was_changed_alone(tmp_path: Path) -> None:
     """The hook is another program, so this needs the real clock."""
@@ -255,6 +265,7 @@ async def test_a_hook_is_ended_after_a_timeout_that_was_changed_alone(tmp_path: 
         assert releases_of(node) == [("1", "failed")]
 
 
+@pytest.mark.guard("Signed versions")
 def test_profile_strict_keeps_its_last_trusted_key(tmp_path: Path) -> None:
     anchors = (Anchor(ALICE.public),)
     settings = structs.replace(settings_in(tmp_path), profile="strict", trust=anchors)

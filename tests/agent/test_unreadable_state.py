@@ -38,6 +38,7 @@ def fail(monkeypatch: pytest.MonkeyPatch, owner: Any, function: str, name: str) 
     monkeypatch.setattr(owner, function, failing)
 
 
+@pytest.mark.guard("invariant 15")
 @pytest.mark.virtual
 @pytest.mark.parametrize("name", [HOOKS_FILE, STARTS_FILE, VERSIONS_FILE, NAMES_FILE, READERS_FILE])
 def test_a_node_does_not_start_without_its_state(tmp_path: Path, name: str) -> None:
@@ -87,6 +88,8 @@ def test_the_folder_of_a_tag_counts_as_taken(
     assert place.folder.name == f"1-{short(A)}"
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 15")
 @pytest.mark.virtual
 async def test_a_version_counts_as_active(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     into = tmp_path / "into"

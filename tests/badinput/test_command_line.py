@@ -189,6 +189,7 @@ def test_what_cannot_be_published_is_refused(daemons: Daemons, place: Path, name
     assert shown.code == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["empty file", "empty folder", "folder of empty folders"])
 def test_what_is_empty_can_be_published(daemons: Daemons, place: Path, kind: str) -> None:
     source = place / "empty"
@@ -228,6 +229,8 @@ def test_a_file_that_changes_while_it_is_read_is_refused(daemons: Daemons, place
     assert run_command(daemons, place, "show", "bad:1").code == 3
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 def test_a_file_that_changes_while_it_is_uploaded_is_refused(daemons: Daemons, place: Path) -> None:
     source = make_file(place / "changing", seed=6)
     push = daemons.fleet.start("push", str(source), "bad:1", "--rate", "64K")
@@ -244,6 +247,8 @@ def test_a_file_that_changes_while_it_is_uploaded_is_refused(daemons: Daemons, p
 # --- where it is put -----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Atomic installation")
 def test_an_output_that_exists_is_replaced_only_by_a_whole_one(
     daemons: Daemons, place: Path
 ) -> None:
@@ -309,6 +314,7 @@ def test_a_push_that_is_interrupted_publishes_nothing(daemons: Daemons, place: P
     assert run_command(daemons, place, "show", "bad:1").code == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [("--help",), ("ls",), ("show", "app:1"), ("config", "explain")])
 def test_a_reader_that_goes_away_is_no_error(
     daemons: Daemons, place: Path, words: tuple[str, ...]
@@ -323,6 +329,7 @@ def test_a_reader_that_goes_away_is_no_error(
     assert errors == b"" and done.returncode in (0, 1)
 
 
+@pytest.mark.slow
 def test_a_full_disk_behind_standard_output_is_reported(daemons: Daemons, place: Path) -> None:
     with open("/dev/full", "wb") as full:
         done = started(daemons, place, "get", "app:1", "-o", "-", stdout=full.fileno())

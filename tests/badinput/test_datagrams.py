@@ -214,6 +214,8 @@ def own_daemons(tmp_path: Path) -> Iterator[Daemons]:
         yield daemons
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Malformed input")
 def test_a_hundred_thousand_invented_members_fill_no_table(
     own_daemons: Daemons, outsider: Outsider
 ) -> None:
@@ -335,6 +337,8 @@ def test_an_answer_to_nothing_is_passed_over(
     assert answered(daemons, outsider, "node", query(b"ping"))[b"y"] == b"r"
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Malformed input")
 def test_an_answer_with_thousands_of_nodes_is_read_to_a_limit(
     daemons: Daemons, outsider: Outsider
 ) -> None:
@@ -361,6 +365,7 @@ def test_an_answer_with_thousands_of_nodes_is_read_to_a_limit(
     assert answered(daemons, outsider, "node", query(b"ping"))[b"y"] == b"r"
 
 
+@pytest.mark.slow
 def test_a_flood_silences_its_own_host_only(daemons: Daemons, outsider: Outsider) -> None:
     before = dropped(daemons, "node", "flood")
     for _ in range(300):

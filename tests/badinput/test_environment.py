@@ -66,6 +66,7 @@ def test_without_a_home_commands_need_no_more_than_they_are_reported(
     assert [path.name for path in tmp_path.iterdir()] == ["got"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["serve", "node"])
 def test_without_a_home_a_service_asks_for_its_folder(
     daemons: Daemons, tmp_path: Path, command: str
@@ -86,7 +87,7 @@ def test_without_a_home_a_service_asks_for_its_folder(
 # --- no locale -----------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("locale", [{"LANG": "C"}, {"LC_ALL": "C"}])
 def test_names_of_any_script_pass_without_a_locale(
     daemons: Daemons, tmp_path: Path, locale: dict[str, str]
@@ -113,6 +114,7 @@ def read_only(writable: Path, *words: str) -> tuple[str, ...]:
     return ("unshare", "--mount", "sh", "-c", READ_ONLY, str(writable), *words)
 
 
+@pytest.mark.system
 @needs_root
 def test_on_a_read_only_root_services_live_in_their_folders(
     daemons: Daemons, tmp_path: Path
@@ -135,8 +137,9 @@ def test_on_a_read_only_root_services_live_in_their_folders(
         node.kill()
 
 
+@pytest.mark.system
 @needs_root
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "code"),
     [
@@ -166,6 +169,7 @@ def test_on_a_read_only_root_what_must_write_says_where(
         assert (done.code, done.err) == (0, "")
 
 
+@pytest.mark.slow
 def test_in_a_folder_that_is_gone_commands_work_or_say_so(daemons: Daemons, tmp_path: Path) -> None:
     env = BARE | variables_for(daemons) | {"HOME": str(tmp_path)}
     gone = tmp_path / "gone"
@@ -185,7 +189,7 @@ def test_in_a_folder_that_is_gone_commands_work_or_say_so(daemons: Daemons, tmp_
 # --- nowhere to speak ----------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", [">&-", "2>&-", "<&- >&- 2>&-"])
 def test_with_its_streams_closed_a_command_does_its_work(
     daemons: Daemons, tmp_path: Path, closed: str
@@ -198,6 +202,7 @@ def test_with_its_streams_closed_a_command_does_its_work(
     assert "Traceback" not in done.err
 
 
+@pytest.mark.slow
 def test_a_service_whose_log_goes_away_goes_on(daemons: Daemons, tmp_path: Path) -> None:
     node = Running(
         *("node", "--join", daemons.fleet.at, "--follow", "app:*", "--into", "into"),

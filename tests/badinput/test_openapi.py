@@ -21,6 +21,8 @@ from strew.security.access.routes import ADMIN, NODE, PUBLISH, ROUTES, Pass, Rou
 from strew.security.vault import ADMIN_FILE
 from tests.badinput.daemons import PATIENCE_S, Daemons, running_daemons
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 load_all_checks()
 KEPT_RULES = CHECKS.get_by_names(
     ["status_code_conformance", "content_type_conformance", "response_schema_conformance"]

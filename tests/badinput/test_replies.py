@@ -203,6 +203,8 @@ HANDOUTS: dict[str, Answer] = {
 }
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Malformed input")
 @pytest.mark.parametrize("part", [slice(0, 4), slice(4, 8)], ids=["some", "others"])
 def test_a_node_gets_along_with_trackers_of_all_those_kinds(daemons: Daemons, part: slice) -> None:
     """Several at once, and a true one behind them: what is published there arrives."""
@@ -242,6 +244,8 @@ def handout(**more: Any) -> dict[str, Any]:
     return {"lease_s": 3.0, "interval_s": 1.0, "seen": 1, **more}
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Nodes are not proxies")
 def test_a_node_does_not_dial_what_a_handout_must_not_name(daemons: Daemons) -> None:
     """Itself, multicast, names, and addresses of nobody: none of them is dialled for a peer."""
     fleet = daemons.fleet

@@ -416,6 +416,8 @@ def test_a_body_over_the_limit_is_refused(daemons: Daemons, daemon: str, path: s
         refused(daemons.say(daemon, head.encode()), 413)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Malformed input")
 @at_both
 def test_a_body_that_grows_when_it_is_unpacked_is_refused(daemons: Daemons, daemon: str) -> None:
     bomb = gzip.compress(bytes(64 << 20))

@@ -146,6 +146,8 @@ def test_a_new_version_replaces_the_file_and_fetches_what_changed(
     assert fleet.node.event("transfer", reference="app:2")["reused_bytes"] > 0.85 * SIZE_BYTES
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_get_fetches_and_run_again_repairs(fleet: Fleet, published: dict[str, Any]) -> None:
     target = fleet.folder / "got.bin"
     done = run("get", "app:1", "-o", "got.bin", "--json", env=fleet.env, cwd=fleet.folder)
@@ -164,6 +166,8 @@ def test_get_fetches_and_run_again_repairs(fleet: Fleet, published: dict[str, An
     assert not list((fleet.home / ".local/share/strew/client/fetch").iterdir())
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 3")
 def test_get_replaces_what_it_put_there_and_nothing_else(
     fleet: Fleet, second: dict[str, Any]
 ) -> None:
@@ -180,6 +184,8 @@ def test_get_replaces_what_it_put_there_and_nothing_else(
     assert kept.read_text() == "a letter" and f".before-strew/{kept.parent.name}: 8 B" in done.err
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 def test_a_node_that_was_named_and_has_not_got_it_is_named(
     fleet: Fleet, published: dict[str, Any]
 ) -> None:
@@ -190,6 +196,7 @@ def test_a_node_that_was_named_and_has_not_got_it_is_named(
     assert done.code == 3 and f"{node} does not have other:latest" in done.final["message"]
 
 
+@pytest.mark.slow
 def test_standard_output_has_many_names(fleet: Fleet, published: dict[str, Any]) -> None:
     for name in ("-", "/dev/stdout"):
         words = [sys.executable, "-m", "strew", "get", "app:1", "-o", name]
@@ -197,6 +204,8 @@ def test_standard_output_has_many_names(fleet: Fleet, published: dict[str, Any])
         assert done.stdout == (fleet.folder / "app.bin").read_bytes()
 
 
+@pytest.mark.slow
+@pytest.mark.story
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_get_that_was_interrupted_goes_on_where_it_was(
     fleet: Fleet, published: dict[str, Any], number: signal.Signals
@@ -218,6 +227,7 @@ def test_status_can_be_watched(fleet: Fleet, published: dict[str, Any]) -> None:
     assert watching.stop(signal.SIGINT) == 130
 
 
+@pytest.mark.slow
 def test_a_push_that_waits_is_drawn_on_a_terminal(fleet: Fleet) -> None:
     (fleet.folder / "drawn.bin").write_bytes(random.Random(5).randbytes(SIZE_BYTES))
     pushing = OnTerminal(
@@ -257,6 +267,7 @@ def test_status_shows_what_members_tell_each_other(fleet: Fleet, published: dict
     assert fleet.run("status", "nobody:1", "--trackerless", "--json").code == 3
 
 
+@pytest.mark.slow
 def test_get_goes_where_it_is_reported(fleet: Fleet, published: dict[str, Any]) -> None:
     (fleet.folder / "here").mkdir()
     assert fleet.json("get", "app:1", "-o", "here")["path"] == str(fleet.folder / "here/app.bin")
@@ -276,6 +287,8 @@ def test_get_goes_where_it_is_reported(fleet: Fleet, published: dict[str, Any]) 
     assert from_node["from_origin_ratio"] == 1.0
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 3")
 def test_a_folder_arrives_whole_and_leaves_other_files(fleet: Fleet) -> None:
     tree = fleet.folder / "tree"
     (tree / "bin").mkdir(parents=True)
@@ -299,6 +312,8 @@ def test_a_folder_arrives_whole_and_leaves_other_files(fleet: Fleet) -> None:
     assert fleet.json("verify", "copy", "--as", "tree:1")["intact"]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 def test_verify_sees_and_repairs_damage_beside_a_running_node(
     fleet: Fleet, second: dict[str, Any]
 ) -> None:
@@ -322,6 +337,8 @@ def test_verify_sees_and_repairs_damage_beside_a_running_node(
     assert target.read_bytes() == content
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_ls_show_and_status_tell_what_there_is(fleet: Fleet, published: dict[str, Any]) -> None:
     names = {row["reference"]: row for row in fleet.json("ls")["names"]}
     assert names["app:1"]["artifact"] == published["artifact"]
@@ -366,6 +383,8 @@ def test_doctor_sees_that_it_shares(fleet: Fleet, published: dict[str, Any]) -> 
     assert sharing["level"] == "ok" and fleet.at in sharing["detail"]
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_a_rollback_is_a_new_version_like_any_other(own_fleet: Fleet) -> None:
     fleet, tmp_path = own_fleet, own_fleet.folder
     content = random.Random(4).randbytes(500_000)
@@ -391,6 +410,7 @@ def test_a_push_from_behind_a_firewall_goes_over_the_connection_it_makes(
     assert fleet.json("push", "walled", "walled:1")["new_bytes"] == 300_000
 
 
+@pytest.mark.slow
 def test_get_stays_until_it_is_told_to_end(fleet: Fleet, published: dict[str, Any]) -> None:
     staying = fleet.start("get", "app:1", "-o", "stay.bin", "--stay")
     assert staying.event("fetched")["size_bytes"] == SIZE_BYTES
@@ -444,6 +464,8 @@ def test_a_taken_port_is_reported(fleet: Fleet) -> None:
     assert done.code == 5 and address in done.final["message"]
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_services_end_with_a_result_and_go_on_where_they_were(own_fleet: Fleet) -> None:
     fleet, tmp_path = own_fleet, own_fleet.folder
     (tmp_path / "app").write_bytes(random.Random(3).randbytes(200_000))

@@ -145,6 +145,7 @@ def test_doctor_reports_a_disk_that_refuses_a_write(
     assert finding.level == "failed" and finding.detail.endswith("Disk quota exceeded")
 
 
+@pytest.mark.slow
 def test_machines_without_ed25519_share_a_fleet_with_others(tmp_path: Path) -> None:
     (tmp_path / "openssl.cnf").write_text(WITHOUT_ED25519)
     wrapped = ("env", f"OPENSSL_CONF={tmp_path}/openssl.cnf")
@@ -158,6 +159,7 @@ def test_machines_without_ed25519_share_a_fleet_with_others(tmp_path: Path) -> N
         assert members.start("ls", "--at", node.at, wrapped=wrapped).event("result")
 
 
+@pytest.mark.slow
 def test_a_failed_handshake_gives_the_reason_of_openssl(tmp_path: Path) -> None:
     (tmp_path / "openssl.cnf").write_text(WITHOUT_ED25519.replace("ECDSA+SHA256:", ""))
     wrapped = ("env", f"OPENSSL_CONF={tmp_path}/openssl.cnf")

@@ -185,6 +185,7 @@ def test_what_is_not_there_is_exit_3() -> None:
     assert objects(done.stdout)[-1]["hint"] == "did you mean 'neighbours'?"
 
 
+@pytest.mark.slow
 def test_json_can_be_asked_for_by_a_variable() -> None:
     done = run("config", STREW_JSON="1")
     (result,) = objects(done.stdout)
@@ -209,6 +210,7 @@ def test_a_closed_pipe_is_no_error() -> None:
     assert done.returncode == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [["--help"], ["config", "explain"], ["config", "--json"]])
 def test_a_full_disk_behind_stdout_is_one_line(words: list[str]) -> None:
     with open("/dev/full", "w") as full:

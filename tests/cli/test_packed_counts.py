@@ -12,6 +12,8 @@ from tests.packing.contents import program
 from tests.support.machines import Fleet
 from tests.support.processes import until
 
+pytestmark = pytest.mark.slow
+
 SIZE_BYTES = 600_000
 SAVED = r"[\d.]+ KiB \(packing saved [\d.]+ KiB\)"
 
@@ -70,7 +72,6 @@ def test_a_selection_is_not_credited_with_the_savings_of_other_files(
         assert (got["fetched_bytes"], got["saved_bytes"]) == ((folder / name).stat().st_size, 0)
 
 
-@pytest.mark.long
 def test_cp_and_share_say_what_this_machine_sent(tmp_path: Path) -> None:
     with Fleet(tmp_path) as fleet:
         (tmp_path / "app").write_bytes(program(SIZE_BYTES))

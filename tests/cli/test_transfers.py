@@ -15,7 +15,7 @@ from tests.support.machines import Fleet
 from tests.support.members import make_file
 from tests.support.processes import Running, until
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SIZE_BYTES = 20_000_000
 

@@ -38,7 +38,7 @@ from tests.cluster.release import (
 from tests.support.members import make_file
 from tests.upgrade.released import FIFTH, FOURTH
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.system, pytest.mark.slow, pytest.mark.timeout(2400)]
 
 NETWORK = IPV4
 

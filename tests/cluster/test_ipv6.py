@@ -7,7 +7,7 @@ import pytest
 from tests.cluster.cluster import IPV6, Cluster
 from tests.cluster.release import Release, installed
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.system, pytest.mark.slow, pytest.mark.timeout(2400)]
 
 NETWORK = IPV6
 

@@ -40,11 +40,12 @@ BACKENDS: dict[str, Callable[[Path, pytest.FixtureRequest], StateStore]] = {
     "sqlite": lambda folder, request: SqliteState(folder / "tracker.db"),
     "postgres": _postgres,
 }
+MARKS = {"postgres": pytest.mark.system}
 
 APP = artifact_id("app")
 
 
-@pytest.fixture(params=BACKENDS)
+@pytest.fixture(params=[pytest.param(name, marks=MARKS.get(name, ())) for name in BACKENDS])
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[StateStore]:
     state = BACKENDS[request.param](tmp_path, request)
     yield state

@@ -10,6 +10,8 @@ from strew.content.manifest import Manifest
 from strew.store.ingest.ingest import SourceStream, read_manifest
 from strew.store.ingest.scanning import KeptAttributes, ScannedInput, scan
 
+pytestmark = pytest.mark.slow
+
 KIB = 1024
 
 

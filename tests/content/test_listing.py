@@ -173,6 +173,7 @@ def test_a_damaged_block_is_refused(block: list[object]) -> None:
     Manifest.parse(_repacked(lambda body: body.update(blocks=[_block(COLUMNS)])))
 
 
+@pytest.mark.slow
 def test_zeros_do_not_make_a_manifest_slow(monkeypatch: pytest.MonkeyPatch) -> None:
     """A few hundred kB of manifest can have gigabytes of attributes."""
     entries = [

@@ -75,6 +75,8 @@ def selected(paths: set[str], selection: Selection) -> set[str]:
     return {path for path in paths if matches(path, False)}
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("seed", range(3))
 def test_patterns_match_what_git_ignores(tmp_path: Path, seed: int) -> None:
     chance, top, git = random.Random(seed), tmp_path / "top", program("git")
@@ -102,7 +104,7 @@ def test_patterns_match_what_git_ignores(tmp_path: Path, seed: int) -> None:
     assert telling > 25
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_patterns_leave_out_what_rsync_leaves_out(tmp_path: Path, seed: int) -> None:
     chance, top, telling = random.Random(seed), tmp_path / "top", 0
@@ -186,6 +188,7 @@ def test_a_path_that_matches_only_deeper_is_named() -> None:
     assert "write '**/keys/id'" in unmatched.warnings("m")[0]
 
 
+@pytest.mark.slow
 def test_the_steps_that_wait_do_not_grow_with_the_depth() -> None:
     match = Selection.of(["**/a/" * 200 + str(n) for n in range(PATTERNS_MAX)], None).top()
     for _ in range(250):

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 grpc = pytest.importorskip("grpc")
 
 from tests.csi.kubelet import Kubelet, kubelet_of  # noqa: E402
@@ -46,6 +48,7 @@ def weights_of(kubelet: Kubelet, pod: str) -> str:
     return kubelet.run(pod, "cat shards/weights", user=1000).stdout
 
 
+@pytest.mark.guard("A pod mounts only allowed names")
 def test_pods_share_one_copy_that_all_read_and_none_changes(
     fleet: Members, kubelet: Kubelet
 ) -> None:
@@ -110,7 +113,7 @@ def test_a_driver_is_ready_when_the_kubelet_has_it_and_mounts_behind_a_link(
     assert not kubelet.mounted()
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(n, marks=pytest.mark.long) for n in (2, 3, 4))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(n, marks=pytest.mark.slow) for n in (2, 3, 4))])
 def test_calls_may_be_repeated_overlap_and_be_interrupted(
     fleet: Members, kubelet: Kubelet, seed: int
 ) -> None:

@@ -14,6 +14,8 @@ from strew.agent.volumes.folder import files_of
 from strew.csi import driver, mounts, readiness
 from strew.tasks import running
 
+pytestmark = pytest.mark.system
+
 ROOT = Path(__file__).parents[2]
 
 

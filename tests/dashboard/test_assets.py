@@ -8,13 +8,11 @@ from pathlib import PurePosixPath
 import aiohttp
 import pytest
 from aiohttp import web
-from playwright.async_api import async_playwright
 from prometheus_client import CollectorRegistry
 
 from strew.api.server.gate import Gate, RequestMetrics
 from strew.dashboard.assets import PAGE, POLICY, assets, handlers
 from tests.agent.artifacts.test_fetches import KEY
-from tests.dashboard.browser import WITHIN_MS, chromium_path, flags
 
 FILES = assets()
 OWN = {path: asset for path, asset in FILES.items() if not path.startswith("vendor/")}
@@ -130,7 +128,13 @@ async def test_nothing_else_is_served(path: str) -> None:
         assert answer.content_type == "application/problem+json"
 
 
+@pytest.mark.slow
+@pytest.mark.system
 async def test_an_address_with_a_percent_sign_shows_the_page() -> None:
+    from playwright.async_api import async_playwright
+
+    from tests.dashboard.browser import WITHIN_MS, chromium_path, flags
+
     path = chromium_path()
     async with served() as (_, url), async_playwright() as playwright:
         browser = await playwright.chromium.launch(executable_path=path, args=flags())

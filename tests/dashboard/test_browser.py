@@ -17,6 +17,8 @@ from tests.dashboard.browser import PHONE, Look, Theme, browser, kept_profile, l
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 SIZE_BYTES = 40_000_000
 RATE = "4M"
 """Of each link: the file takes ten seconds over one, and the map is seen to fill."""
@@ -103,6 +105,7 @@ def share_of(machine: Machine, artifact: str) -> float:
     return float(transfer.get("have_chunks", 0) / max(1, transfer.get("chunk_count", 1)))
 
 
+@pytest.mark.guard("dashboard")
 def test_a_transfer_is_shown_live(shown: Shown, chromium: Browser) -> None:
     """With a machine that is killed in the middle, and comes back."""
     victim = shown.fleet.machines["four"]
@@ -205,6 +208,7 @@ def test_every_view_works_in_both_themes(done: Shown, chromium: Browser, theme: 
         assert (lightness > 128) is (theme == "light")
 
 
+@pytest.mark.guard("Text from other machines is data")
 def test_markup_in_names_is_shown_as_text(done: Shown, chromium: Browser) -> None:
     with looking(chromium, done.root) as look:
         look.go("/artifact/app:odd", done.token)
@@ -286,6 +290,7 @@ def test_the_map_is_zoomed_and_the_address_says_so(done: Shown, chromium: Browse
         until(lambda: "here" in look.text(".tip"), "what is under the pointer")
 
 
+@pytest.mark.guard("dashboard")
 def test_the_token_leaves_the_address_and_without_one_nothing_is_shown(
     done: Shown, chromium: Browser
 ) -> None:
@@ -307,6 +312,7 @@ def test_the_token_leaves_the_address_and_without_one_nothing_is_shown(
         assert done.token not in look.page.evaluate("location.href")
 
 
+@pytest.mark.guard("dashboard")
 def test_a_printed_address_leaves_nothing_in_the_history_that_lasts(
     done: Shown, chromium: Browser, tmp_path: Path
 ) -> None:
@@ -330,6 +336,7 @@ def test_a_printed_address_leaves_nothing_in_the_history_that_lasts(
         look.has(MACHINES)
 
 
+@pytest.mark.guard("Text from other machines is data")
 def test_a_copied_command_quotes_each_word(done: Shown, chromium: Browser) -> None:
     line = "(name) => import('/ui/parts/copy.js').then((copy) => copy.strew('status', name))"
     with looking(chromium, done.root) as look:
@@ -369,7 +376,6 @@ SHOW = """(isShown) => {
 """A browser without a window shows all its tabs at once."""
 
 
-@pytest.mark.long
 def test_many_tabs_leave_each_other_connections(done: Shown, chromium: Browser) -> None:
     with looking(chromium, done.root) as look:
         look.go("/transfer/app:odd", done.token)

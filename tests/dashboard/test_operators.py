@@ -12,6 +12,8 @@ from tests.packing.contents import program
 from tests.support.machines import Fleet
 from tests.support.processes import until
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 
 @pytest.fixture(scope="module")
 def troubled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
@@ -64,7 +66,6 @@ def test_failed_and_away_machines_are_on_the_first_page(troubled: Fleet, chromiu
         look.complaints.clear()
 
 
-@pytest.mark.long
 def test_a_packed_transfer_shows_what_travelled(tmp_path: Path, chromium: Browser) -> None:
     with Fleet(tmp_path) as fleet:
         node = fleet.node("one")

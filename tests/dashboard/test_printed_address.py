@@ -10,6 +10,8 @@ from tests.dashboard.browser import WITHIN_MS, browser
 from tests.support.machines import Fleet
 from tests.support.ports import own_port
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 
 def test_it_works_in_a_browser_before_and_after_a_lock(tmp_path: Path) -> None:
     listen = f"0.0.0.0:{own_port()}"

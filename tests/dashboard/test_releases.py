@@ -12,6 +12,8 @@ from tests.dashboard.fleets import opened, release_badly, root_of
 from tests.support.machines import Fleet
 from tests.support.processes import until
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 COMPLAINT = "<b onclick=alert(1)>bad config"
 """Of a hook: markup, where it is taken for any."""
 
@@ -51,6 +53,7 @@ def cells_of(look: Look, machine_id: str) -> dict[str, str]:
     return {name: " ".join(text.split()) for name, text in found}
 
 
+@pytest.mark.guard("dashboard")
 def test_the_first_page_names_each_failure_with_its_machine(fleet: Fleet, look: Look) -> None:
     failed, away = look.rows("troubles")
     assert re.fullmatch(rf"site .*:{fleet.machines['web-1'].port} ✕ failed 2\.4 .*", failed)
@@ -69,6 +72,7 @@ def test_each_name_says_how_far_it_is_and_who_changed_it(look: Look) -> None:
     assert re.search(r"activation .* ago by ci from 127\.0\.0\.1$", rows["site"])
 
 
+@pytest.mark.guard("dashboard")
 def test_a_name_is_not_green_while_a_machine_runs_something_else(look: Look) -> None:
     look.rows("releases")
     green = look.page.get_by_role("table", name="releases").locator("tr:has(.good)")

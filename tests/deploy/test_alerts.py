@@ -91,6 +91,8 @@ def test_alerts_have_the_thresholds_of_doctor() -> None:
     assert f"strew_quota_used_ratio >= {NEARLY_SPENT_RATIO}\n" in RULES
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="prometheus is not installed")
 def test_each_alert_fires_when_the_manual_says_and_clears_after_its_cause(tmp_path: Path) -> None:
     """Two scrapes before that time it does not fire, two after it does."""
@@ -153,8 +155,9 @@ ROLES = ("app", "site", "models", "db")
 SIZE_BYTES = 12_000_000
 
 
+@pytest.mark.system
 @needs_root
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_healthy_fleet_raises_no_alert(tmp_path: Path) -> None:
     """Prometheus has a machine of its own, and strew listens on all interfaces. The fleet
     publishes, updates, fetches by hand, and restarts a node."""

@@ -35,6 +35,8 @@ from tests.support.processes import environment, run, until
 from tests.support.programs import program
 from tests.upgrade.released import THIRD, unpack
 
+pytestmark = pytest.mark.system
+
 validating = pytest.importorskip("kubernetes_validate")
 
 CHART = DEPLOY / "helm/strew"
@@ -121,6 +123,7 @@ def rendered(values: dict[str, Any] | None = None, chart: Path = CHART) -> Manif
     return manifests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", KUBERNETES)
 @pytest.mark.parametrize(
     "values", [{}, EVERYTHING, {"zones": {"label": ""}}], ids=["plain", "everything", "no zones"]
@@ -137,6 +140,7 @@ def test_manifests_are_valid(
             validating.validate(manifest, version, strict=True)
 
 
+@pytest.mark.slow
 def test_the_chart_passes_helms_own_check() -> None:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     assert chart["version"] == chart["appVersion"] == VERSION.replace(".dev", "-dev")
@@ -190,6 +194,7 @@ def test_settings_and_variables_are_those_of_strew() -> None:
     assert set(re.findall(r"\bSTREW_[A-Z_]+", text)) <= known
 
 
+@pytest.mark.slow
 def test_the_key_is_the_given_one_or_a_secret_of_the_users_or_made_in_the_cluster() -> None:
     secret = rendered({"fleetKey": {"value": "ab" * 32}})["Secret", "strew"]
     assert secret["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
@@ -222,6 +227,7 @@ def settings_of(values: dict[str, Any], folder: Path, chart: Path = CHART) -> li
     return [load(environ={}, config_path=file, role=role).settings for role in ("serve", "node")]
 
 
+@pytest.mark.slow
 def test_pods_restart_only_for_what_they_read() -> None:
     key = {"fleetKey": {"value": "cd" * 32}}
     before = templates(key)
@@ -244,6 +250,7 @@ def test_serve_accepts_all_names_of_its_service_beside_the_given_ones(tmp_path: 
     assert set(serve.allow_host) == {"strew.example", *(f"strew-serve{end}" for end in endings)}
 
 
+@pytest.mark.slow
 def test_the_values_of_the_last_chart_get_the_new_defaults(tmp_path: Path) -> None:
     """`helm upgrade --reuse-values` takes no defaults from the new values.yaml."""
     unpack(f"chart-{THIRD}.tar.xz", tmp_path)
@@ -260,6 +267,7 @@ def test_what_the_kubelet_needs_stays_free_unless_the_user_says_so() -> None:
     assert (settings["serve"]["keep-free"], settings["node"]["keep-free"]) == (0, "15%")
 
 
+@pytest.mark.slow
 def test_all_containers_have_requests_and_nodes_are_critical() -> None:
     serve, node = pods({"mirror": {"enabled": True}, "volumes": {"enabled": True}})
     for pod in (serve, node):
@@ -276,6 +284,7 @@ def test_all_containers_have_requests_and_nodes_are_critical() -> None:
     assert "critical" not in json.dumps(list(rendered(values).values()))
 
 
+@pytest.mark.slow
 def test_pods_get_the_given_annotations_volumes_and_family() -> None:
     for template in templates(EVERYTHING):
         container = template["spec"]["containers"][0]
@@ -286,6 +295,7 @@ def test_pods_get_the_given_annotations_volumes_and_family() -> None:
     assert rendered(EVERYTHING)["Service", "strew-serve"]["spec"]["ipFamilies"] == ["IPv6"]
 
 
+@pytest.mark.slow
 def test_a_tag_that_all_builds_have_is_pulled_at_each_start() -> None:
     def images(**image: str) -> set[tuple[str, str]]:
         text = json.dumps(list(rendered({"image": image, "volumes": {"enabled": True}}).values()))
@@ -298,6 +308,7 @@ def test_a_tag_that_all_builds_have_is_pulled_at_each_start() -> None:
     assert images(tag="7", digest=digest) == {(f"strew:7@{digest}", "IfNotPresent")}
 
 
+@pytest.mark.slow
 def test_labels_reach_all_objects_but_no_selector() -> None:
     manifests = rendered(EVERYTHING)
     for manifest in manifests.values():
@@ -323,6 +334,7 @@ def test_nodes_keep_to_real_machines_with_linux_whatever_the_affinity() -> None:
         assert keys == [[*first, "eks.amazonaws.com/compute-type", "type"] for first in own]
 
 
+@pytest.mark.slow
 def test_nodes_with_volumes_follow_only_what_is_given(tmp_path: Path) -> None:
     def follow(is_enabled: bool, **node: list[str]) -> tuple[str, ...]:
         return settings_of({"volumes": {"enabled": is_enabled}, "node": node}, tmp_path)[1].follow
@@ -338,12 +350,14 @@ def test_nodes_join_each_tracker_by_a_name_that_it_accepts(tmp_path: Path) -> No
     assert set(hosts) < set(serve.allow_host)
 
 
+@pytest.mark.slow
 def test_only_the_trackers_of_a_locked_fleet_may_write_its_join_token() -> None:
     serve, node = pods({"locked": True})
     (subject,) = rendered({"locked": True})["RoleBinding", "strew-join"]["subjects"]
     assert subject["name"] == serve["serviceAccountName"] != node["serviceAccountName"]
 
 
+@pytest.mark.slow
 def test_no_way_into_the_fleet_depends_on_the_value_locked() -> None:
     """The fleet stays locked if that value is reverted."""
     values = EVERYTHING | {"zones": {"label": ""}}
@@ -363,6 +377,7 @@ def test_serve_has_no_volume_that_stops_a_drain() -> None:
     assert "emptyDir" not in json.dumps(pods(EVERYTHING)[0])
 
 
+@pytest.mark.slow
 def test_pods_get_credentials_and_a_selinux_type_only_on_request() -> None:
     serve, node = pods(EVERYTHING)
     assert node["securityContext"]["seLinuxOptions"] == {"type": "spc_t"}
@@ -410,6 +425,7 @@ def test_settings_may_be_left_empty() -> None:
     assert 'mirror = ["oci"]' in rendered(empty)["ConfigMap", "strew"]["data"]["config.toml"]
 
 
+@pytest.mark.slow
 def test_logins_for_registries_and_the_mirror_are_there_only_on_request() -> None:
     for pod in pods(EVERYTHING):
         file = {"name": "REGISTRY_AUTH_FILE", "value": "/etc/strew/registries.json"}
@@ -556,6 +572,7 @@ def zone_of_metrics(values: dict[str, Any], labels: dict[str, str]) -> str:
 ALL_LEVELS = {REGION: "eu", ZONE: "fra", RACK: "rack7"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("zones", "labels", "zone"),
     [
@@ -584,6 +601,7 @@ def test_an_empty_label_switches_all_levels_off() -> None:
     assert not re.search("LABELS|relabelings|ClusterRole", json.dumps(list(manifests.values())))
 
 
+@pytest.mark.slow
 def test_long_zones_stay_different_and_keep_their_levels(cluster: Cluster) -> None:
     _, node = pods({"zones": {"labelsBelow": [RACK]}})
     one, two = "x" * 62 + "1", "x" * 62 + "2"
@@ -614,6 +632,7 @@ def example(tmp_path: Path) -> Path:
     return chart
 
 
+@pytest.mark.slow
 def test_the_example_is_valid_and_has_no_fleet_key(example: Path) -> None:
     pod = rendered(chart=example)["Pod", "strew"]
     validating.validate(pod, KUBERNETES[0], strict=True)
@@ -627,6 +646,8 @@ def test_the_deployment_of_the_guide_is_valid() -> None:
     validating.validate(deployment, KUBERNETES[0], strict=True)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 def test_init_containers_give_a_pod_several_models_that_all_can_read(
     example: Path, tmp_path: Path
 ) -> None:
@@ -663,6 +684,7 @@ def test_init_containers_give_a_pod_several_models_that_all_can_read(
             assert clash.returncode == 2 and "give each a folder" in clash.stdout
 
 
+@pytest.mark.slow
 def test_serve_starts_on_a_volume_that_was_opened_to_the_group(tmp_path: Path) -> None:
     """The kubelet did that for each new pod of earlier charts."""
     file = make_file(tmp_path / "source/tree/file", 100_000)
@@ -690,7 +712,7 @@ exec setpriv --no-new-privs --bounding-set=-all --inh-caps=-all "$@"
 """The mounts and the rights of the container that writes the runtime's files."""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_runtime_has_the_mirror_only_while_the_node_answers(tmp_path: Path) -> None:
     if os.geteuid() != 0:
         pytest.skip("only root can mount")

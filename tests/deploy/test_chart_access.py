@@ -17,6 +17,8 @@ from strew.security.fleet_state import STATE_FILE, state_in
 from tests.deploy.test_chart import pods
 from tests.support.members import Members, Process, make_file
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 
 class Container:
     """One life of the container `access`. `secret` has the texts in its Secret."""

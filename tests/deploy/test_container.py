@@ -14,7 +14,7 @@ from tests.deploy.image import build_image
 
 ROOT = Path(__file__).parents[2]
 
-pytestmark = [pytest.mark.faults, pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.system, pytest.mark.slow, pytest.mark.timeout(1800)]
 
 APART = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "bash", "-euc")
 

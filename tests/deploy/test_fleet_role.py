@@ -19,7 +19,7 @@ from tests.docs.pages import lines_missing
 from tests.support.processes import until
 from tests.support.programs import program
 
-pytestmark = [pytest.mark.long, pytest.mark.faults, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.system, pytest.mark.slow, pytest.mark.timeout(2400)]
 
 PAGE = (ROOT / "docs/fleet.md").read_text()
 

@@ -99,8 +99,7 @@ echo purged
 """
 
 
-@pytest.mark.faults
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
     "kind, story",
@@ -134,8 +133,10 @@ def test_a_package_does_the_main_job_and_keeps_data(
     print(debian.run(root, story, within_s=400))
 
 
+@pytest.mark.system
+@pytest.mark.guard("package")
 @ROOT_ONLY
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(1200)
 def test_the_deb_is_built_installed_and_used(tmp_path: Path) -> None:
     """An overlay of this machine spares installing a system, but cannot show that the package
@@ -158,7 +159,7 @@ def test_the_deb_is_built_installed_and_used(tmp_path: Path) -> None:
     print(debian.run(tmp_path, story, within_s=400, mounts=debian.OVERLAY))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_the_wheel_is_reproducible_whatever_strew_compile_says(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -172,7 +173,7 @@ def test_the_wheel_is_reproducible_whatever_strew_compile_says(
     assert wheels[1].name.endswith("-py3-none-any.whl")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(1200)
 def test_packages_have_the_manual_where_alerts_and_units_point(built: Path) -> None:
     tree = built / "tree"
@@ -197,6 +198,8 @@ def test_wheel_source_package_and_image_get_the_whole_manual() -> None:
     assert needed <= set(dockerfile.included(ROOT))
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_the_manual_page_is_valid_and_has_every_flag_of_every_command(tmp_path: Path) -> None:
     page = tmp_path / "strew.1"
     page.write_text(manpage.page(datetime(2026, 1, 2, tzinfo=UTC)))

@@ -29,6 +29,8 @@ from tests.support.machines import Fleet
 from tests.support.members import make_file
 from tests.support.processes import until
 
+pytestmark = pytest.mark.system
+
 DASHBOARD = DEPLOY / "grafana" / "strew.json"
 RULES = DEPLOY / "prometheus" / "alerts.yml"
 
@@ -186,6 +188,7 @@ def test_every_alert_is_tried() -> None:
     assert set(re.findall(r"- alert: (\w+)", RULES.read_text())) == set(INSTANCES)
 
 
+@pytest.mark.slow
 def test_alerts_wait_and_then_fire_where_there_is_cause_and_the_dashboard_shows_it(
     harmed: Harmed,
 ) -> None:
@@ -246,6 +249,7 @@ def test_the_dashboard_asks_for_every_metric_and_for_none_that_is_not() -> None:
     assert not unseen
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="prometheus is not installed")
 @pytest.mark.parametrize(
     "words",

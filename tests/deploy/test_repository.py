@@ -12,7 +12,7 @@ import pytest
 from tests.deploy.repositories import KEY, empty_deb, empty_rpm, index
 from tests.support.programs import program
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.system, pytest.mark.slow]
 
 Installer = Callable[[Path, bool], subprocess.CompletedProcess[str]]
 """Takes the package `sample` from a repository, with or without checking signatures."""

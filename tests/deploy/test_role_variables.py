@@ -62,7 +62,7 @@ WRONG = {
 """Machines with wrong variables, and what the role says of each."""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_wrong_variables_are_refused_before_a_machine_is_reached(tmp_path: Path) -> None:
     hooks = {"a:*": "systemctl reload app", "b:*": ["/opt/my app/hook", "two words"]}
     right = {"strew_hook_may": ["reload app@1.service"], "strew_node_settings": {"run": hooks}}

@@ -67,6 +67,7 @@ def test_a_node_sees_the_processes_of_containers() -> None:
     assert not [line for line in lines("node") if line.startswith(("ProtectProc", "PrivatePIDs"))]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("role", ROLES)
 def test_systemd_finds_no_mistake_in_a_unit(role: str, tmp_path: Path) -> None:
     if shutil.which("systemd-analyze") is None:
@@ -187,7 +188,8 @@ class Admin:
         return done.final
 
 
-@pytest.mark.faults
+@pytest.mark.slow
+@pytest.mark.system
 def test_a_node_with_a_key_file_gets_what_others_may_read(machines: Path, tmp_path: Path) -> None:
     with Service(machines / "a", "serve") as serve:
         admin = Admin(serve, tmp_path)
@@ -211,8 +213,7 @@ def test_a_node_with_a_key_file_gets_what_others_may_read(machines: Path, tmp_pa
             assert key.text not in log.read_text()
 
 
-@pytest.mark.faults
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ROLES)
 def test_a_reload_fails_only_if_the_settings_are_wrong(role: str, machines: Path) -> None:
     with Service(machines / "a", role) as service:
@@ -223,7 +224,8 @@ def test_a_reload_fails_only_if_the_settings_are_wrong(role: str, machines: Path
         assert service.stop() == 0
 
 
-@pytest.mark.faults
+@pytest.mark.slow
+@pytest.mark.system
 def test_a_node_joins_by_token_and_installs_for_a_group(machines: Path, tmp_path: Path) -> None:
     """It runs beside the tracker, whose secrets its hook cannot read."""
     with Service(machines / "a", "serve") as serve:
@@ -251,7 +253,8 @@ def test_a_node_joins_by_token_and_installs_for_a_group(machines: Path, tmp_path
             assert node.reload("keep = 3") == 0
 
 
-@pytest.mark.faults
+@pytest.mark.slow
+@pytest.mark.system
 def test_a_node_of_profile_strict_renews_its_certificate(machines: Path, tmp_path: Path) -> None:
     issuer = Issuer(tmp_path / "ca")
 
@@ -279,8 +282,9 @@ def test_a_node_of_profile_strict_renews_its_certificate(machines: Path, tmp_pat
             until(lambda: "certificate renewed" in node.log.read_text(), "the log to say so")
 
 
-@pytest.mark.faults
-@pytest.mark.parametrize("role", ["serve", pytest.param("node", marks=pytest.mark.long)])
+@pytest.mark.slow
+@pytest.mark.system
+@pytest.mark.parametrize("role", ["serve", pytest.param("node", marks=pytest.mark.slow)])
 def test_a_service_reads_a_bucket_with_the_credentials_in_etc(
     role: str, machines: Path, tmp_path: Path
 ) -> None:
@@ -314,8 +318,7 @@ def test_a_service_reads_a_bucket_with_the_credentials_in_etc(
     assert all("Credential=service/" in signature for signature in signatures)
 
 
-@pytest.mark.faults
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_renewed", [False, True])
 def test_a_node_reads_a_registry_with_the_logins_in_etc(
     is_renewed: bool, machines: Path, tmp_path: Path

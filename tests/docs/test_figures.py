@@ -108,6 +108,7 @@ def test_a_second_run_takes_only_the_measurement_that_failed(
     assert run() == [[30], [2]]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("changed", "refusal"),
     [
@@ -133,6 +134,7 @@ def test_only_the_committed_source_is_measured(tmp_path: Path, changed: str, ref
         conditions()
 
 
+@pytest.mark.slow
 def test_the_measurements_need_no_test_tools():
     """They run where strew is installed as a user installs it."""
     code = "import sys; sys.modules['tests'] = None; import bench.__main__, bench.networks.packing"

@@ -17,7 +17,7 @@ from tests.docs.pages import PAGES, ROOT, section_of, steps_in
 from tests.docs.reader import follow
 from tests.support.programs import program
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.system, pytest.mark.slow, pytest.mark.timeout(600)]
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="it mounts folders and starts daemons")
 

@@ -16,7 +16,7 @@ from tests.support.members import make_file
 from tests.support.promises import Measured
 from tests.support.trees import same_bytes
 
-pytestmark = [pytest.mark.faults, pytest.mark.long]
+pytestmark = [pytest.mark.system, pytest.mark.slow]
 
 LIBRARIES = [
     Path(f"/usr/lib/{machine}-linux-gnu/faketime/libfaketimeMT.so.1")

@@ -16,7 +16,7 @@ from tests.faults.races import Races, undisturbed_s
 from tests.support.members import Members, Process
 from tests.support.processes import until
 
-pytestmark = [pytest.mark.faults, pytest.mark.long, pytest.mark.virtual]
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 NAMES = tuple(f"n{number}" for number in range(8))
 SIZE_BYTES = 24_000_000

@@ -13,7 +13,7 @@ from tests.faults.test_flood import RATE_BYTES_PER_S, race_in_a_flood, races_of
 from tests.faults.test_liars import RATE, race_with_liars
 from tests.support.machines import Fleet
 
-pytestmark = [pytest.mark.faults, pytest.mark.long, pytest.mark.virtual]
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 NODES = 8
 
@@ -21,6 +21,7 @@ LIARS_B, FLOOD_B = 1.5, 1.3
 """The promises, as multiples of the undisturbed time."""
 
 
+@pytest.mark.system
 @needs_root
 @pytest.mark.real
 def test_a_flood_of_datagrams_costs_little(tmp_path_factory: pytest.TempPathFactory) -> None:

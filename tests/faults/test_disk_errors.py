@@ -24,9 +24,9 @@ from tests.support.processes import until
 from tests.support.promises import Measured
 from tests.support.trees import differences, same_bytes
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
-LONG = pytest.mark.long
+SLOW = pytest.mark.slow
 
 WITHIN_S = 30.0
 
@@ -116,7 +116,7 @@ def test_a_full_disk_is_told_of_with_what_is_needed(
     )
 
 
-@LONG
+@SLOW
 def test_a_node_pauses_instead_of_taking_the_space_that_stays_free(
     fleet: Fleet, file: Path, tmp_path: Path
 ) -> None:
@@ -133,7 +133,7 @@ def test_a_node_pauses_instead_of_taking_the_space_that_stays_free(
     ends_well(machine, manifest, file, disk.inside(machine) / "into")
 
 
-@LONG
+@SLOW
 def test_a_disk_that_becomes_read_only_is_waited_for(
     fleet: Fleet, file: Path, tmp_path: Path, measured: Measured
 ) -> None:
@@ -157,21 +157,21 @@ def test_a_disk_that_becomes_read_only_is_waited_for(
     ("fails", "error", "says"),
     [
         pytest.param(
-            "pwrite64", "EIO", "Input/output error", id="EIO while chunks are written", marks=LONG
+            "pwrite64", "EIO", "Input/output error", id="EIO while chunks are written", marks=SLOW
         ),
         pytest.param(
             "pwrite64",
             "ENOSPC",
             "No space left on device",
             id="ENOSPC while chunks are written",
-            marks=LONG,
+            marks=SLOW,
         ),
         pytest.param(
-            "pwrite64", "EROFS", "Read-only", id="EROFS while chunks are written", marks=LONG
+            "pwrite64", "EROFS", "Read-only", id="EROFS while chunks are written", marks=SLOW
         ),
-        pytest.param("fsync", "EIO", "Input/output error", id="EIO when it is flushed", marks=LONG),
+        pytest.param("fsync", "EIO", "Input/output error", id="EIO when it is flushed", marks=SLOW),
         pytest.param(
-            "renameat", "EIO", "Input/output error", id="EIO when it is put in place", marks=LONG
+            "renameat", "EIO", "Input/output error", id="EIO when it is put in place", marks=SLOW
         ),
     ],
 )
@@ -203,7 +203,7 @@ def test_a_disk_that_fails_for_a_while_is_waited_for(
     )
 
 
-@LONG
+@SLOW
 @pytest.mark.parametrize(
     ("calls", "when", "file_name"),
     [("pwrite64", "3", "index.sqlite-wal"), ("rename", "1+", "names.json.new")],
@@ -237,7 +237,7 @@ def test_a_disk_that_fails_for_the_state_alone_costs_no_fetch(
     assert again.stop() == 0
 
 
-@LONG
+@SLOW
 def test_a_process_with_few_descriptors_gets_there(
     fleet: Fleet, tmp_path: Path, measured: Measured
 ) -> None:

@@ -17,7 +17,7 @@ from tests.faults.hosts import Machines, bench_of
 from tests.faults.races import Races
 from tests.support.processes import until
 
-pytestmark = [pytest.mark.faults, pytest.mark.long, needs_root]
+pytestmark = [pytest.mark.slow, needs_root]
 
 RATE_BYTES_PER_S = 3_000_000
 """Of each link, that of the flood too."""

@@ -38,7 +38,7 @@ from tests.support.machines import Fleet, Machine
 from tests.support.members import make_file
 from tests.support.processes import until
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.slow
 
 SIZE_BYTES = 1_000_000
 
@@ -140,6 +140,7 @@ STRANGE = {
 }
 
 
+@pytest.mark.guard("security hole")
 @pytest.mark.parametrize("case", STRANGE)
 def test_who_does_not_prove_itself_is_hung_up_on(table: Table, case: str) -> None:
     async def course() -> None:
@@ -193,6 +194,7 @@ def test_a_have_of_chunks_that_are_not_is_a_lie(table: Table) -> None:
     table.still_serves()
 
 
+@pytest.mark.guard("Malformed input")
 def test_a_bitfield_that_inflates_without_end_is_a_lie(table: Table) -> None:
     async def course(link: Link) -> None:
         bomb = b"\x03" + zlib.compress(bytes(64 << 20), 9)
@@ -294,6 +296,7 @@ def test_half_a_frame_and_half_a_chunk_then_silence_hold_nobody_up(
     table.still_serves()
 
 
+@pytest.mark.guard("invariant 11")
 def test_one_member_has_no_more_than_its_connections(table: Table) -> None:
     async def course() -> None:
         peer = WirePeer(table.fleet.key, _nothing)

@@ -29,7 +29,7 @@ from tests.support.members import Members, Process, make_file
 from tests.support.processes import until
 from tests.support.trees import same_bytes
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.slow
 
 SIZE_BYTES = 48_000_000
 RATE = "12M"
@@ -78,6 +78,7 @@ def neighbours(node: Process, artifact: ArtifactId) -> set[str]:
 # --- trackers that die ---------------------------------------------------------------------------
 
 
+@pytest.mark.story
 @pytest.mark.virtual
 def test_a_push_at_a_node_needs_no_tracker(fleet: Members, tmp_path: Path) -> None:
     tracker = fleet.tracker("tracker")
@@ -92,7 +93,6 @@ def test_a_push_at_a_node_needs_no_tracker(fleet: Members, tmp_path: Path) -> No
     until(lambda: one.shows(file), "the publisher to have it in place, too")
 
 
-@pytest.mark.long
 @pytest.mark.virtual
 def test_a_tracker_that_dies_in_the_middle_is_not_missed(fleet: Members, tmp_path: Path) -> None:
     tracker = fleet.tracker("tracker")
@@ -128,6 +128,7 @@ def test_a_tracker_that_dies_in_the_middle_is_not_missed(fleet: Members, tmp_pat
     assert same_bytes(file, copy)
 
 
+@pytest.mark.story
 @pytest.mark.virtual
 def test_a_tracker_that_lost_everything_serves_again(fleet: Members, tmp_path: Path) -> None:
     tracker = fleet.tracker("tracker")
@@ -169,7 +170,6 @@ def test_of_two_trackers_one_suffices(fleet: Members, tmp_path: Path, dead: str)
         all_have(again, fleet.publish(again, "app:2", nodes[0]), nodes[1:])
 
 
-@pytest.mark.long
 @pytest.mark.virtual
 def test_who_joins_by_a_node_hears_what_trackers_publish(fleet: Members, tmp_path: Path) -> None:
     tracker = fleet.tracker("tracker", "--rate-up", RATE)
@@ -278,7 +278,6 @@ def _anybody() -> Any:
     return secrets.token_hex(16)
 
 
-@pytest.mark.long
 @pytest.mark.virtual
 def test_a_tracker_that_lies_costs_little_and_its_dead_are_forgotten(
     fleet: Members, tmp_path: Path
@@ -345,8 +344,8 @@ def known(processes: Sequence[Process]) -> list[int]:
     return [len(process.api.json("nodes")) for process in processes]
 
 
+@pytest.mark.system
 @needs_root
-@pytest.mark.long
 def test_who_cannot_reach_the_tracker_finishes_too(machines: Machines, tmp_path: Path) -> None:
     """Half of the fleet has no way to the tracker's machine, nor that to them."""
     origin = machines.bench.origin
@@ -372,8 +371,8 @@ def test_who_cannot_reach_the_tracker_finishes_too(machines: Machines, tmp_path:
         assert node.done(artifact, within_s=BUSY_S)["from_origin_ratio"] == 0.0
 
 
+@pytest.mark.system
 @needs_root
-@pytest.mark.long
 def test_a_fleet_that_was_cut_in_two_knows_what_both_halves_published(
     machines: Machines, tmp_path: Path
 ) -> None:

@@ -43,7 +43,7 @@ from tests.support.processes import Running, until
 from tests.support.promises import Measured
 
 # The fixture speeds up Victims.prepare. It does not reach the nodes.
-pytestmark = [pytest.mark.faults, pytest.mark.usefixtures("no_flushes")]
+pytestmark = [pytest.mark.slow, pytest.mark.system, pytest.mark.usefixtures("no_flushes")]
 
 CHUNK_BYTES = 64 << 10
 """About: the average that content-defined cuts of a small file have."""
@@ -358,7 +358,7 @@ def check(outcome: Outcome, points: list[Point]) -> None:
     assert certain and not certain.intersection(outcome.not_reached)
 
 
-@pytest.mark.long
+@pytest.mark.guard("Atomic installation", "kill points")
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("kind", CHOSEN)
 def test_a_node_killed_in_each_phase_recovers(
@@ -370,7 +370,6 @@ def test_a_node_killed_in_each_phase_recovers(
     check(outcome, points)
 
 
-@pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("kind", ["file", "tree"])
 def test_a_node_killed_at_every_change_recovers(

@@ -37,7 +37,7 @@ from tests.faults.followed_folder import PATHS, Files, FollowedFolder, files_in
 from tests.store.makers import copy_chunks, fetch, noise
 from tests.support.memory_store import MemoryStore
 
-pytestmark = pytest.mark.usefixtures("no_flushes", "no_other_processes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_flushes", "no_other_processes")]
 
 CALLS = (
     "chmod",
@@ -272,7 +272,6 @@ class Killed(BaseException):
 
 @pytest.mark.parametrize("path", ["app", "app/a"])
 @pytest.mark.parametrize("error", [Killed(), OSError(errno.EIO, "broken")])
-@pytest.mark.long
 def test_a_kept_version_outlives_a_swap_that_ends_at_any_call(
     tmp_path: Path, path: str, error: BaseException
 ) -> None:
@@ -317,6 +316,7 @@ def test_a_kept_version_outlives_a_swap_that_ends_at_any_call(
     assert call_number > 5
 
 
+@pytest.mark.guard("invariant 3")
 @pytest.mark.timeout(600)  # dozens of installations
 @pytest.mark.parametrize("exchanges", [True, False])
 def test_files_of_a_user_are_in_place_after_a_kill_at_any_call_of_a_swap(
@@ -379,11 +379,11 @@ def tell_stories(number: int, steps: int) -> None:
     )
 
 
+@pytest.mark.guard("invariant 3")
 def test_the_laws_of_disks() -> None:
     tell_stories(25, steps=8)
 
 
-@pytest.mark.long
 @pytest.mark.timeout(1800)
 def test_the_laws_of_disks_in_many_long_stories() -> None:
     tell_stories(500, steps=25)

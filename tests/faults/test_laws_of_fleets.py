@@ -36,7 +36,7 @@ from tests.store.makers import noise
 from tests.support.members import Members, Process, make_file
 from tests.support.processes import until
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 # --- a user's files -------------------------------------------------------------------------------
 
@@ -218,7 +218,7 @@ def told(folder: Path, seed: int) -> Iterator[Story]:
             raise AssertionError("\n".join((*steps, "the node's log ends with:", *log))) from None
 
 
-@pytest.mark.long
+@pytest.mark.guard("invariant 3")
 @pytest.mark.virtual
 def test_no_file_of_a_user_is_lost(tmp_path: Path) -> None:
     """Versions replace an edited file, drop one, and bring one that the user has added. Then a
@@ -242,8 +242,6 @@ def test_no_file_of_a_user_is_lost(tmp_path: Path) -> None:
         assert len(story.into.users) == 5
 
 
-@pytest.mark.long
-@pytest.mark.faults
 @pytest.mark.parametrize("seed", range(12))
 def test_the_laws_of_fleets(tmp_path: Path, seed: int) -> None:
     with told(tmp_path, seed) as story:
@@ -302,8 +300,6 @@ def harm(node: Process, rng: random.Random) -> None:
         node.restart()
 
 
-@pytest.mark.long
-@pytest.mark.faults
 def test_faults_during_many_publications_leave_nothing_behind(tmp_path: Path) -> None:
     rng, lives = random.Random(1), defaultdict(list)
     with Members(tmp_path) as fleet:
@@ -506,8 +502,7 @@ class Crowded:
         assert self.sizes[-1].memory_bytes - settled.memory_bytes < MEMORY_MORE_MAX_BYTES
 
 
-@pytest.mark.long
-@pytest.mark.faults
+@pytest.mark.system
 @pytest.mark.skipif(os.geteuid() != 0, reason="small disks need root")
 def test_pushes_removals_and_mirror_requests_share_little_space(tmp_path: Path) -> None:
     """No request hangs or gets wrong bytes, and every name that was pushed is served."""

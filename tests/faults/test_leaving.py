@@ -15,7 +15,7 @@ from tests.faults.races import Races, race
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 
-pytestmark = [pytest.mark.faults, pytest.mark.virtual]
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SIZE_BYTES = 4_000_000
 RATE = "1M"
@@ -35,6 +35,7 @@ def only_here(races: Races, machine: Machine, manifest: Manifest) -> set[int]:
     return machine.claimed(manifest) - set().union(*others)
 
 
+@pytest.mark.guard("lost data")
 @pytest.mark.real
 def test_what_only_a_node_has_outlives_it(races: Races) -> None:
     """The origin dies; whoever has chunks that nobody else has is told to end right then. A chunk
@@ -69,6 +70,7 @@ def test_what_only_a_node_has_outlives_it(races: Races) -> None:
     assert not lost
 
 
+@pytest.mark.guard("lost data")
 def test_a_terminated_origin_sends_the_rest_first(races: Races) -> None:
     fleet = races.fleet
     manifest = races.stage()

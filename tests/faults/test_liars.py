@@ -14,7 +14,7 @@ from tests.faults.races import Races, race, until_known
 from tests.support.machines import Fleet
 from tests.support.processes import until
 
-pytestmark = [pytest.mark.faults, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 LIARS = 2
 RATE = "1500K"

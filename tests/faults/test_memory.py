@@ -13,7 +13,7 @@ from tests.support.machines import Fleet
 from tests.support.promises import Measured
 from tests.support.trees import same_bytes
 
-pytestmark = [pytest.mark.faults, pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.system, pytest.mark.slow, pytest.mark.timeout(1800)]
 
 SIZE_BYTES = 4 << 30
 LIMIT_BYTES = 256 << 20

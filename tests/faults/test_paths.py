@@ -12,7 +12,7 @@ from tests.experiments.lab.root import needs_root
 from tests.faults.hosts import Machines, bench_of
 from tests.support.members import make_file
 
-pytestmark = [pytest.mark.faults, pytest.mark.long]
+pytestmark = [pytest.mark.system, pytest.mark.slow]
 
 SIZE_BYTES = 4_000_000
 WITHIN_S = 30.0

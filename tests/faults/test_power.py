@@ -21,7 +21,7 @@ from tests.support.machines import Api, Fleet, remove
 from tests.support.processes import Running
 from tests.support.promises import Measured
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 IMAGE_BYTES = 64 << 20
 
@@ -139,11 +139,11 @@ def cut_and_recover(folder: Path, kind: str, cuts: int, measured: Measured) -> N
     )
 
 
+@pytest.mark.guard("invariant 5", "power cut")
 def test_a_disk_whose_power_failed_is_recovered(tmp_path: Path, measured: Measured) -> None:
     cut_and_recover(tmp_path, "tree", 2, measured)
 
 
-@pytest.mark.long
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("kind", ["file", "tree"])
 def test_disks_whose_power_failed_at_many_instants_are_recovered(

@@ -16,7 +16,7 @@ from tests.support.processes import until
 from tests.support.promises import Measured
 from tests.support.trees import same_bytes
 
-pytestmark = [pytest.mark.faults, pytest.mark.virtual]
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SIZE_BYTES = 3_000_000
 RATE = "3M"
@@ -64,6 +64,7 @@ def refused(machine: Machine) -> float:
     return machine.api.metric("strew_chunk_verify_failures_total")
 
 
+@pytest.mark.guard("Content", "invariant 1")
 @pytest.mark.parametrize("how", ["bits", "swapped", "cut off"])
 def test_a_node_whose_disk_rots_gives_nobody_a_wrong_byte_and_is_mended(
     fleet: Fleet, tmp_path: Path, measured: Measured, how: str
@@ -97,6 +98,7 @@ def test_a_node_whose_disk_rots_gives_nobody_a_wrong_byte_and_is_mended(
     )
 
 
+@pytest.mark.guard("Content")
 def test_an_origin_whose_disk_rots_says_so_and_the_fleet_lacks_only_that(
     fleet: Fleet, tmp_path: Path, measured: Measured
 ) -> None:

@@ -15,7 +15,7 @@ from tests.faults.liars import Drip, Liars
 from tests.faults.races import Races, race, undisturbed_s, until_known
 from tests.support.machines import Fleet, Machine
 
-pytestmark = [pytest.mark.faults, pytest.mark.long, pytest.mark.virtual]
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 NAMES = tuple(f"n{number}" for number in range(8))
 SLOW_NAMES = ("slow", "slower")

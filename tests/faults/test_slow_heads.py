@@ -13,6 +13,8 @@ from strew.net.ports.web import HEAD_WITHIN_S
 from tests.support.members import Members
 from tests.support.processes import until
 
+pytestmark = pytest.mark.slow
+
 SLOW = 500
 HONEST_WITHIN_S = 2.0
 """On the virtual clock; bench/tracker/attacks.py measures the real time."""
@@ -30,8 +32,6 @@ def is_ended(sock: socket.socket) -> bool:
     return True
 
 
-@pytest.mark.faults
-@pytest.mark.long
 @pytest.mark.virtual
 def test_a_node_serves_others_and_ends_slow_heads_in_time(tmp_path: Path) -> None:
     with Members(tmp_path) as members:

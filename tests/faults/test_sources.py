@@ -16,7 +16,7 @@ from tests.support.members import make_file
 from tests.support.processes import until
 from tests.support.trees import differences, same_bytes
 
-pytestmark = [pytest.mark.faults, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 SIZE_BYTES = 48_000_000
 RATE = "12M"

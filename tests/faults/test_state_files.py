@@ -15,7 +15,7 @@ from tests.support.members import make_file
 from tests.support.processes import Running, until
 from tests.support.trees import same_bytes
 
-pytestmark = [pytest.mark.faults, pytest.mark.virtual]
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 WITHIN_S = 30.0
 
@@ -76,6 +76,7 @@ def test_a_second_agent_on_a_folder_is_refused(place: Place) -> None:
     place.fetches_nothing(first)
 
 
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize("spoil", ["cut off", "newer", "garbage"])
 def test_an_index_that_cannot_be_used_is_refused_and_not_missed(place: Place, spoil: str) -> None:
     machine = place.node(f"index {spoil}".replace(" ", "-"))
@@ -109,6 +110,7 @@ def test_other_files_of_the_state_may_be_lost(place: Place, kept: str, how: str)
     place.fetches_nothing(machine)
 
 
+@pytest.mark.guard("invariant 3")
 @pytest.mark.parametrize("what", ["link", "folder", "claims that are a link"])
 def test_a_foreign_file_in_the_place_of_the_part_is_reported_and_kept(
     place: Place, what: str

@@ -31,7 +31,7 @@ from tests.support.members import Members, make_file
 from tests.support.processes import until
 from tests.support.promises import Measured
 
-pytestmark = [pytest.mark.faults, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 NAMES = ("one", "two", "three", "four")
 RATE = "3M"
@@ -228,6 +228,7 @@ def spread(machines: Machines, tmp_path: Path) -> tuple[Case, list[Any]]:
     return case, nodes
 
 
+@pytest.mark.system
 @needs_root
 def test_a_link_that_is_down(machines: Machines, tmp_path: Path, measured: Measured) -> None:
     case, nodes = spread(machines, tmp_path)
@@ -236,6 +237,7 @@ def test_a_link_that_is_down(machines: Machines, tmp_path: Path, measured: Measu
     case.shows(nodes[4], "cut-off", measured)
 
 
+@pytest.mark.system
 @needs_root
 def test_a_machine_that_reaches_few_others(
     machines: Machines, tmp_path: Path, measured: Measured

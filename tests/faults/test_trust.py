@@ -21,7 +21,7 @@ from tests.support.processes import Done, until
 from tests.support.trees import same_bytes
 from tests.tracker.served import KEY, Served, manifest, served
 
-pytestmark = [pytest.mark.faults, pytest.mark.virtual]
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SIZE_BYTES = 300_000
 SLOW_BYTES = 4_000_000
@@ -71,6 +71,7 @@ def took_nothing(process: Process) -> bool:
 # --- trackers that lie ---------------------------------------------------------------------------
 
 
+@pytest.mark.guard("Signed versions")
 def test_a_tracker_of_the_fleet_with_another_publishers_key_gives_nodes_nothing(
     fleet: Members, tmp_path: Path
 ) -> None:
@@ -100,6 +101,7 @@ def test_a_tracker_of_the_fleet_with_another_publishers_key_gives_nodes_nothing(
     assert "--sign-with" in denied.final["hint"]
 
 
+@pytest.mark.guard("Signed versions")
 @pytest.mark.usefixtures("plain_http")
 async def test_a_tracker_that_forges_records_gives_a_node_nothing(
     fleet: Members, tmp_path: Path
@@ -153,6 +155,7 @@ def offered(traitor: Served, true: Publication, key: PublicKey) -> ArtifactId:
     return evil.id
 
 
+@pytest.mark.guard("No replay")
 def test_an_old_record_is_not_taken_again_whoever_says_it_not_even_after_a_restart(
     fleet: Members, tmp_path: Path
 ) -> None:

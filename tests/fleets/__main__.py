@@ -54,7 +54,7 @@ MINIMUMS = {
     "the kubelet abandons a call": 30,
     "wait_for gives the right files": 21,
 }
-"""About two thirds of what the seeds of `make test-seeds` judge."""
+"""About two thirds of what the fixed seeds of `make test-all` judge."""
 
 if __name__ == "__main__":
     weeks = argparse.ArgumentParser(add_help=False, allow_abbrev=False)

@@ -48,7 +48,7 @@ def _parse(module: str, parents: Sequence[argparse.ArgumentParser]) -> argparse.
     parser.add_argument(
         "--minimums",
         action="store_true",
-        help="fail if a promise was judged less often than CI's seeds must judge it",
+        help="fail if a promise was judged less often than the fixed seeds must judge it",
     )
     parser.add_argument("--jobs", type=int, default=1, help="seeds that run at the same time")
     return parser.parse_args()
@@ -101,8 +101,8 @@ def main(
     """Run the seeds that the arguments name, and return the exit code.
 
     `module` is what follows `python -m` in the command that repeats a failure. `minimums` says how
-    often CI's seeds must judge each promise (`Fleet.judged`). `draw`, `run_class` and `story` are
-    sent to other processes, so they must be defined in a module.
+    often the fixed seeds must judge each promise (`Fleet.judged`). `draw`, `run_class` and `story`
+    are sent to other processes, so they must be defined in a module.
     """
     restart_with_variables()
     given = _parse(module, parents)

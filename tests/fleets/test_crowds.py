@@ -2,7 +2,11 @@
 
 import json
 
+import pytest
+
 from tests.fleets.test_fleets import python
+
+pytestmark = pytest.mark.slow
 
 PROGRAM = """
 import json

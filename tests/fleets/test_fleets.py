@@ -14,6 +14,8 @@ from tests.fleets.found import FOUND
 from tests.fleets.lasting.found import FOUND as FOUND_IN_YEARS
 from tests.fleets.releasing.found import FOUND as FOUND_IN_RELEASES
 
+pytestmark = pytest.mark.slow
+
 PLANTED = """
 import runpy
 from strew.client.fleet import waiting
@@ -60,12 +62,12 @@ FAMILIES = {
 """The family of seeds that has found each fault."""
 
 
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize("name", FAMILIES)
 def test_what_seeds_have_found_stays_mended(name: str) -> None:
     check_module(f"{FAMILIES[name]}.found", name)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("rule", "method"), CELLS)
 def test_a_download_keeps_a_rule(rule: str, method: str) -> None:
     check_module("tests.fleets.download_methods", rule, method)

@@ -28,6 +28,7 @@ def fill(folder: Path) -> None:
             (folder / "other").touch()
 
 
+@pytest.mark.system
 def test_two_runs_of_a_seed_have_the_same_path_at_once() -> None:
     if not folders.has_own_disks():
         pytest.skip("no program may have a mount namespace here")

@@ -10,7 +10,7 @@ from tests.fleets.offices import Offices
 from tests.fleets.scenarios import Shape
 from tests.virtual.machines import Site
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 QUIET_BYTES_PER_S = 50
 
@@ -44,7 +44,7 @@ def test_a_till_is_quiet_for_a_whole_lease_and_gets_a_version_at_once(virtual):
     assert not [line for line in fleet.lines if '"warning"' in line]
 
 
-@pytest.mark.long
+@pytest.mark.guard("false success")
 def test_a_till_that_follows_a_series_is_activated_and_rolled_back(virtual):
     series = {"node1": {"follow": ["app:1.*"]}}
     shape = Shape(nodes=1, has_zones=True, layout="releases", settings=series)

@@ -56,7 +56,7 @@ def test_every_target_has_seeds_and_a_small_corpus() -> None:
 
 
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="atheris has no package for others")
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_fuzzer_runs_a_target_for_the_given_time() -> None:
     words = (sys.executable, "-m", "fuzz", "ranges", "--seconds", "1")
     done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)

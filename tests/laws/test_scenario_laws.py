@@ -20,6 +20,8 @@ from strew_experiments.sim.result import SimResult
 from strew_experiments.sim.run import SWARM, simulate
 from strew_experiments.sim.scenarios import SCENARIOS
 
+pytestmark = pytest.mark.slow
+
 SEEDS = (1, 2)
 
 SMALL = SimConfig(nodes=12, chunks=60, size_bytes=60_000_000)
@@ -128,7 +130,7 @@ def test_each_chunk_crosses_between_racks_about_once(seed: int) -> None:
     assert 1.0 <= crossed <= CROSSED_MAX
 
 
-@pytest.mark.parametrize("nodes", [12, pytest.param(40, marks=pytest.mark.long)])
+@pytest.mark.parametrize("nodes", [12, pytest.param(40, marks=pytest.mark.slow)])
 def test_the_course_does_not_depend_on_the_rate_of_links(nodes: int) -> None:
     """A chunk of 1 MB that a dozen links share takes 0.1 s at 1 Gbit/s and 4 s at 25 Mbit/s: what
     is waited for in seconds is not called late for that."""
@@ -143,7 +145,6 @@ def test_the_course_does_not_depend_on_the_rate_of_links(nodes: int) -> None:
     assert thin.duplicate_ratio < 0.03
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_machines_with_thin_links_get_what_these_carry(seed: int) -> None:
     """A few send to each of them at once, and then thirty do: no chunk is late for that, and

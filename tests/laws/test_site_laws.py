@@ -16,6 +16,8 @@ from strew_experiments.sim.scenarios import SCENARIOS
 from strew_experiments.sim.topology import Sites
 from strew_experiments.sim.world import World
 
+pytestmark = pytest.mark.slow
+
 SMALL = SimConfig(nodes=12, chunks=30, size_bytes=30_000_000)
 
 WITH_SITES = [name for name, scenario in SCENARIOS.items() if scenario.sites is not None]
@@ -98,7 +100,7 @@ def marked(scenario: str, seed: int, nodes: int = 9, **sites: object) -> SimResu
     return result
 
 
-SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 7))]
+SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 7))]
 
 
 @pytest.mark.parametrize("seed", SEEDS)

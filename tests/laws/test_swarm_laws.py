@@ -18,7 +18,7 @@ from strew_experiments.sim.bounds import equal_links_s
 from strew_experiments.sim.fleet import Machine, SimConfig, SimFleet
 from strew_experiments.sim.peers import Services, SimPeer
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 RATE, CHUNK_BYTES, CHUNKS = 25e6, 1 << 18, 600
 COPY_S = CHUNKS * CHUNK_BYTES / RATE

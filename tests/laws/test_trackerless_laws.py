@@ -18,7 +18,9 @@ from strew_experiments.sim.fleet import SimConfig
 from strew_experiments.sim.result import SimResult
 from strew_experiments.sim.run import SWARM, simulate
 
-SEEDS = (1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (2, 3)))
+pytestmark = pytest.mark.slow
+
+SEEDS = (1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3)))
 
 SMALL = SimConfig(nodes=16, chunks=60, size_bytes=60_000_000, trackerless=True)
 

@@ -34,6 +34,8 @@ def leftovers(here: Path) -> list[object]:
     return [*here.iterdir(), *(here.parent / "tmp").iterdir(), *stores, *calls._running]
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_push_get_and_status(here: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "strew")
     seen: list[tuple[strew.Progress, int]] = []
@@ -59,6 +61,7 @@ def test_push_get_and_status(here: Path, caplog: pytest.LogCaptureFixture) -> No
     assert any(r.name == "strew" and "published 6" in r.message for r in caplog.records)
 
 
+@pytest.mark.slow
 def test_errors_are_those_of_the_commands(fleet: Fleet, here: Path) -> None:
     stranger = str(Anchor(publisher_key(here.parent).public))
     cases: list[tuple[type[Exception], str, dict[str, Any]]] = [
@@ -87,6 +90,7 @@ def test_keywords_and_the_node_of_the_machine_replace_variables(fleet: Fleet, he
     assert strew.status("model:1").artifact == status.artifact
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["callback", "ctrl-c", "timeout"])
 def test_a_cancelled_download_is_resumed(here: Path, way: str) -> None:
     def stop(progress: strew.Progress) -> None:
@@ -104,6 +108,7 @@ def test_a_cancelled_download_is_resumed(here: Path, way: str) -> None:
     assert os.listdir("new/in") == ["m"] and leftovers(here) == [here / "new"]
 
 
+@pytest.mark.slow
 async def test_a_cancelled_task_ends_its_work(here: Path) -> None:
     (source := here.parent / "large").write_bytes(random.Random(2).randbytes(4 << 20))
     begun = asyncio.Event()
@@ -127,6 +132,8 @@ async def test_a_cancelled_task_ends_its_work(here: Path) -> None:
         strew.status("large:1")  # blocking, inside a running loop
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 def test_what_is_there_is_not_read_unless_it_was_changed(
     here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -153,12 +160,14 @@ def test_all_errors_survive_pickling() -> None:
         assert twin.args == error.args
 
 
+@pytest.mark.slow
 def test_threads_download_to_the_same_and_to_other_paths(here: Path) -> None:
     with ThreadPoolExecutor() as pool:
         for got in pool.map(strew.get, ["model:1"] * 3, ["a", "a", "b"]):
             assert (got.path / "w.bin").read_bytes() == WEIGHTS
 
 
+@pytest.mark.slow
 async def test_paths_are_relative_to_the_folder_in_which_a_call_began(here: Path) -> None:
     (here / "note").write_text("text")
     for call in (strew.aio.push("note", "note:1"), strew.aio.get("note:1", "-")):
@@ -170,17 +179,20 @@ async def test_paths_are_relative_to_the_folder_in_which_a_call_began(here: Path
     assert (here / "-").read_text() == "text"
 
 
+@pytest.mark.slow
 def test_a_download_into_the_working_folder_is_seen_there(here: Path) -> None:
     strew.get("model:1", ".")
     assert Path("w.bin").read_bytes() == WEIGHTS
 
 
+@pytest.mark.slow
 def test_wait_for_downloads_where_no_node_follows(here: Path) -> None:
     with pytest.raises(strew.DeadlineExceededError, match="later:1 is not published"):
         strew.wait_for("later:1", timeout=0.2)
     assert (strew.wait_for("model:1") / "w.bin").read_bytes() == WEIGHTS
 
 
+@pytest.mark.slow
 def test_the_node_of_the_machine_is_used(
     fleet: Fleet, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -18,6 +18,8 @@ from tests.library.conftest import WEIGHTS, write_model
 from tests.support.machines import Fleet
 from tests.support.ports import own_port
 
+pytestmark = pytest.mark.system
+
 ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples"
 
@@ -34,6 +36,8 @@ def test_importing_loads_nothing_else(here: Path) -> None:
     assert all(getattr(strew, name) for name in strew.__all__)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("released usage")
 def test_the_manual(here: Path) -> None:
     before_tables = (ROOT / "docs/python.md").read_text().partition("\n## Tables")[0]
     blocks = re.findall(r"```python\n(.*?)```", before_tables, re.S)
@@ -63,6 +67,7 @@ assert not structlog.is_configured() and not logging.getLogger().handlers
 """
 
 
+@pytest.mark.slow
 def test_a_program_that_forks_is_left_as_it_was(here: Path) -> None:
     write_model(here / "m")
     done = python("-W", "ignore::DeprecationWarning", "-c", FORKING)
@@ -80,12 +85,14 @@ atexit.register(push, "atexit")
 """
 
 
+@pytest.mark.slow
 def test_calls_work_while_the_interpreter_exits(here: Path) -> None:
     write_model(here / "m")
     assert python("-c", LAST_ACTS).stderr == ""
     assert Path("thread/w.bin").read_bytes() == Path("atexit/w.bin").read_bytes() == WEIGHTS
 
 
+@pytest.mark.slow
 def test_the_data_loader(here: Path) -> None:
     Path("shards").mkdir()
     shards = [random.Random(number).randbytes(200 << 10) for number in range(5)]
@@ -96,6 +103,7 @@ def test_the_data_loader(here: Path) -> None:
     assert printed == f"1000 records, checksum {sum(map(sum, shards))}\n"
 
 
+@pytest.mark.slow
 def test_the_weights(here: Path) -> None:
     tensors = {"a": np.ones((512, 512), np.float32), "b": np.arange(5, dtype=np.int32)}
     Path("net").mkdir()
@@ -105,7 +113,7 @@ def test_the_weights(here: Path) -> None:
     assert printed == "a (512, 512) 262144.0\nb (5,) 10\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_training_loop(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("STREW_PACK", "always")  # loopback is faster than packing
     training = runpy.run_path(str(EXAMPLES / "training.py"))
@@ -122,6 +130,7 @@ def test_the_training_loop(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert loaded.splitlines()[-1] == f"steps:3: sum {layer.sum(dtype=np.float64):.6f}"
 
 
+@pytest.mark.slow
 def test_results_say_what_packing_saved(here: Path) -> None:
     old = random.Random(2).randbytes(300_000)
     Path("old").write_bytes(old)
@@ -135,6 +144,7 @@ def test_results_say_what_packing_saved(here: Path) -> None:
     assert fetched.saved_bytes > fetched.size_bytes / 2
 
 
+@pytest.mark.slow
 def test_the_release(fleet: Fleet, here: Path) -> None:
     fleet.node("canary", "--layout", "releases", "--label", "wave=canary")
     other = fleet.node("other", "--layout", "releases")
@@ -147,6 +157,7 @@ def test_the_release(fleet: Fleet, here: Path) -> None:
     assert (other.into / "app/current/version").read_text() == "1.3"
 
 
+@pytest.mark.slow
 async def test_the_notebook(here: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Cells run inside an event loop."""
     exec((EXAMPLES / "notebook.py").read_text(), {})
@@ -165,7 +176,7 @@ async def count() -> str:
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "checker",
     [("mypy", "--strict"), ("pyright", "--pythonpath", sys.executable)],
@@ -192,7 +203,7 @@ def test_importing_all_names_leaves_pythons_list(module: str) -> None:
     assert callable(sys.modules[module].list)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_example_for_torch(here: Path) -> None:
     if importlib.util.find_spec("torch") is None:
         pytest.skip("torch is not installed")

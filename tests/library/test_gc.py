@@ -12,6 +12,8 @@ import strew
 from tests.library.conftest import WEIGHTS, write_model
 from tests.support.processes import call
 
+pytestmark = pytest.mark.slow
+
 
 def gc(*words: str) -> dict[str, Any]:
     return call("gc", "--json", *words, env=dict(os.environ), cwd=Path.cwd()).final
@@ -29,6 +31,7 @@ def weights_in_home() -> list[Path]:
     return [path for path in files_in_home() if path.lstat().st_size == len(WEIGHTS)]
 
 
+@pytest.mark.guard("invariant 13")
 @pytest.mark.parametrize(("source", "name"), [("m", "team/folder:1"), ("m/w.bin", "file:1")])
 def test_the_files_of_wait_for_stay_only_while_they_are_held(
     here: Path, source: str, name: str

@@ -51,6 +51,7 @@ def remove_locks(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fcntl, "flock", failing)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("home", [share, remove_locks])
 def test_locks_and_databases_stay_out_of_such_a_home(
     here: Path, home: Callable[..., None], monkeypatch: pytest.MonkeyPatch
@@ -64,6 +65,7 @@ def test_locks_and_databases_stay_out_of_such_a_home(
     assert {floor.reference for floor in copied_floors(here.parent / DATA)} == {"model:1"}
 
 
+@pytest.mark.slow
 def test_a_read_only_home_will_do(far: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     os.environ["HOME"] = "/sys/none"  # not even root can write there
     monkeypatch.setattr(os, "access", lambda path, _: not str(path).startswith("/sys"))
@@ -74,6 +76,7 @@ def test_a_read_only_home_will_do(far: Path, monkeypatch: pytest.MonkeyPatch) ->
         assert (path / "w.bin").read_bytes() == WEIGHTS
 
 
+@pytest.mark.slow
 def test_machines_that_share_the_target_download_it_once(
     here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from tests.library.conftest import write_model
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.system, pytest.mark.slow, pytest.mark.timeout(1200)]
 
 LIBRARIES = ("datasets", "duckdb", "fsspec", "gevent", "pandas", "polars", "pyarrow", "zarr")
 MANUAL = Path(__file__).parents[2] / "docs/python.md"

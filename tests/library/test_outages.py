@@ -15,6 +15,8 @@ from strew.limits.bounded import BoundedMap
 from tests.library.conftest import WEIGHTS
 from tests.support.machines import Fleet
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_ticket_that_is_on_the_disk_needs_no_sharer(here: Path) -> None:
     Path("note").write_text("text")

@@ -47,6 +47,7 @@ def requests(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return ports
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machine", ["here", "far"])
 def test_it_behaves_like_a_file(
     machine: str, request: pytest.FixtureRequest, requests: list[int]
@@ -72,6 +73,7 @@ def test_it_behaves_like_a_file(
     assert bool(requests) == (machine == "far")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machine", ["here", "far"])
 def test_open_files_share_threads_descriptors_and_memory(
     machine: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
@@ -109,6 +111,8 @@ def test_a_small_range_takes_one_chunk(far: Path, requests: list[int]) -> None:
     assert len(requests) == 1
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 def test_a_download_is_read_until_it_is_changed(far: Path, requests: list[int]) -> None:
     got = strew.get("model:1", "in")
     with strew.open("model:1", "w.bin") as file:
@@ -134,6 +138,7 @@ def test_nodes_that_only_serve_files_will_do(far: Path, monkeypatch: pytest.Monk
         assert file.read() == b"one\ntwo\n"
 
 
+@pytest.mark.slow
 def test_holes_and_hard_links(far: Path) -> None:
     Path("tree").mkdir()
     with open("tree/a", "wb") as sparse:
@@ -146,6 +151,7 @@ def test_holes_and_hard_links(far: Path) -> None:
         assert file.read() == Path("tree/a").read_bytes()
 
 
+@pytest.mark.slow
 def test_it_reads_from_a_node_that_is_downloading(
     fleet: Fleet, here: Path, requests: list[int]
 ) -> None:
@@ -170,6 +176,7 @@ def test_a_node_waits_briefly_for_a_chunk_far_ahead() -> None:
     assert waits_s == [files.ARRIVAL_S, files.ARRIVAL_S, files.FAR_ARRIVAL_S]
 
 
+@pytest.mark.slow
 async def test_reading_in_an_event_loop(far: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("strew.library.file.PIECE_BYTES", 1 << 20)
     async with strew.aio.open("model:1", "w.bin") as file:
@@ -196,6 +203,7 @@ def test_the_caches_of_fsspec(here: Path, cache: str) -> None:
         assert file.read() == WEIGHTS[5:]
 
 
+@pytest.mark.slow
 def test_a_single_file_is_a_file_for_fsspec_and_is_listed_as_a_folder(here: Path) -> None:
     Path("rows.csv").write_text("a,b\n")
     strew.push("rows.csv", "tables/rows:1")
@@ -212,6 +220,7 @@ def test_a_single_file_is_a_file_for_fsspec_and_is_listed_as_a_folder(here: Path
         assert file.read() == b"a,b\n"
 
 
+@pytest.mark.slow
 def test_fsspec_needs_no_tag_and_takes_brackets_in_names(fleet: Fleet, here: Path) -> None:
     Path("odd/d[0]").mkdir(parents=True)
     for name in ("x[1].csv", "x2.csv", "d[0]/y"):
@@ -249,6 +258,7 @@ def test_arguments_that_no_file_can_have_are_usage_errors(here: Path) -> None:
             call()
 
 
+@pytest.mark.slow
 def test_fsspec(fleet: Fleet, here: Path) -> None:
     Path("one.csv").write_text("a,b\n")
     strew.push("one.csv", "team/table:2026")
@@ -294,6 +304,8 @@ def fails_loudly(fs: Any, version: str, kind: type[Exception]) -> None:
         assert not isinstance(raised.value, OSError | LookupError)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 15")
 def test_a_version_that_is_gone_is_no_missing_file(
     far: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -326,6 +338,8 @@ def test_a_version_that_is_gone_is_no_missing_file(
     assert fs.cat_file("array:1/w.bin") == worker.cat_file("array:1/w.bin") == b"chunk"
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 15")
 def test_an_outage_is_no_missing_file(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """`HOST:PORT` may also be a name, which the fleet of the settings answers that it lacks."""
     monkeypatch.setattr(finding, "FIRST_ANSWER_S", -1.0)

@@ -46,6 +46,8 @@ def alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     assert not os.listdir(tmp_path / "tmp")
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_share_sharing_and_get() -> None:
     stages = set()
     with (
@@ -59,7 +61,8 @@ def test_share_sharing_and_get() -> None:
         socket.create_connection(parse_ticket(ticket).addresses[0])
 
 
-@pytest.mark.long
+@pytest.mark.guard("invariant 14")
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "is_local"), [("run", True), ("run/log", True), ("run", False)])
 def test_a_ticket_never_changes_its_source(path: str, is_local: bool, monkeypatch) -> None:
     monkeypatch.setattr("strew.store.system.identity.is_local_disk", lambda _: is_local)
@@ -74,6 +77,8 @@ def test_a_ticket_never_changes_its_source(path: str, is_local: bool, monkeypatc
     assert picture(run) == before and not list(Path().rglob(".before-strew"))
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Files travel inside TLS 1.3")
 async def test_a_ticket_needs_tls_and_does_not_allow_to_publish() -> None:
     async with strew.aio.share("m/empty", listen=LOCAL) as text:
         ticket = parse_ticket(text)
@@ -91,6 +96,8 @@ async def test_a_ticket_needs_tls_and_does_not_allow_to_publish() -> None:
                 await sharer.publish(NAME, ArtifactId(manifest.id))
 
 
+@pytest.mark.slow
+@pytest.mark.guard("A ticket is the right to read one artifact")
 async def test_no_holder_of_the_ticket_can_have_the_files_of_others_deleted() -> None:
     """Each of them could sign the withdrawal of the name. A node refuses that record, and would
     keep its files even if it had taken it."""
@@ -118,7 +125,7 @@ def test_errors_come_when_the_block_is_entered() -> None:
         pass
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_without_tls_in_an_event_loop_and_with_ranks_that_share_a_folder() -> None:
     async with strew.aio.share("m", listen=LOCAL, tls=False, exclude="empty") as ticket:
         async with (

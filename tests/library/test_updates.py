@@ -7,8 +7,10 @@ import pytest
 import strew
 from tests.store.merges import texts, write
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.long
+
+@pytest.mark.guard("lost data")
 def test_only_a_version_of_the_same_name_deletes_files(here: Path) -> None:
     target = write(here / "disk/model", {"results": "mine"})
     for step, name in enumerate(("steps:1", "steps:2", "other:1")):

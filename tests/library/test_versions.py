@@ -45,6 +45,7 @@ def test_the_meanings_of_an_address(text: str, meant: list[str]) -> None:
     assert found == meant
 
 
+@pytest.mark.slow
 def test_one_address_works_everywhere(fleet: Fleet, here: Path) -> None:
     artifact = strew.status("model:1").artifact
     for version in ("model:1", f"{fleet.at}/model:1", artifact, f"{fleet.at}/{artifact}"):
@@ -59,6 +60,7 @@ def test_one_address_works_everywhere(fleet: Fleet, here: Path) -> None:
         strew.get("strew://model:1/w.bin")
 
 
+@pytest.mark.slow
 def test_list_and_remove(fleet: Fleet, here: Path) -> None:
     pushed = [publish(f"strew://{fleet.at}/ckpt:{step}", step) for step in (9, 10)]
     listed = strew.list("ckpt")
@@ -73,6 +75,8 @@ def test_list_and_remove(fleet: Fleet, here: Path) -> None:
     assert pickle.loads(pickle.dumps(strew.list)) is strew.list
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 def test_a_file_system_keeps_its_version(here: Path) -> None:
     path = "scan:latest/step"
     publish("scan:latest", 1)
@@ -91,6 +95,8 @@ def test_a_file_system_keeps_its_version(here: Path) -> None:
         fsspec.filesystem("strew", fleetkey="")
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_the_next_version_is_awaited_and_only_its_changes_are_fetched(
     fleet: Fleet, here: Path
 ) -> None:
@@ -113,6 +119,8 @@ def test_the_next_version_is_awaited_and_only_its_changes_are_fetched(
         strew.wait_for("lora:*", after="lora:1")
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 13")
 def test_a_node_does_not_replace_what_is_held(
     fleet: Fleet, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -136,6 +144,7 @@ def test_a_node_does_not_replace_what_is_held(
         unheld.release()
 
 
+@pytest.mark.slow
 def test_a_model_in_the_layout_of_a_cache_is_loadable(here: Path) -> None:
     snapshot = here / "models--org--tiny/snapshots/abc"
     snapshot.mkdir(parents=True)

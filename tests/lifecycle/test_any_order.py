@@ -13,6 +13,8 @@ from strew.lifecycle.life import IDLE_S
 from strew.lifecycle.states import TRANSITIONS, LifeState
 from tests.lifecycle.world import DELETIONS, FULL, OTHER, PASSING, PUBLISHER, REFUSED, World
 
+pytestmark = pytest.mark.slow
+
 NOTICE = object()
 
 HOLDS = [
@@ -168,6 +170,7 @@ TestAnyOrder = AnyOrder.TestCase
 TestAnyOrder.settings = settings(stateful_step_count=40)
 
 
+@pytest.mark.guard("invariant 13")
 def test_random_walks_keep_the_rules_and_take_every_transition(monkeypatch: pytest.MonkeyPatch):
     """Hypothesis finds short orders and shrinks them. Plain walks are far quicker, and go deep."""
     taken, enter = set(), type(World().life)._enter

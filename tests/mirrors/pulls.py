@@ -173,7 +173,7 @@ def _made(folder: Path) -> Path:
     params=[
         Skopeo,
         Cri,
-        *(pytest.param(kind, marks=pytest.mark.long) for kind in (Podman, Containerd)),
+        *(pytest.param(kind, marks=pytest.mark.slow) for kind in (Podman, Containerd)),
     ]
 )
 def client(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Runtime]:

@@ -412,6 +412,7 @@ async def test_a_grant_after_a_refusal_holds_in_an_outage(site: Site, was_grante
         assert found.descriptor.digest == site.index.digest
 
 
+@pytest.mark.slow
 async def test_a_refusal_names_the_fault_of_the_login_and_a_new_one_applies_at_once(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

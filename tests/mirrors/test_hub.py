@@ -139,6 +139,8 @@ def ask(node: Process, path: str, method: str = "GET", **headers: str) -> HTTPRe
     return answer
 
 
+@pytest.mark.slow
+@pytest.mark.story
 @pytest.mark.virtual
 def test_a_fleet_that_asks_at_once_reads_every_file_once(tmp_path: Path) -> None:
     def read(node: Process, path: str) -> None:
@@ -217,6 +219,7 @@ def test_errors_have_the_codes_of_the_hub(nodes: list[Process], path: str, code:
     assert (error.value.code, error.value.headers["X-Error-Code"]) == (404, code)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_etag", [True, False])
 def test_a_revision_moves_and_stays_while_the_hub_is_away(tmp_path: Path, has_etag: bool) -> None:
     """A process that starts does not know when the hub was asked last."""
@@ -249,6 +252,8 @@ def status_of(node: Process, path: str, token: str = "") -> tuple[int, str | Non
         return error.code, error.headers["X-Error-Code"]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 def test_who_may_read_is_asked_of_the_hub(tmp_path: Path) -> None:
     """Also when the content is here, and of a repository that is hidden altogether."""
     with Members(tmp_path) as fleet, Source({}) as hub:
@@ -275,6 +280,7 @@ def test_who_may_read_is_asked_of_the_hub(tmp_path: Path) -> None:
         assert "hf_" not in node.running.errors + saved_by(node)
 
 
+@pytest.mark.slow
 def test_the_rate_limit_of_the_hub_is_waited_for(nodes: list[Process], hub: Source) -> None:
     publish(hub, "4" * 40, FILES, "org/busy")
     hub.limited = 1
@@ -333,7 +339,7 @@ def test_clients_are_shown_why_the_node_refuses(nodes: list[Process], hub: Sourc
         assert remedy in error.value.headers["X-Error-Message"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_long_list_links_to_its_rest(nodes: list[Process], hub: Source) -> None:
     tree = f"/api/models/org/long/tree/{COMMIT}"
     for page in range(JOINED_PAGES_MAX + 1):
@@ -371,7 +377,7 @@ def run_client(python: Path, node: Process, home: Path, *words: str) -> list[str
     return done.stdout.splitlines()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["==0.36.*", "==1.*", "==2.*"])
 def test_the_real_client(nodes: list[Process], tmp_path: Path, version: str) -> None:
     python = environment_with(tmp_path / "client", version)
@@ -383,7 +389,7 @@ def test_the_real_client(nodes: list[Process], tmp_path: Path, version: str) -> 
             assert (Path(folder) / path).read_bytes() == content
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_model_of_the_real_hub(tmp_path: Path) -> None:
     model = "sentence-transformers/all-MiniLM-L6-v2"
     try:

@@ -11,7 +11,7 @@ from tests.mirrors.test_url import content
 from tests.mirrors.web_server import Source
 from tests.virtual.world import World
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 __all__ = ["source"]
 

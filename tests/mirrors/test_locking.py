@@ -15,7 +15,7 @@ from tests.mirrors.web_server import Source
 from tests.support.processes import until
 from tests.virtual.world import World
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 HERE = "10.0.0.250"
 """The address of the test in the virtual world."""
@@ -64,6 +64,7 @@ def test_a_file_is_read_once_during_a_lock_and_after_it(virtual: World, source: 
         assert source.sent_bytes < 1.02 * len(content)
 
 
+@pytest.mark.guard("security hole")
 def test_after_a_lock_each_node_asks_the_hub_for_digests(virtual: World, source: Source) -> None:
     publish(source, COMMIT, FILES)
     tracker, nodes = mirrors(virtual, "--mirror=hf", f"--hf-upstream=http://{HERE}:8000")
@@ -75,6 +76,7 @@ def test_after_a_lock_each_node_asks_the_hub_for_digests(virtual: World, source:
     assert (asked(source, "/tree/"), asked(source, "/storage/")) == (3, 1)
 
 
+@pytest.mark.guard("security hole")
 def test_after_a_lock_each_node_asks_the_registry_for_tags(virtual: World, source: Source) -> None:
     manifest = image(layer(1, 1000))
     source.files = {f"/v2/app/manifests/{tag}": manifest.data for tag in ("1", manifest.digest)}

@@ -111,6 +111,8 @@ def nodes(fleet: Members) -> list[Process]:
     return [fleet.machines[name] for name in NAMES]
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_a_fleet_reads_a_url_once(nodes: list[Process]) -> None:
     files = {"/file?signature=secret": content(1)}
     url = "/file?signature=secret"
@@ -125,6 +127,7 @@ def test_a_fleet_reads_a_url_once(nodes: list[Process]) -> None:
         assert "secret" not in saved_by(node)
 
 
+@pytest.mark.slow
 def test_with_a_tracker_too_and_for_who_comes_later(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet, Source({"/file": content(2)}) as source:
         tracker = fleet.tracker("tracker")
@@ -140,6 +143,7 @@ def test_with_a_tracker_too_and_for_who_comes_later(tmp_path: Path) -> None:
         assert source.sent_bytes == SIZE_BYTES
 
 
+@pytest.mark.slow
 def test_who_joins_later_is_served_by_the_fleet(fleet: Members, nodes: list[Process]) -> None:
     """Without a tracker it is a member that knows who has what."""
     with Source({"/file": content(14)}) as source:
@@ -150,6 +154,7 @@ def test_who_joins_later_is_served_by_the_fleet(fleet: Members, nodes: list[Proc
     assert read(late, url) == content(14)
 
 
+@pytest.mark.slow
 def test_ranges_and_conditions(nodes: list[Process]) -> None:
     with Source({"/file": content(3)}) as source:
         url = source.url("/file")
@@ -183,6 +188,8 @@ def test_conditions_by_time(nodes: list[Process]) -> None:
         assert read(nodes[0], url, **{"Range": "bytes=3-", "If-Range": earlier}) == b"content"
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 def test_signed_urls_share_a_content_but_not_the_right_to_it(nodes: list[Process]) -> None:
     signed = [f"/file?X-Amz-Date={number}&X-Amz-Signature=secret{number}" for number in range(4)]
     with Source(dict.fromkeys(signed[:3], content(15))) as source:
@@ -196,6 +203,8 @@ def test_signed_urls_share_a_content_but_not_the_right_to_it(nodes: list[Process
     assert not [node for node in nodes if "secret" in node.running.errors]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 12")
 @pytest.mark.parametrize("has_etag", [True, False])
 def test_a_cut_of_the_source_never_mixes_versions(nodes: list[Process], has_etag: bool) -> None:
     with Source({"/same": content(17), "/changing": content(17)}) as source:
@@ -211,6 +220,7 @@ def test_a_cut_of_the_source_never_mixes_versions(nodes: list[Process], has_etag
                 answer.read()
 
 
+@pytest.mark.system
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 def test_curl_resumes(nodes: list[Process], tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(content(4)[:1_234_567])
@@ -220,6 +230,7 @@ def test_curl_resumes(nodes: list[Process], tmp_path: Path) -> None:
     assert (tmp_path / "file").read_bytes() == content(4)
 
 
+@pytest.mark.slow
 def test_without_a_length(nodes: list[Process]) -> None:
     with Source({"/file": content(5), "/empty": b""}) as source:
         source.has_length = False
@@ -228,6 +239,7 @@ def test_without_a_length(nodes: list[Process]) -> None:
         assert read(nodes[1], source.url("/empty")) == b""
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_programs_get_bytes_before_their_node_does(own_nodes: list[Process]) -> None:
     """A content without a length reaches other nodes only when it is complete."""
@@ -258,6 +270,8 @@ def test_a_wrong_digest_never_gives_a_whole_file(nodes: list[Process]) -> None:
             read(nodes[0], source.url("/file"))
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 12")
 @pytest.mark.parametrize("fault", ["changed", "wrong"])
 def test_a_download_that_was_cut_for_its_content_is_not_resumed(
     nodes: list[Process], fault: str
@@ -307,6 +321,7 @@ def test_ranges_of_a_changed_file_are_refused_only_if_the_old_one_was_cut(
                 assert status(nodes[0], url, **headers) == 412
 
 
+@pytest.mark.slow
 def test_ranges_far_ahead_get_bytes_from_the_source(nodes: list[Process]) -> None:
     with Source({"/far": content(21)}) as source:
         source.pauses[500_000] = threading.Event()
@@ -320,6 +335,8 @@ def test_ranges_far_ahead_get_bytes_from_the_source(nodes: list[Process]) -> Non
             assert first + answer.read() == content(21)[2_500_000:]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 12")
 def test_only_small_ranges_are_relayed_and_never_the_end_of_a_file_with_a_digest(
     nodes: list[Process],
 ) -> None:
@@ -340,6 +357,8 @@ def test_only_small_ranges_are_relayed_and_never_the_end_of_a_file_with_a_digest
                 answer.read()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 12")
 def test_no_resume_joins_versions_after_a_restart(tmp_path: Path) -> None:
     """Clients also take 416 for success, and wget skips what it has after 200."""
     paths = ("/same", "/other", "/shorter", "/unsized")
@@ -359,6 +378,7 @@ def test_no_resume_joins_versions_after_a_restart(tmp_path: Path) -> None:
             assert status(node, source.url(path), Range="bytes=500000-") == 412
 
 
+@pytest.mark.slow
 def test_a_node_that_has_lost_a_content_delays_nobody(nodes: list[Process]) -> None:
     with Source({"/lost": content(22, 1234)}) as source:
         url = source.url("/lost")
@@ -382,6 +402,7 @@ def test_refusals_name_their_cause(nodes: list[Process]) -> None:
         assert len(source.requests) == 1
 
 
+@pytest.mark.slow
 def test_the_source_is_asked_whether_a_content_changed(tmp_path: Path) -> None:
     """A process that starts does not know when that was asked last."""
     with Members(tmp_path) as fleet, Source({"/file": content(8)}) as source:
@@ -443,8 +464,7 @@ async def test_no_mirror_is_open_by_default() -> None:
         assert refused.value.hint == f"start this node with --mirror {mirror}"
 
 
-@pytest.mark.long
-@pytest.mark.faults
+@pytest.mark.slow
 def test_another_node_goes_on_when_the_reader_dies(tmp_path: Path) -> None:
     size_bytes = 20_000_000
     whole = content(12, size_bytes)
@@ -464,7 +484,7 @@ def test_another_node_goes_on_when_the_reader_dies(tmp_path: Path) -> None:
         assert source.sent_bytes < 1.5 * size_bytes, "it was not read again from the start"
 
 
-@pytest.mark.faults
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_a_faster_site_takes_the_source_over_from_a_slow_branch(tmp_path: Path) -> None:
     whole = content(13, 6_000_000)
@@ -483,7 +503,7 @@ def test_a_faster_site_takes_the_source_over_from_a_slow_branch(tmp_path: Path) 
         assert 0 < source_bytes(branch) < len(whole) // 4
 
 
-@pytest.mark.faults
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_others_go_on_when_the_member_that_decides_dies(tmp_path: Path) -> None:
     """Without a tracker: the one that has run for the longest time, which may also be the reader.
@@ -502,6 +522,7 @@ def test_others_go_on_when_the_member_that_decides_dies(tmp_path: Path) -> None:
         assert source.sent_bytes < 2 * size_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_a_pause_of_the_source_does_not_end_clients(own_nodes: list[Process]) -> None:
     with Source({"/file": content(13)}) as source:

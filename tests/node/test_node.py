@@ -925,6 +925,7 @@ def test_whether_a_chunk_is_wanted_cannot_wait() -> None:
     assert Discard(LOWER, KEY, 0) in play.node.handle(event, play.now)
 
 
+@pytest.mark.slow
 def test_the_work_of_opening_artifacts_grows_with_their_number(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -154,6 +154,7 @@ def test_an_origin_plans_for_its_own_site_and_for_a_peer_that_turns_out_near():
     assert not play.node.participations[KEY].swarm.neighbours[HIGHER].is_far
 
 
+@pytest.mark.slow
 def test_successors_connect_each_of_many_small_sites():
     members = [
         Member(PeerId(f"{site * 7919 % 100:02}{n}"), f"10.{site}.0.{n}", 7301)

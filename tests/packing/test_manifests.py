@@ -45,6 +45,7 @@ def test_a_damaged_patch_or_another_base_is_an_error():
             unpacked(body, base)
 
 
+@pytest.mark.guard("A patch over HTTP needs the right to both versions")
 @pytest.mark.parametrize(
     ("base", "caller", "is_patch"),
     [

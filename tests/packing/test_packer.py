@@ -86,6 +86,7 @@ def test_a_base_may_begin_like_a_trained_dictionary(share):
     assert share(b"".join(pieces), TRAINED_MAGIC + PROGRAM[:600_000]) < 0.01
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("effort", [QUICK, THOROUGH])
 @pytest.mark.parametrize("width", [2, 4])
 def test_weights_are_found_although_tensors_were_added(share, width, effort):
@@ -106,12 +107,14 @@ def test_a_checkpoint_in_a_zip_is_a_patch(share):
     assert share(zipped("step10", trained(WEIGHTS, 0.01)), zipped("step9", WEIGHTS)) < 0.03
 
 
+@pytest.mark.slow
 def test_shifted_weights_are_found_although_every_value_has_changed(share):
     old, rng = weights(600_000, width=4), random.Random(2)
     new = array("f", (value + rng.gauss(0, 0.0005) for value in array("f", old))).tobytes()
     assert share(b"head." + new + b"end", old) < 0.78 < share(new)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("effort", [QUICK, THOROUGH])
 def test_files_that_have_changed_names_and_order_are_found(share, effort):
     blobs = [random.Random(seed).randbytes(2_000_000) for seed in range(3)]
@@ -126,6 +129,7 @@ def test_new_content_is_seldom_searched_for(share, monkeypatch):
     assert 0 < len(searches) < 30
 
 
+@pytest.mark.slow
 def test_a_search_in_100_gb_reads_and_keeps_little():
     size_bytes, count, lengths = 100 * 10**9, 25_000, []
     manifest = Manifest.build(
@@ -158,10 +162,12 @@ def test_a_training_step_is_a_patch(share, changed, most):
     assert share(trained(WEIGHTS, changed), WEIGHTS) < most
 
 
+@pytest.mark.slow
 def test_weights_are_found_behind_a_header_of_another_length(share):
     assert share(b"step 1000" + trained(WEIGHTS, 1.0), b"step 999" + WEIGHTS) < 0.2
 
 
+@pytest.mark.slow
 def test_unrelated_weights_are_only_compressed(share):
     assert share(weights(600_000, seed=2), WEIGHTS) < 0.69
 
@@ -198,6 +204,7 @@ def test_the_key_of_a_base_depends_on_its_content_alone(tmp_path):
     assert key_of(one) == key_of(renamed) != key_of(saved(tmp_path / "other", PROGRAM + b"x"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("new_bytes", [1_000_000, 3_000_000, 7_000_000])
 def test_moved_content_is_found_after_a_long_run_of_new_content(share, new_bytes):
     rng = random.Random(2)

@@ -85,6 +85,7 @@ def test_a_false_record_is_refused(record):
         decode(record, len(OLD), read_old)
 
 
+@pytest.mark.guard("It cannot expand")
 def test_a_record_of_64_mib_of_zeros_takes_the_memory_of_its_chunk():
     compressor, zeros = compressor_for({}), bytes(1 << 20)
     bomb = b"\x00\x01" + b"".join(compressor.compress(zeros) for _ in range(64))
@@ -98,6 +99,7 @@ def test_a_record_of_64_mib_of_zeros_takes_the_memory_of_its_chunk():
         tracemalloc.stop()
 
 
+@pytest.mark.guard("It cannot expand")
 def test_a_frame_cannot_ask_for_a_large_window():
     compressor = compressor_for({Parameter.window_log: 27})
     record = b"\x00\x01" + compressor.compress(OLD) + compressor.flush()

@@ -10,7 +10,7 @@ from strew.packing.compression import WITHOUT_ZSTD
 from tests.packing.contents import program
 from tests.support.processes import environment, run
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -130,6 +130,8 @@ def test_the_index_keeps_records_apart_from_names(is_loaded):
     assert not (names.records("team/app") or names.access_records())
 
 
+@pytest.mark.slow
+@pytest.mark.guard("released usage")
 def test_the_envelopes_of_released_versions_are_made_again_field_by_field():
     kinds = set()
     for version in (FOURTH, FIFTH, LAST):

@@ -45,6 +45,8 @@ def today(tmp_path_factory: pytest.TempPathFactory) -> Listing:
     return everything(tmp_path_factory.mktemp("fleet"))
 
 
+@pytest.mark.slow
+@pytest.mark.guard("released usage")
 @pytest.mark.parametrize("path", RELEASED, ids=lambda path: path.stem)
 def test_nothing_that_was_released_is_missing(path: Path, today: Listing) -> None:
     released = read(path.read_text())
@@ -55,6 +57,8 @@ def test_nothing_that_was_released_is_missing(path: Path, today: Listing) -> Non
     assert not gone, "\n".join(gone)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("released usage")
 def test_the_page_on_scripting_is_current_and_has_every_command(today: Listing) -> None:
     text = SCRIPTING.read_text()
     assert text == page(today), "run: .venv/bin/python -m tests.docs.scripting"
@@ -62,6 +66,7 @@ def test_the_page_on_scripting_is_current_and_has_every_command(today: Listing) 
     assert commands and not commands - set(re.findall(r"`([^`]+)`", text))
 
 
+@pytest.mark.slow
 def test_the_fields_in_the_manual_are_printed(today: Listing) -> None:
     rows = re.findall(
         r"^\| `(.+?)(?: NAME:TAG)?` \| (.*`.+) \|$", SCRIPTING.read_text(), re.MULTILINE
@@ -94,6 +99,7 @@ def test_what_is_missing_is_named() -> None:
     assert missing(report, {"show": {"causes", f"causes{EMPTY}"}}) == ["show: nodes[].id"]
 
 
+@pytest.mark.slow
 def test_additions_are_allowed(today: Listing) -> None:
     more = {name: parts | {"99:new"} for name, parts in today.items()} | {"setting new": set[str]()}
     assert not missing(today, more)

@@ -11,7 +11,10 @@ import itertools
 import os
 import re
 import shlex
+import subprocess
+import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import get_args
 
@@ -27,8 +30,35 @@ from strew.telemetry.causes import CAUSES
 from tests.agent.observe.test_metrics import TABLE
 from tests.docs.pages import PAGES, PROMPT, ROOT, lines_missing, section_of, steps_in
 from tests.docs.reader import follow, run_in_own_network
+from tests.support.ports import own_port
+from tests.support.processes import Running, environment, run, until
 
 
+@pytest.mark.slow
+@pytest.mark.story
+def test_the_fleet_of_the_readme_works_at_a_free_port(tmp_path: Path) -> None:
+    """Unlike the next test, this one needs no network of its own."""
+    at = f"127.0.0.1:{own_port()}"
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.defpath}"
+    env = environment(tmp_path, STREW_AT=at, PATH=path)
+    serve, node, *steps = steps_in(section_of("README.md", "Run a fleet"))
+    with ExitStack() as services:
+        for step, listen in ((serve, at), (node, "127.0.0.1:0")):
+            _, *words = shlex.split(step.command.replace("127.0.0.1:7300", at))
+            service = Running(*words, "--listen", listen, env=env, cwd=tmp_path)
+            services.callback(service.stop)
+            service.event("listening")
+        until(lambda: "app:*" in run("status", env=env, cwd=tmp_path).out, "the node")
+        for step in steps:
+            shell = ["sh", "-c", f"exec 2>&1; {step.command}"]
+            done = subprocess.run(shell, env=env, cwd=tmp_path, capture_output=True, text=True)
+            assert done.returncode == 0 and not lines_missing(step.shown, done.stdout), done.stdout
+    assert (tmp_path / "srv/app/current/version").read_text() == "one\n"
+
+
+@pytest.mark.slow
+@pytest.mark.system
+@pytest.mark.guard("released usage")
 def test_the_fleet_of_the_readme_works_as_typed(tmp_path: Path) -> None:
     follow(section_of("README.md", "Run a fleet"), tmp_path)
     assert (tmp_path / "machine-1/srv/app/current/version").read_text() == "one\n"
@@ -58,7 +88,7 @@ until strew status app:1.0 | grep -q '2 of 2 nodes have it'; do sleep 0.1; done
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_steps_of_troubleshooting_print_what_the_page_shows_and_help(tmp_path: Path) -> None:
     section = section_of("docs/troubleshooting.md", "A machine does not get the file")
     steps = steps_in(section)

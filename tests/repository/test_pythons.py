@@ -13,6 +13,8 @@ from tests.support.processes import run, until
 from tests.support.pythons import PYTHONS, ROOT, interpreter
 from tests.support.trees import same_bytes
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 SOURCE = ROOT / "src"
 
 SYSTEM = re.compile(r"(?<![\w./])(errno|fcntl|os|resource|select|signal|socket|stat)\.(\w+)")

@@ -188,6 +188,7 @@ def drops_any_error(node: ast.AST) -> bool:
     return bool(is_broad) and not re.search(r"\braise\b|\.exception\(|exc_info", ast.unparse(node))
 
 
+@pytest.mark.guard("invariant 15")
 def test_no_failure_of_any_kind_passes_for_an_answer() -> None:
     assert drops_any_error(ast.parse("suppress(OSError, Exception)", mode="eval").body)
     assert any(map(drops_any_error, ast.walk(ast.parse("try: a()\nexcept Exception: b = []"))))

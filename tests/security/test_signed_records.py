@@ -37,6 +37,7 @@ def test_floors_outlive_the_process_and_only_rise(tmp_path: Path) -> None:
     assert again(tmp_path) == {floor(5), floor(8, "web:1"), floor(3, key=BOB.public.id)}
 
 
+@pytest.mark.guard("invariant 5")
 def test_floors_are_on_disk_without_closing(tmp_path: Path) -> None:
     records = SignedRecords(tmp_path)
     records.keep_floors([floor(5)])

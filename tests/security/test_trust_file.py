@@ -95,6 +95,7 @@ def test_commands_at_the_same_time_lose_nothing(tmp_path: Path) -> None:
     assert len(TrustFile(tmp_path).read().anchors) == 20
 
 
+@pytest.mark.system
 @ROOT_ONLY
 @pytest.mark.parametrize("umask", [0, 0o022, 0o027, 0o077])
 def test_what_root_revokes_the_process_in_the_folder_reads_and_nobody_else(
@@ -114,6 +115,7 @@ def test_what_root_revokes_the_process_in_the_folder_reads_and_nobody_else(
     assert (folder / TRUST_FILE).stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.system
 @ROOT_ONLY
 def test_a_change_that_the_process_could_not_read_is_refused(tmp_path: Path) -> None:
     folder = entered_by_all(tmp_path / "data")
@@ -128,6 +130,7 @@ def test_a_change_that_the_process_could_not_read_is_refused(tmp_path: Path) -> 
     assert as_user(OTHER, revoke) == 0
 
 
+@pytest.mark.system
 @ROOT_ONLY
 def test_an_unreadable_file_is_reported_with_the_remedy(tmp_path: Path) -> None:
     """As earlier versions left one."""

@@ -166,6 +166,8 @@ def attacked(manifest: Manifest, into: Path, what: str) -> Path:
     return {"the part": part, "the target": target}[what]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("No path from outside", "invariant 4")
 @pytest.mark.parametrize("what", ["the part", "the target"])
 def test_a_tree_is_fetched_under_attack(
     origin: MemoryStore, published: Manifest, tmp_path: Path, victim: Path, what: str
@@ -180,6 +182,8 @@ def test_a_tree_is_fetched_under_attack(
     assert attacker.swaps > 0
 
 
+@pytest.mark.slow
+@pytest.mark.guard("No path from outside")
 def test_the_output_folder_is_swapped_while_something_is_fetched_to_it(
     origin: MemoryStore, published: Manifest, tmp_path: Path, into: Path, victim: Path
 ) -> None:
@@ -199,6 +203,8 @@ def test_the_output_folder_is_swapped_while_something_is_fetched_to_it(
     store.close()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("No path from outside")
 @pytest.mark.parametrize("what", ["bin", "lib/deep", "lib"])
 def test_a_tree_is_repaired_under_attack(
     origin: MemoryStore, published: Manifest, tmp_path: Path, victim: Path, what: str
@@ -225,6 +231,8 @@ def test_a_tree_is_repaired_under_attack(
     store.close()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("No path from outside")
 def test_a_file_is_fetched_under_attack(
     origin: MemoryStore, manifest: Manifest, tmp_path: Path, into: Path, victim: Path
 ) -> None:
@@ -237,6 +245,8 @@ def test_a_file_is_fetched_under_attack(
     assert attacker.swaps > 0
 
 
+@pytest.mark.slow
+@pytest.mark.guard("No path from outside")
 def test_an_own_folder_is_dropped_under_attack(
     origin: MemoryStore, published: Manifest, tmp_path: Path, victim: Path
 ) -> None:

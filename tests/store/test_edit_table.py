@@ -23,7 +23,7 @@ from strew.store.disk import DiskStore
 from strew.store.target.mark import ATTRIBUTE
 from tests.store.makers import KIB, fetch, noise, overwrite
 
-pytestmark = pytest.mark.usefixtures("no_flushes", "no_other_processes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_flushes", "no_other_processes")]
 
 TABLE = Path(__file__).with_name("edit_table.txt")
 
@@ -232,6 +232,7 @@ def versions(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Versions]:
     published.origin.close()
 
 
+@pytest.mark.guard("invariant 3")
 @pytest.mark.parametrize("edit", EDITS, ids=" ".join)
 def test_each_operation_after_an_edit(
     versions: Versions, tmp_path: Path, edit: tuple[str, str]

@@ -27,6 +27,7 @@ def source(tmp_path: Path) -> Path:
     return write(tmp_path / "source/m", {name: name for name in "abcdefgh"})
 
 
+@pytest.mark.system
 @ROOT_ONLY
 def test_a_disk_without_inodes_is_not_called_too_small(source: Path, tmp_path: Path) -> None:
     disk = write(tmp_path / "disk", {})

@@ -26,11 +26,13 @@ def run_cases(disk: Path, wrapped: list[str]) -> None:
     assert run.returncode == 0, run.stdout + run.stderr
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_on_a_disk_that_preallocates_nothing(tmp_path: Path) -> None:
     run_cases(tmp_path / "disk", SmallDisk(tmp_path / "disk", DISK_BYTES).wrapped)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_on_ext4(tmp_path: Path) -> None:
     make_image(tmp_path / "image", DISK_BYTES + 8 * MIB)
     with mounted(tmp_path / "image", tmp_path / "disk"):

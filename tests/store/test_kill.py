@@ -158,6 +158,7 @@ INSTANTS = [("strew's", instant) for instant in PARTS + LAST] + [
 ]
 
 
+@pytest.mark.guard("invariant 2")
 @pytest.mark.parametrize(("whose", "instant"), INSTANTS)
 def test_a_file(tmp_path: Path, whose: str, instant: float) -> None:
     source = write_file(tmp_path / "source")
@@ -166,6 +167,7 @@ def test_a_file(tmp_path: Path, whose: str, instant: float) -> None:
     check_recovery(tmp_path, source, old, whose, fatal_call)
 
 
+@pytest.mark.guard("invariant 2")
 @pytest.mark.parametrize(("whose", "instant"), INSTANTS)
 def test_a_tree(tmp_path: Path, whose: str, instant: float) -> None:
     source = write_tree(tmp_path / "source", seed=1)

@@ -19,7 +19,7 @@ from tests.store.makers import KIB, copy_chunks, fetch, noise, portrait, write_b
 from tests.store.test_kill import CALLS
 from tests.support.memory_store import MemoryStore
 
-pytestmark = pytest.mark.usefixtures("no_flushes", "no_other_processes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_flushes", "no_other_processes")]
 
 SAME = noise(200 * KIB)
 
@@ -70,7 +70,8 @@ def arrive(folder: Path, origin: MemoryStore, new: Manifest, target: Path | None
     store.close()
 
 
-@pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.guard("invariant 2")
+@pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("how", ["installed", "cached", "borrowed"])
 def test_a_kill_at_any_call(
     origin: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str, step: int

@@ -81,6 +81,7 @@ def test_a_random_tree_arrives_as_it_is(tmp_path: Path, seed: int) -> None:
     assert facts(target, ALL) == facts(tmp_path / "t", ALL)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tree", [Path(email.__file__).parent, Path(sys.prefix) / "bin"])
 def test_a_real_tree_arrives_as_it_is(tmp_path: Path, tree: Path) -> None:
     """A package of the standard library, and the programs of a virtual environment."""
@@ -88,6 +89,7 @@ def test_a_real_tree_arrives_as_it_is(tmp_path: Path, tree: Path) -> None:
     assert facts(target, TIMES) == facts(tree, TIMES)
 
 
+@pytest.mark.system
 def test_what_only_root_may_keep(tmp_path: Path) -> None:
     if os.geteuid() != 0:
         pytest.skip("needs root")
@@ -108,6 +110,7 @@ def test_what_only_root_may_keep(tmp_path: Path) -> None:
     assert "security.capability" not in os.listxattr(plain / "ping")
 
 
+@pytest.mark.slow
 def test_holes_stay_holes(tmp_path: Path) -> None:
     image = tmp_path / "disk.img"
     with image.open("wb") as file:
@@ -120,6 +123,7 @@ def test_holes_stay_holes(tmp_path: Path) -> None:
     assert os.stat(target).st_blocks * 512 < 1 << 20
 
 
+@pytest.mark.slow
 def test_of_more_pieces_than_a_manifest_may_have_the_largest_holes_stay(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -103,6 +103,7 @@ def test_no_modes_times_owners_or_attributes(
     origin.close()
 
 
+@pytest.mark.system
 def test_a_program_gets_no_rights_of_another_user_if_it_cannot_be_given_to_its_own(
     tmp_path: Path, into: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

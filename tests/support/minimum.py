@@ -1,4 +1,4 @@
-"""Prints pip's constraints for `make test-minimum`.
+"""Prints pip's constraints for the stage of `make test-all` with the oldest libraries.
 
 Dependencies of users get the minimum that pyproject.toml declares, test tools their version in
 constraints.txt. pip chooses the rest.
@@ -21,7 +21,7 @@ def constraints() -> list[str]:
         *(requirement for extra in USED for requirement in extras[extra]),
     ]
     tested = dict(re.findall(r"^([\w.-]+)==(\S+)", (ROOT / "constraints.txt").read_text(), re.M))
-    tools = {re.split(r"[>\[]", requirement)[0] for requirement in extras["dev"]}
+    tools = {re.split(r"[>\[]", requirement)[0] for requirement in extras["test"]}
     # pip takes no extras in constraints: "psycopg[binary]" pins psycopg, which pins the other
     return [re.sub(r"\[.*\]", "", requirement).replace(">=", "==") for requirement in declared] + [
         f"{name}=={tested[name]}" for name in sorted(tools)

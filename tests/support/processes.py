@@ -26,7 +26,7 @@ PATIENCE_S = 90.0
 Events = list[dict[str, Any]]
 
 
-BYTECODE = Path(tempfile.gettempdir()) / "strew-bytecode"
+BYTECODE = Path(tempfile.gettempdir()) / f"strew-bytecode-{os.getuid()}"
 """Bytecode of the processes of tests, if none may be written beside the source. Without it each
 start compiles all of strew, which takes longer than most tests."""
 

@@ -24,7 +24,7 @@ it was built, and conda-forge builds for old systems: 3.11.0 for those of 2010."
 TEST_TOOLS = {
     "free-threaded": ("hypothesis", "pytest", "pytest-asyncio", "pytest-timeout", "structlog"),
 }
-"""For those that run tests themselves (`make test-free-threaded`)."""
+"""For those that run tests themselves (tests.tiers.everything)."""
 
 
 def interpreter(name: str) -> Path:

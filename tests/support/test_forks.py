@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support import forks
 from tests.support.processes import PATIENCE_S, environment, run
 from tests.upgrade.released import FIFTH, released
@@ -23,6 +25,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.slow
 def test_a_run_that_is_terminated_leaves_no_fork_behind(tmp_path: Path) -> None:
     """The node is stopped, so that it cannot end by itself."""
     with subprocess.Popen(
@@ -44,6 +47,7 @@ def test_a_run_that_is_terminated_leaves_no_fork_behind(tmp_path: Path) -> None:
     assert has_ended
 
 
+@pytest.mark.slow
 def test_the_fork_of_a_release_runs_that_release(tmp_path: Path) -> None:
     release = released(tmp_path / "release", FIFTH)
     forked, new, present = (

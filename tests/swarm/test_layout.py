@@ -136,6 +136,7 @@ def loads(found: Layout, present: bytes, stripe: int, extra: int) -> list[float]
     ]
 
 
+@pytest.mark.slow
 @given(groups_with_holes())
 @example((present_but(60, {10, 50}), 6, 0))  # the idlest machine stands behind place 10
 @example((present_but(71, {12, 63}), 7, 0))
@@ -164,6 +165,7 @@ def test_with_empty_places_each_stripe_reaches_every_machine_once_in_each_phase(
         assert sends == all_sends, "a machine that is not reached sends nothing"
 
 
+@pytest.mark.slow
 @given(groups_with_holes())
 def test_a_stripes_weight_is_what_its_busiest_machine_can_send(
     group: tuple[bytes, int, int],
@@ -174,6 +176,7 @@ def test_a_stripes_weight_is_what_its_busiest_machine_can_send(
     assert found.weights == tuple(1 / copies for copies in busiest), "to the last bit"
 
 
+@pytest.mark.slow
 @given(st.integers(100, 600), st.data())
 def test_one_empty_place_overloads_no_machine(size: int, data: st.DataObject) -> None:
     """A single substitute would send the copies of two machines. With several, none sends more
@@ -227,6 +230,7 @@ def hops_of(size: int, stripes: int) -> int:
     return max(hops.values())
 
 
+@pytest.mark.slow
 @given(st.integers(STAR_MAX + 1, 3000))
 def test_no_chunk_reaches_everybody_in_fewer_hops_than_the_depth(size: int) -> None:
     stripes = stripes_of(size, FANOUT)

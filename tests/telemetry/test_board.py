@@ -34,6 +34,7 @@ def test_machines_keep_their_rows_in_order_of_arrival() -> None:
     assert [row.state for row in transfer.rows] == ["fetching", "seeding", "fetching"]
 
 
+@pytest.mark.slow
 def test_nobody_is_left_out_of_a_fleet_with_several_trackers() -> None:
     transfer = board()
     for number in range(25_000):

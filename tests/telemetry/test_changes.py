@@ -128,6 +128,7 @@ def test_states_and_causes_are_sent_before_progress(monkeypatch: pytest.MonkeyPa
     assert len(change["machines"]) < 50
 
 
+@pytest.mark.slow
 def test_a_subscriber_gets_less_than_a_megabyte_a_minute_of_a_large_fleet() -> None:
     transfer = board(chunks=256)
     for number in range(1000):
@@ -164,6 +165,7 @@ def test_flows_are_sent_whole_and_not_too_often() -> None:
     assert change is not None and change["flows"] == []
 
 
+@pytest.mark.slow
 def test_finished_machines_are_sent_before_cells() -> None:
     chunks, machines = 2000, 400
     transfer = board(chunks=chunks)

@@ -83,6 +83,7 @@ def test_a_site_has_its_lowest_configured_rate_and_its_round_trips() -> None:
     assert found.round_trips_s(first.id, first.links) == {"b": 0.06}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("sites", "machines"), [(1000, 10), (4, 2500)])
 def test_the_reports_of_a_large_fleet_with_few_links_show_its_sites(
     sites: int, machines: int

@@ -1,11 +1,14 @@
 """Each count of `Traffic` goes from an announce to all that show a machine."""
 
 import msgspec
+import pytest
 
 from strew.discovery.announce.protocol import Holding
 from strew.telemetry.traffic import Traffic, counts_of
 from tests.discovery.announce.makers import announce, peer_id
 from tests.tracker.served import manifest, served
+
+pytestmark = pytest.mark.slow
 
 COUNTS = {name: 10 + place for place, name in enumerate(Traffic.__struct_fields__)}
 

@@ -52,6 +52,7 @@ def copied(source: str, target: str) -> None:
         assert copy_state(origin, into) == (2, 1, 2, 2)
 
 
+@pytest.mark.system
 def test_all_that_another_tracker_needs_comes_along(database_url: str, tmp_path: Path) -> None:
     token = filled(tmp_path / "from")
     copied(str(tmp_path / "from"), database_url)
@@ -74,6 +75,8 @@ def test_all_that_another_tracker_needs_comes_along(database_url: str, tmp_path:
     assert all(new.read(summary) == old.read(summary) for summary in old.summaries())
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_a_target_with_names_is_refused(database_url: str, tmp_path: Path) -> None:
     filled(tmp_path / "from")
     copied(str(tmp_path / "from"), database_url)
@@ -83,6 +86,8 @@ def test_a_target_with_names_is_refused(database_url: str, tmp_path: Path) -> No
         copied(str(tmp_path / "from"), str(url))
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_a_database_of_another_fleet_is_refused(database_url: str, tmp_path: Path) -> None:
     filled(tmp_path / "from")
     (tmp_path / "other").mkdir()

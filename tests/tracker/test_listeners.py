@@ -5,6 +5,8 @@ import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+import pytest
+
 from strew.discovery.announce.registry import (
     IDLE_INTERVAL_MAX_S,
     IDLE_INTERVAL_S,
@@ -42,6 +44,7 @@ async def stream(on: Served) -> AsyncIterator[str]:
         yield json.loads((await anext(events)).data)["stream"]
 
 
+@pytest.mark.slow
 async def test_a_node_that_listens_announces_rarely_and_is_forgotten_soon_after_it_left() -> None:
     clock = Clock()
     async with large_fleet(clock) as on:
@@ -57,6 +60,7 @@ async def test_a_node_that_listens_announces_rarely_and_is_forgotten_soon_after_
         assert peer_id(1) in state.expired(clock.now)
 
 
+@pytest.mark.slow
 async def test_a_node_that_returns_keeps_its_lease() -> None:
     clock = Clock()
     async with large_fleet(clock) as on:
@@ -77,6 +81,7 @@ async def test_in_a_small_fleet_listeners_announce_as_often_as_others() -> None:
         assert handout.interval_s == IDLE_INTERVAL_S
 
 
+@pytest.mark.slow
 async def test_the_late_end_of_an_earlier_stream_does_not_shorten_the_lease() -> None:
     """As when a connection was lost, which a node may notice long before its tracker."""
     clock = Clock()

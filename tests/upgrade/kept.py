@@ -6,7 +6,6 @@ writes the source of that commit and the folders of a fleet that ran it as archi
 (see `released.py`). docs/development.md says when that is due.
 """
 
-import fcntl
 import io
 import json
 import lzma
@@ -31,6 +30,7 @@ from tests.faults.test_clocks import LIBRARIES
 from tests.mirrors.web_server import Source
 from tests.support import forks
 from tests.support.members import Members
+from tests.support.ports import turn_at
 from tests.support.processes import Done, run
 from tests.upgrade.released import HERE, released, unpack
 
@@ -51,10 +51,8 @@ OUTSIDE = {"/a.bin": random.Random(1).randbytes(20_000)}
 @contextmanager
 def outside_source() -> Iterator[Source]:
     """Serve the contents from outside. The port is fixed, so tests wait for each other."""
-    with open(__file__) as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        with Source(OUTSIDE, port=URL_PORT) as source:
-            yield source
+    with turn_at(URL_PORT), Source(OUTSIDE, port=URL_PORT) as source:
+        yield source
 
 
 class KeptFleet(Members):

@@ -9,7 +9,7 @@ from tests.packing.contents import program, rebuilt
 from tests.support import forks
 from tests.support.processes import Done, Running, environment, run
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 FIRST = program(1_000_000)
 SECOND = rebuilt(FIRST)

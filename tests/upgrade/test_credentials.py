@@ -3,13 +3,18 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from strew.security.vault import ADMIN_FILE
 from tests.end_to_end.access.test_copied_requests import Recorder
 from tests.security.access.test_node_tokens import new_token, works
 from tests.support.members import Members, make_file
 from tests.support.processes import until
 
+pytestmark = pytest.mark.slow
 
+
+@pytest.mark.guard("security hole")
 def test_a_released_server_works_and_sees_no_other_token(
     tmp_path: Path, old: tuple[str, ...]
 ) -> None:

@@ -10,6 +10,8 @@ import pytest
 from tests.support.members import Members, Process, make_file
 from tests.support.processes import until
 
+pytestmark = pytest.mark.slow
+
 
 def tree(folder: Path) -> dict[str, bytes]:
     """All files in a folder, without hidden ones. A node may be replacing them."""
@@ -57,7 +59,8 @@ def goes_on(members: Members, tracker: Process, node: Process, files: dict[str, 
     (members.folder / "copy").unlink()
 
 
-@pytest.mark.parametrize("release", ["old", pytest.param("third", marks=pytest.mark.long), "last"])
+@pytest.mark.guard("released data")
+@pytest.mark.parametrize("release", ["old", pytest.param("third", marks=pytest.mark.slow), "last"])
 def test_each_version_opens_the_folders_of_the_other(
     tmp_path: Path, request: pytest.FixtureRequest, release: str
 ) -> None:

@@ -12,6 +12,8 @@ import pytest
 from tests.support.processes import Running, environment, run, until
 from tests.upgrade.released import unpack
 
+pytestmark = pytest.mark.slow
+
 KEY = "07" * 32
 FIRST = "\n".join(str(number * number) for number in range(40_000))
 SECOND = FIRST.replace("\n1\n", "\n2\n", 1)
@@ -50,6 +52,7 @@ def fleet(tmp_path: Path) -> Iterator[Fleet]:
         process.stop()
 
 
+@pytest.mark.guard("released data")
 def test_its_names_are_known_and_its_files_are_given(fleet: Fleet) -> None:
     listed = run("ls", "--json", "--at", fleet.address, env=fleet.env, cwd=fleet.folder)
     assert {found["reference"] for found in listed.final["names"]} == {"app:1", "app:2"}
@@ -57,11 +60,13 @@ def test_its_names_are_known_and_its_files_are_given(fleet: Fleet) -> None:
     fleet.has(FIRST)
 
 
+@pytest.mark.guard("released data")
 def test_its_names_are_signed_so_that_who_trusts_its_key_believes_them(fleet: Fleet) -> None:
     fleet.node("--follow", "app:2", "--data", "fresh", "--trust", fleet.publisher)
     fleet.has(SECOND)
 
 
+@pytest.mark.guard("released data")
 def test_a_node_that_remembers_names_of_that_time_follows_them_on(fleet: Fleet) -> None:
     fleet.node("--follow", "app:2", "--data", "node")
     fleet.has(SECOND)

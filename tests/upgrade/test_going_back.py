@@ -59,12 +59,13 @@ def test_each_field_has_a_version_whose_readers_keep_it(
     assert {name for name in fields - kept if FIELD_VERSIONS[name] <= reads} <= MAY_BE_DROPPED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("release", "command"),
     [
         *((release, "serve") for release in RELEASES),
         ("fourth", "node"),
-        *(pytest.param(release, "node", marks=pytest.mark.long) for release in RELEASES[:3]),
+        *(pytest.param(release, "node", marks=pytest.mark.slow) for release in RELEASES[:3]),
     ],
 )
 def test_no_release_starts_on_a_locked_folder(
@@ -78,6 +79,7 @@ def test_no_release_starts_on_a_locked_folder(
     assert (data / TOKENS_FILE).read_bytes() == before
 
 
+@pytest.mark.slow
 def test_an_open_fleet_goes_back_once_its_token_for_many_is_revoked(
     tmp_path: Path, fourth: tuple[str, ...]
 ) -> None:
@@ -104,6 +106,9 @@ def shared(database_url: str, tmp_path: Path) -> Iterator[list["SharedVault"]]:
         yield vaults
 
 
+@pytest.mark.slow
+@pytest.mark.system
+@pytest.mark.guard("Going back does not open the lock")
 def test_no_release_starts_on_the_database_of_a_locked_fleet(
     shared: list["SharedVault"],
     database_url: str,
@@ -119,6 +124,8 @@ def test_no_release_starts_on_the_database_of_a_locked_fleet(
     assert state_in(tmp_path / "a") == state_in(tmp_path / "b") == "locked"
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_trackers_of_two_versions_on_one_database_lose_no_field_and_no_owners_token(
     shared: list["SharedVault"],
     postgres: Server,

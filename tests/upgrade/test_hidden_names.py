@@ -9,6 +9,8 @@ import pytest
 
 from strew.store.disk import DiskStore
 
+pytestmark = pytest.mark.slow
+
 FIRST_LIFE = """
 import os, sys
 from pathlib import Path

@@ -2,8 +2,12 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.security.access.test_node_tokens import new_token
 from tests.support.members import Members
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_hints_say_to_upgrade_it(tmp_path: Path, fourth: tuple[str, ...]) -> None:

@@ -3,11 +3,15 @@
 import random
 from pathlib import Path
 
+import pytest
+
 from tests.mirrors.imports.test_publishing import content_of
 from tests.mirrors.test_hub import COMMIT, FILES, publish
 from tests.mirrors.web_server import Source
 from tests.support.members import Members
 from tests.support.processes import run
+
+pytestmark = pytest.mark.slow
 
 
 def test_imports_across_an_upgrade(tmp_path: Path, second: tuple[str, ...]) -> None:

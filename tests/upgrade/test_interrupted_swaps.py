@@ -6,19 +6,22 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 SCRIPT = Path(__file__).with_name("swaps.py")
 
 
+@pytest.mark.guard("kill points")
 @pytest.mark.parametrize("disk", ["same", "other"])
 @pytest.mark.parametrize(
     ("killed", "completing"),
     [
         *(("today", "today"), ("second", "today")),
-        pytest.param("today", "second", marks=pytest.mark.long),
-        pytest.param("third", "today", marks=pytest.mark.long),
-        pytest.param("today", "third", marks=pytest.mark.long),
-        pytest.param("last", "today", marks=pytest.mark.long),
-        pytest.param("today", "last", marks=pytest.mark.long),
+        pytest.param("today", "second", marks=pytest.mark.slow),
+        pytest.param("third", "today", marks=pytest.mark.slow),
+        pytest.param("today", "third", marks=pytest.mark.slow),
+        pytest.param("last", "today", marks=pytest.mark.slow),
+        pytest.param("today", "last", marks=pytest.mark.slow),
     ],
 )
 def test_an_update_that_was_killed_is_completed(

@@ -12,6 +12,8 @@ from tests.support.processes import until
 from tests.upgrade.kept import OUTSIDE, KeptFleet, clock_after, opened, outside_source
 from tests.upgrade.released import SECOND, TAGGED, released
 
+pytestmark = pytest.mark.slow
+
 IN_PLACE = {"flat": ["app:3", "tree:3"], "releases": ["rel:2", "rel:3", "rel:4"]}
 
 
@@ -47,8 +49,9 @@ def goes_on(fleet: KeptFleet, before: dict[str, object], *, has_cache: bool = Tr
     assert state(fleet.flat.into, fleet.releases.into) == before
 
 
+@pytest.mark.guard("released data")
 @pytest.mark.parametrize(
-    "goes_back", [False, pytest.param(True, marks=pytest.mark.long)], ids=["today", "and back"]
+    "goes_back", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["today", "and back"]
 )
 def test_names_files_edits_releases_and_outside_contents_are_as_before(
     goes_back: bool, tmp_path: Path, second: tuple[str, ...]
@@ -69,7 +72,7 @@ def test_names_files_edits_releases_and_outside_contents_are_as_before(
         until(lambda: fleet.flat.shows(file), "the next version")
 
 
-@pytest.mark.long
+@pytest.mark.guard("released data")
 @pytest.mark.parametrize("version", TAGGED)
 def test_the_folders_of_a_tagged_release_open_and_go_back(version: str, tmp_path: Path) -> None:
     opened(tmp_path, version)

@@ -8,7 +8,6 @@ download, and the fleet of `test_kept_lock.py`. That of 4c2d005e also has number
 `.before-strew`, and the fleet of `test_kept_pair.py`. `expected.json` in each has the state.
 """
 
-import fcntl
 import hashlib
 import json
 import os
@@ -28,9 +27,12 @@ from strew.client.tickets.ticket import parse_ticket
 from strew.fleet import FleetKey
 from tests.mirrors.web_server import Source
 from tests.support.members import Members, Process, make_file
+from tests.support.ports import turn_at
 from tests.support.processes import environment, run, until
 from tests.upgrade.kept import LIFE, DatedFleet, clock_after, relocate
 from tests.upgrade.released import FIFTH, FOURTH, LAST, THIRD, released, restore_attributes, unpack
+
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 SOURCE_PORT = 24209
 """Mirrored contents are known by an address with this port."""
@@ -66,10 +68,8 @@ HISTORY = {
 @contextmanager
 def source_of(files: dict[str, bytes]) -> Iterator[Source]:
     """Serve files at SOURCE. Tests that run side by side take turns at the port."""
-    with open(__file__) as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        with Source(files, port=SOURCE_PORT) as source:
-            yield source
+    with turn_at(SOURCE_PORT), Source(files, port=SOURCE_PORT) as source:
+        yield source
 
 
 def unpack_fleet(folder: Path, version: str) -> dict[str, Any]:
@@ -237,6 +237,7 @@ def cp(folder: Path, source: str, target: str, *flags: str) -> dict[str, Any]:
     return done.final
 
 
+@pytest.mark.guard("released data")
 @pytest.mark.parametrize("release", [FIFTH, LAST])
 def test_cp_merges_into_the_folder_of_a_release(tmp_path: Path, release: str) -> None:
     unpack_fleet(tmp_path, release)
@@ -254,7 +255,6 @@ def test_cp_merges_into_the_folder_of_a_release(tmp_path: Path, release: str) ->
     assert kept == KEPT_ASIDE[release]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", [FOURTH, FIFTH, LAST])
 def test_cp_updates_the_folder_of_a_release_and_keeps_the_users_files(
     tmp_path: Path, release: str
@@ -279,7 +279,7 @@ def test_cp_updates_the_folder_of_a_release_and_keeps_the_users_files(
     assert b"edited\n" in map(Path.read_bytes, aside)
 
 
-@pytest.mark.long
+@pytest.mark.guard("released data")
 @pytest.mark.parametrize("version", [LAST, FIFTH, FOURTH, THIRD])
 @pytest.mark.timeout(900)  # each also waits for the others
 def test_names_files_commands_tokens_and_images_are_as_before(version: str, tmp_path: Path) -> None:

@@ -24,6 +24,8 @@ from tests.upgrade.kept import LIFE, DatedFleet, relocate
 from tests.upgrade.released import FIFTH, LAST
 from tests.upgrade.test_kept_fleet import blocks, check_history, unpack_fleet
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 NO_CHECK_TIME = 0x200000
 """A flag of OpenSSL. The processes have another clock than the test."""
 
@@ -95,9 +97,10 @@ class LockedFleet(DatedFleet):
         return run("push", "page", "web:3", "--wait", "--json", env=env, cwd=self.folder)
 
 
+@pytest.mark.guard("released data")
 @pytest.mark.parametrize(
     "age_days",
-    [0, pytest.param(300, marks=pytest.mark.long)],
+    [0, pytest.param(300, marks=pytest.mark.slow)],
     ids=["at once", "with expired certificates"],
 )
 @pytest.mark.parametrize("version", [FIFTH, LAST])

@@ -28,6 +28,8 @@ from tests.upgrade.test_kept_fleet import (
 )
 from tests.upgrade.test_kept_lock import LockedFleet
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 HOOK = (
     'test "$STREW_NAME" = shop || exit 0; echo "$STREW_TAG" >> "${STREW_PATH%/shop/*}/hooks.log"; '
     'test "$STREW_TAG" != bad'
@@ -116,7 +118,7 @@ def check_rollout(fleet: LockedFleet) -> None:
     assert active_after("push", "page", "shop:4", "--wait", **runner) == ["4", "4"]
 
 
-@pytest.mark.long
+@pytest.mark.guard("released data")
 @pytest.mark.timeout(900)  # it waits for the port of the source
 def test_two_trackers_a_rollout_and_unfinished_downloads_go_on(tmp_path: Path) -> None:
     unpack_fleet(tmp_path, LAST)

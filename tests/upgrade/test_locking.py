@@ -13,6 +13,8 @@ from tests.support.ports import own_port
 from tests.support.processes import Done, Running, environment, run, until
 from tests.support.trees import same_bytes
 
+pytestmark = pytest.mark.slow
+
 KEY = "ab" * 32
 
 
@@ -40,7 +42,6 @@ class Machine:
         return done.final
 
 
-@pytest.mark.long
 def test_a_released_fleet_is_upgraded_encrypted_locked_and_evicts_without_a_failed_push(
     tmp_path: Path, fourth: tuple[str, ...]
 ) -> None:

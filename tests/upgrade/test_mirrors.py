@@ -13,10 +13,11 @@ from tests.mirrors.test_url import SIZE_BYTES, content, opened, read, read_by_al
 from tests.mirrors.web_server import Source
 from tests.support.members import Members
 
+pytestmark = pytest.mark.slow
+
 MIRROR = ("--door", "url", "--door-upstream", "127.0.0.1")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_tracker_released", [False, True])
 def test_nodes_of_each_version_read_a_source_once(
     tmp_path: Path, second: tuple[str, ...], is_tracker_released: bool
@@ -47,7 +48,7 @@ def test_nodes_of_each_version_read_a_source_once(
 
 
 @pytest.mark.parametrize(
-    "release", ["last", *(pytest.param(it, marks=pytest.mark.long) for it in ("fourth", "third"))]
+    "release", ["last", *(pytest.param(it, marks=pytest.mark.slow) for it in ("fourth", "third"))]
 )
 def test_nodes_of_later_releases_share_a_reading(
     tmp_path: Path, release: str, request: pytest.FixtureRequest
@@ -65,7 +66,6 @@ def test_nodes_of_later_releases_share_a_reading(
         assert source.sent_bytes == 2 * SIZE_BYTES
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_tracker_released", [False, True])
 def test_a_file_that_may_not_be_stored_reaches_nodes_of_both_versions(
     tmp_path: Path, fourth: tuple[str, ...], is_tracker_released: bool
@@ -83,7 +83,6 @@ def test_a_file_that_may_not_be_stored_reaches_nodes_of_both_versions(
             assert read(new, source.url(path)) == content(2)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("old", "warning"),
     [("node", "so 1 in eu will not fetch the image"), ("tracker", "only 1 of 2 mirrors")],

@@ -11,7 +11,8 @@ from tests.packing.contents import program, rebuilt
 from tests.support.members import Members, Process, make_file
 from tests.support.processes import run, until
 
-pytestmark = pytest.mark.timeout(900)  # each release is compiled before it starts
+# each release is compiled before it starts
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 Mixed = tuple[Members, Process, Process, Process, Process, Process, Process]
 
@@ -69,7 +70,7 @@ def push(
     assert pushed.code == 0, pushed.err
 
 
-@pytest.mark.long
+@pytest.mark.guard("mixed fleet")
 @pytest.mark.parametrize("is_tracker_released", [True, False], ids=["old tracker", "new tracker"])
 def test_the_last_release_and_this_version_share_a_fleet(
     tmp_path: Path, last: tuple[str, ...], is_tracker_released: bool
@@ -95,7 +96,6 @@ def test_the_last_release_and_this_version_share_a_fleet(
             activates(files[0], other, "rollback", f"app:{tag}")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "fleet", ["first tracker", "fifth tracker", "tracker of today", "no tracker"], indirect=True
 )
@@ -134,7 +134,6 @@ def test_all_versions_publish_and_follow(
     arrives(8, "app:3", TODAY, receiver=after)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("fleet", ["first tracker", "no tracker"], indirect=True)
 def test_a_name_that_is_taken_back_stays_so(
     fleet: Mixed, old: tuple[str, ...], tmp_path: Path
@@ -163,7 +162,6 @@ def test_a_name_that_is_taken_back_stays_so(
     assert not late.shows(file), "it was fetched by a name that was taken back"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("fleet", ["tracker of today"], indirect=True)
 def test_released_nodes_get_the_right_bytes_of_packed_pushes(fleet: Mixed, tmp_path: Path) -> None:
     members, *nodes = fleet
@@ -176,7 +174,6 @@ def test_released_nodes_get_the_right_bytes_of_packed_pushes(fleet: Mixed, tmp_p
             until(partial(has_content, path, content), f"{path} is installed", WITHIN_S)
 
 
-@pytest.mark.long
 def test_a_resting_node_gets_what_is_pushed_to_a_released_one(tmp_path, fifth):
     with Members(tmp_path) as members:
         by = [members.tracker("tracker", "--zone", "centre/all").at]
@@ -197,7 +194,6 @@ def has_content(path: Path, content: bytes) -> bool:
     return path.exists() and path.read_bytes() == content
 
 
-@pytest.mark.long
 def test_released_nodes_take_a_withdrawal_that_names_a_successor(
     tmp_path, old, second, third, fourth, fifth
 ):
@@ -219,7 +215,6 @@ def test_released_nodes_take_a_withdrawal_that_names_a_successor(
             assert "Traceback" not in node.running.errors
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", ["old", "second", "third", "fourth", "fifth"])
 def test_a_released_tracker_takes_the_reports_of_a_node_with_pods(tmp_path, request, release):
     with Members(tmp_path) as members:

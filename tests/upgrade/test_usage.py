@@ -131,7 +131,8 @@ def objections(release: str, before: Notes, today: Notes) -> list[str]:
     ]
 
 
-@pytest.mark.long
+@pytest.mark.guard("released usage")
+@pytest.mark.slow
 @pytest.mark.timeout(900)  # each release is compiled before it starts
 def test_released_usage_differs_only_by_corrections(tmp_path: Path) -> None:
     today = notes_of(tmp_path / "today", ())

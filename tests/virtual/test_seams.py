@@ -95,6 +95,7 @@ def breaches(text: str, path: str = "") -> Iterator[str]:
                 yield f"{ast.unparse(node)} is used during the import"
 
 
+@pytest.mark.slow
 def test_strew_goes_round_no_seam():
     paths = {str(path.relative_to(SOURCE)): path for path in SOURCE.rglob("*.py")}
     found = {name: list(breaches(path.read_text(), name)) for name, path in paths.items()}

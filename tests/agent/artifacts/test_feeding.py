@@ -98,6 +98,8 @@ async def nodes(folder: Path, count: int, **settings: Any) -> AsyncIterator[list
         ]
 
 
+@pytest.mark.slow
+@pytest.mark.story
 async def test_programs_get_bytes_in_order_while_they_are_read(
     tmp_path: Path,
 ) -> None:
@@ -142,6 +144,7 @@ def test_only_small_fleets_get_long_chunks(machines: int, size_mib: int, chunk_k
     assert long_chunk_bytes(machines, size_mib << 20) == chunk_kib << 10
 
 
+@pytest.mark.slow
 async def test_another_reader_goes_on_where_the_first_one_died(tmp_path: Path) -> None:
     first, second, digest = Source(), Source(), hashlib.sha256()
     second.goes_on.set()
@@ -169,6 +172,8 @@ async def test_another_reader_goes_on_where_the_first_one_died(tmp_path: Path) -
         await until(lambda: not reader.store.cache.usage().count)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Content")
 async def test_a_final_artifact_with_other_bytes_is_not_confirmed(tmp_path: Path) -> None:
     source = Source()
     source.goes_on.set()
@@ -185,6 +190,7 @@ async def test_a_final_artifact_with_other_bytes_is_not_confirmed(tmp_path: Path
             node.store.confirm(early.artifact)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layout", ["flat", "releases"])
 async def test_followers_download_what_is_read_by_a_notice_and_convert_it_by_the_name(
     tmp_path: Path, layout: str
@@ -227,6 +233,7 @@ async def test_followers_download_what_is_read_by_a_notice_and_convert_it_by_the
         assert sum(stats.by_source) < len(DATA) * 1.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layout", ["flat", "releases"])
 @pytest.mark.parametrize("is_changed", [False, True])
 async def test_followers_keep_what_a_reading_has_brought_for_the_next_one(
@@ -271,6 +278,7 @@ async def test_followers_keep_what_a_reading_has_brought_for_the_next_one(
         assert is_changed or transfer.fetched_bytes <= len(DATA) // 5
 
 
+@pytest.mark.slow
 async def test_a_second_reading_for_a_name_replaces_the_first_at_followers(tmp_path: Path) -> None:
     async def little(offset_bytes: int) -> AsyncGenerator[bytes, None]:
         yield DATA[: len(DATA) // 3]
@@ -294,6 +302,7 @@ async def test_a_second_reading_for_a_name_replaces_the_first_at_followers(tmp_p
         assert [stored.artifact for stored in node.store.artifacts()] == [feed.manifest.id]
 
 
+@pytest.mark.slow
 async def test_a_command_downloads_a_folder_while_it_is_read(tmp_path: Path) -> None:
     entries = [Entry("a/one", "file", 0o644, 1000), Entry("two", "file", 0o644, len(DATA) - 1000)]
     source, store, target = Source(), DiskStore(tmp_path / "get"), tmp_path / "model"
@@ -316,6 +325,7 @@ async def test_a_command_downloads_a_folder_while_it_is_read(tmp_path: Path) -> 
     assert content(target / "a/one") + content(target / "two") == DATA
 
 
+@pytest.mark.slow
 async def test_a_content_that_is_here_as_a_release_stays_in_its_swarm(tmp_path: Path) -> None:
     path = write(tmp_path / "pushed/file", DATA)
     async with serving(tmp_path / "origin") as origin, follower(tmp_path / "node", origin) as node:

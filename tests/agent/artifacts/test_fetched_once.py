@@ -13,7 +13,7 @@ from strew.agent.install.late import UNAVAILABLE_S
 from strew.lifecycle.holds import HoldKind
 from tests.agent.gossiping_fleet import content, matching, member, push, serving, until, write
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SIZE_BYTES = 3_000_000
 RATE = 300_000
@@ -66,6 +66,7 @@ async def open_shop(folder, *, keep=None, **settings):
         yield Shop(folder, origin, node)
 
 
+@pytest.mark.story
 @pytest.mark.parametrize("layout", ["flat", "releases"])
 @pytest.mark.parametrize(("tag", "keep"), [("2", None), ("1", None), ("2", 1)])
 async def test_a_fix_during_a_download_costs_only_its_changes(tmp_path, layout, tag, keep):

@@ -138,6 +138,7 @@ async def test_who_takes_an_artifact_over_is_an_origin_that_deals_with_everybody
     ours.close()
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 async def test_an_upload_whose_publisher_is_gone_ends_and_the_next_goes_on(tmp_path: Path) -> None:
     path = _write(tmp_path / "input/file", random.Random(1).randbytes(300_000))

@@ -14,7 +14,7 @@ from tests.agent.artifacts.test_repairs import rot
 from tests.agent.gossiping_fleet import member, serving, until, write
 from tests.agent.install.test_early import pushed
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SOON_S = CHECK_EVERY_S + 5
 
@@ -56,12 +56,14 @@ def how(request):
     return request.param
 
 
+@pytest.mark.guard("invariant 13")
 async def test_a_removed_version_is_deleted(tmp_path, how):
     async with damaged_everywhere(tmp_path, how) as (origin, node, artifact):
         await origin.tracker.withdraw("app:1")
         assert await is_deleted_soon(origin, artifact) and await is_deleted_soon(node, artifact)
 
 
+@pytest.mark.guard("invariant 13")
 async def test_a_node_deletes_it_for_its_space_when_no_program_holds_it(tmp_path, how):
     async with damaged_everywhere(tmp_path, how) as (_, node, artifact):
         with node.artifacts.hold(artifact):

@@ -44,6 +44,7 @@ async def next_version(origin, folder, reference="app:2"):
     await origin.retention.check()
 
 
+@pytest.mark.slow
 async def test_an_answer_goes_on_with_further_chunks_up_to_a_limit(tmp_path):
     async with serving(tmp_path / "serve") as origin:
         artifact = await first_version(origin, tmp_path)
@@ -54,6 +55,8 @@ async def test_an_answer_goes_on_with_further_chunks_up_to_a_limit(tmp_path):
             assert (await chunk(origin, artifact, f"0&and={text}"))[0] == 404
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 13")
 async def test_the_next_push_does_not_cut_a_response(tmp_path):
     async with serving(tmp_path / "serve", keep=1, rate_up_bytes_per_s=20_000) as origin:
         old = await first_version(origin, tmp_path)
@@ -65,6 +68,7 @@ async def test_the_next_push_does_not_cut_a_response(tmp_path):
         await until(lambda: not origin.store.find(old), within_s=1.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limit", "references"),
     [({"keep": 1}, ("app:1", "app:2")), ({"store_limit_bytes": 1000}, ("app:now", "app:now"))],
@@ -85,6 +89,7 @@ async def test_a_download_that_pauses_between_its_chunks_finishes(tmp_path, limi
         assert not origin.store.find(old)
 
 
+@pytest.mark.slow
 async def test_a_finished_response_does_not_delay_a_removal(tmp_path):
     async with serving(tmp_path / "serve") as origin:
         old = await first_version(origin, tmp_path)
@@ -93,6 +98,7 @@ async def test_a_finished_response_does_not_delay_a_removal(tmp_path):
         await until(lambda: not origin.store.find(old), within_s=1.0)
 
 
+@pytest.mark.slow
 async def test_a_client_that_stops_reading_loses_its_hold(tmp_path):
     async with serving(tmp_path / "serve") as origin, aiohttp.ClientSession() as session:
         old = await first_version(origin, tmp_path, data=random.Random(2).randbytes(16 << 20))
@@ -103,6 +109,7 @@ async def test_a_client_that_stops_reading_loses_its_hold(tmp_path):
             await until(lambda: not origin.store.find(old), within_s=2 * CHECK_EVERY_S)
 
 
+@pytest.mark.slow
 async def test_a_version_that_is_published_again_is_served_to_all(tmp_path):
     async with serving(tmp_path / "serve") as origin:
         old = await first_version(origin, tmp_path)
@@ -114,6 +121,7 @@ async def test_a_version_that_is_published_again_is_served_to_all(tmp_path):
         assert await fetch(url_of(origin, old)) == (200, DATA)
 
 
+@pytest.mark.slow
 async def test_a_reader_does_not_keep_a_push_from_a_full_disk(tmp_path, monkeypatch):
     async with serving(tmp_path / "serve") as origin:
         old = await first_version(origin, tmp_path, "app:now")

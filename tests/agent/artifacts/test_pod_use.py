@@ -76,6 +76,8 @@ def samples(process: Process, metric: str) -> list[str]:
     return [line.removeprefix(metric) for line in lines if line.startswith(metric + "{")]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 @pytest.mark.virtual
 def test_a_tracker_spares_what_pods_use_and_removes_it_afterwards(fleet: Members) -> None:
     serve = fleet.tracker("serve", "--keep=2")
@@ -105,6 +107,7 @@ def test_a_tracker_spares_what_pods_use_and_removes_it_afterwards(fleet: Members
     until(lambda: names(serve) == newest, "the end of the awaited one", 200)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_restarts_lose_no_use_and_a_dead_machine_spares_nothing_for_ever(fleet: Members) -> None:
     serve = fleet.tracker("serve", "--keep=1")
@@ -141,6 +144,8 @@ def test_restarts_lose_no_use_and_a_dead_machine_spares_nothing_for_ever(fleet: 
     assert "away" not in run(fleet, "status", "--at", serve.at).out
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 @pytest.mark.virtual
 def test_a_tracker_spares_what_the_nodes_of_another_use(fleet: Members) -> None:
     first = fleet.tracker("first")
@@ -167,6 +172,8 @@ def test_a_tracker_spares_what_the_nodes_of_another_use(fleet: Members) -> None:
     until(lambda: names(second) == ["model:2", "other:2"], "the removal", 150)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 @pytest.mark.virtual
 def test_a_node_spares_what_its_pods_use_also_without_a_tracker(fleet: Members) -> None:
     origin = fleet.member("origin")
@@ -193,6 +200,7 @@ def test_a_node_spares_what_its_pods_use_also_without_a_tracker(fleet: Members) 
     until(lambda: copies(node.into, node.data) == 2, "the deletion")
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_commands_and_metrics_show_the_pods(fleet: Members) -> None:
     serve = fleet.tracker("serve")
@@ -236,6 +244,7 @@ def test_commands_and_metrics_show_the_pods(fleet: Members) -> None:
     assert names(serve) == ["secret:1"]
 
 
+@pytest.mark.slow
 def test_the_python_api_warns_and_metrics_keep_to_the_scope(
     fleet: Members, caplog: pytest.LogCaptureFixture
 ) -> None:

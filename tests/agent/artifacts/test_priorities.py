@@ -26,6 +26,7 @@ def known(machine: Machine) -> list[bool]:
     return [entry[1] for entry in json.loads(path.read_text())] if path.exists() else []
 
 
+@pytest.mark.slow
 def test_a_late_site_learns_it_after_a_restart_and_another_push_ends_it(tmp_path: Path) -> None:
     content = random.Random(1).randbytes(300_000)
     (tmp_path / "app.bin").write_bytes(content)

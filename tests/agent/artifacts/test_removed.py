@@ -12,7 +12,7 @@ from strew.lifecycle.holds import HoldKind
 from tests.agent.artifacts.test_http_readers import DATA, chunk
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 AT_ONCE_S = 5.0
 ENDED_S = IDLE_S + 2 * CHECK_EVERY_S
@@ -69,6 +69,7 @@ async def test_a_reader_over_http_finishes(version, keep):
         assert old not in node.swarms and not node.store.find(old)
 
 
+@pytest.mark.guard("invariant 13")
 async def test_a_peer_finishes(version, tmp_path):
     async with (
         version.installed(rate_up_bytes_per_s=20_000) as (origin, node, old),
@@ -111,6 +112,7 @@ async def test_the_next_start_deletes_it(version, tmp_path):
             assert not node.store.find(old)
 
 
+@pytest.mark.guard("invariant 3")
 async def test_an_edited_file_stays_where_it_is(version):
     async with version.installed() as (origin, node, old):
         await chunk(node, old, 0)
@@ -120,6 +122,7 @@ async def test_an_edited_file_stays_where_it_is(version):
         assert content(version.file) == b"edited" and version.beside() == [version.target.name]
 
 
+@pytest.mark.guard("invariant 3")
 async def test_an_added_file_stays_where_it_is(tmp_path):
     version = Version(tmp_path, "flat", "folder")
     async with version.installed() as (origin, node, old):

@@ -15,7 +15,7 @@ from tests.agent.artifacts.test_http_readers import DATA, chunk
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 from tests.support.members import Members, make_file
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 
 @asynccontextmanager
@@ -34,6 +34,7 @@ async def install(origin, node, folder, data, number):
     return artifact
 
 
+@pytest.mark.story
 async def test_a_version_that_nobody_holds_is_gone_when_the_next_is_reported(tmp_path):
     async with following(tmp_path) as (origin, node, old):
         seen, installed = [], node.follower.installed
@@ -47,6 +48,7 @@ async def test_a_version_that_nobody_holds_is_gone_when_the_next_is_reported(tmp
         assert seen == [(["app"], False)] and not node.store.find(old)
 
 
+@pytest.mark.guard("invariant 13")
 async def test_a_peer_finishes_the_replaced_version(tmp_path):
     async with (
         following(tmp_path, rate_up_bytes_per_s=20_000) as (origin, node, old),

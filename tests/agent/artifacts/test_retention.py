@@ -45,6 +45,8 @@ def names(agent: Process) -> list[str]:
     return sorted(record.reference for record in agent.fleet.names())
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 13")
 async def test_what_a_name_names_is_pinned_and_what_none_names_may_go(tmp_path: Path) -> None:
     async with serving(tmp_path / "serve") as origin:
         first = await push(origin, version(tmp_path, 1), "app:stable")
@@ -59,6 +61,7 @@ async def test_what_a_name_names_is_pinned_and_what_none_names_may_go(tmp_path: 
         await until(lambda: set(stored(origin)) == {second.artifact})
 
 
+@pytest.mark.slow
 async def test_a_full_disk_is_helped_by_what_no_name_names(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -93,6 +96,7 @@ async def test_a_full_disk_is_helped_by_what_no_name_names(
         assert set(stored(origin)) == {pushed[2].artifact, last.artifact}
 
 
+@pytest.mark.slow
 async def test_what_a_push_left_stays_until_its_room_is_needed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual: World
 ) -> None:
@@ -112,6 +116,7 @@ async def test_what_a_push_left_stays_until_its_room_is_needed(
         await until(lambda: set(stored(origin)) == {pushed.artifact}, 2 * space.CHECK_EVERY_S)
 
 
+@pytest.mark.slow
 async def test_a_push_that_is_given_no_name_goes_after_a_while(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual: World
 ) -> None:
@@ -138,6 +143,8 @@ async def push_without_name(origin: Process, tmp_path: Path) -> None:
         await origin.artifacts.receive(manifest, from_here.address).finished
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 async def test_a_push_is_kept_while_an_older_name_of_it_is_withdrawn(tmp_path: Path) -> None:
     async with serving(tmp_path / "serve") as origin:
         pushed = await push(origin, version(tmp_path, 1), "app:old")
@@ -150,6 +157,7 @@ async def test_a_push_is_kept_while_an_older_name_of_it_is_withdrawn(tmp_path: P
         assert set(stored(origin)) == {pushed.artifact}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["held", "manifests"])
 async def test_published_content_that_was_deleted_between_two_lives_comes_back(
     tmp_path: Path, lost: str
@@ -171,6 +179,7 @@ async def test_published_content_that_was_deleted_between_two_lives_comes_back(
         assert found.path.read_bytes() == (into / "app").read_bytes()
 
 
+@pytest.mark.guard("false success")
 async def test_a_push_whose_signature_cannot_be_kept_gives_no_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -191,6 +200,8 @@ async def test_a_push_whose_signature_cannot_be_kept_gives_no_name(
         assert origin.trusting.records.signatures(manifest.id)
 
 
+@pytest.mark.slow
+@pytest.mark.story
 async def test_of_each_name_so_many_versions_are_kept_as_the_settings_say(tmp_path: Path) -> None:
     """Whether each has a tag of its own or one tag moves on, and over a restart."""
     async with serving(tmp_path / "serve", keep=2) as origin:
@@ -204,6 +215,7 @@ async def test_of_each_name_so_many_versions_are_kept_as_the_settings_say(tmp_pa
         assert stored(origin)[moved[1].artifact].kept
 
 
+@pytest.mark.slow
 async def test_a_node_keeps_so_many_versions_too(tmp_path: Path) -> None:
     """Files of their own go when they are too old, unless somebody changed them; what was replaced
     stays in the store."""
@@ -228,6 +240,7 @@ async def test_a_node_keeps_so_many_versions_too(tmp_path: Path) -> None:
         assert sorted(copy.kind for copy in stored(node).values()) == ["held", *["installed"] * 2]
 
 
+@pytest.mark.slow
 async def test_the_transfers_of_replaced_versions_are_forgotten_after_a_while(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual: World
 ) -> None:
@@ -254,6 +267,8 @@ def artifacts(publications: Collection[Publication]) -> set[ArtifactId]:
     return {record.artifact for record in publications}
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 13")
 async def test_nothing_goes_while_somebody_fetches_it(tmp_path: Path) -> None:
     async with (
         serving(tmp_path / "serve", rate_up_bytes_per_s=100_000, pack="never") as origin,
@@ -272,6 +287,8 @@ async def test_nothing_goes_while_somebody_fetches_it(tmp_path: Path) -> None:
         await until(lambda: not stored(origin))
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize("layout", ["flat", "releases"])
 @pytest.mark.real
 @pytest.mark.usefixtures("in_haste")
@@ -302,6 +319,8 @@ async def test_a_version_that_a_program_works_in_is_deleted_later(
         await until(lambda: not folder.exists())
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 @pytest.mark.real
 @pytest.mark.usefixtures("in_haste")
 async def test_a_replaced_version_that_is_kept_and_in_use_outlives_the_store_s_copy(
@@ -335,6 +354,8 @@ async def test_a_replaced_version_that_is_kept_and_in_use_outlives_the_store_s_c
         await until(lambda: os.listdir(into) == ["site"])
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 @pytest.mark.real
 @pytest.mark.usefixtures("in_haste")
 async def test_a_release_of_one_file_stays_while_a_program_works_in_its_folder(

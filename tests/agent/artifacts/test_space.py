@@ -105,6 +105,8 @@ def disk_with(tmp_path, monkeypatch, without_retention):
     return disk_with
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 13")
 @pytest.mark.parametrize("units", range(1, len(ORDER) + 2))
 async def test_a_release_deletes_in_order_as_much_as_it_needs_or_else_nothing(disk_with, units):
     async with disk_with(*PROTECTED, *ORDER) as disk:
@@ -225,6 +227,8 @@ async def test_a_download_that_ends_deletes_the_oldest_beyond_the_stores_limit(d
         assert disk.left() == [*PROTECTED, "new stored", "new"]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 13")
 @pytest.mark.parametrize(("free_units", "deleted"), [(1, 0), (0.5, 1), (-1.5, 3), (-9, 5)])
 async def test_room_that_others_have_taken_is_made_in_order_and_of_nothing_that_is_held(
     disk_with, free_units, deleted

@@ -48,6 +48,7 @@ async def test_an_intact_copy_needs_no_upload(tmp_path: Path) -> None:
         out.warn.assert_not_called()
 
 
+@pytest.mark.slow
 async def test_only_the_damaged_chunk_is_uploaded(tmp_path: Path) -> None:
     path, out = write(tmp_path / "1/app", DATA), mock.Mock()
     async with serving(tmp_path / "serve") as origin:
@@ -60,6 +61,8 @@ async def test_only_the_damaged_chunk_is_uploaded(tmp_path: Path) -> None:
         assert [line for line in logs if line["log_level"] == "error"] == []
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 async def test_a_push_mends_the_files_that_a_node_has_installed(tmp_path: Path) -> None:
     """No other machine has them any more, and the node was not their origin."""
     path, installed = write(tmp_path / "1/app", DATA), tmp_path / "into/app"
@@ -73,6 +76,7 @@ async def test_a_push_mends_the_files_that_a_node_has_installed(tmp_path: Path) 
         assert node.swarms.serves_all(artifact)
 
 
+@pytest.mark.slow
 async def test_a_long_verification_is_waited_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -87,6 +91,7 @@ async def test_a_long_verification_is_waited_for(
         assert content(only_copy(origin)) == DATA
 
 
+@pytest.mark.slow
 async def test_an_older_origin_is_believed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = write(tmp_path / "1/app", DATA)
     async with serving(tmp_path / "serve") as origin:

@@ -23,6 +23,8 @@ def board(process: Process, artifact: str) -> dict[str, Any]:
     return dict(process.api.json(f"swarms/{artifact}/board"))
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_any_member_shows_the_transfer_it_takes_part_in(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         first = fleet.member("first", "--rate-up", RATE, follow="app:*")

@@ -93,6 +93,7 @@ async def test_members_join_by_one_address_and_each_lists_all(
         assert addresses == {agent.address for agent in agents}
 
 
+@pytest.mark.slow
 async def test_a_name_given_at_one_member_is_known_at_all(tmp_path: Path) -> None:
     path = tmp_path / "input"
     path.write_bytes(b"strew" * 1000)
@@ -232,6 +233,8 @@ async def test_a_tracker_tells_of_names_that_were_given_at_nodes(tmp_path: Path)
     store.close()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 async def test_names_outlive_all_members(tmp_path: Path) -> None:
     path = tmp_path / "input"
     path.write_bytes(b"strew" * 1000)

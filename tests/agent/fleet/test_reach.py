@@ -76,6 +76,7 @@ class Office:
         return self.nodes[0].stderr.read().count(NOT_SHARING[0])
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_one_copy_enters_an_office_whose_machines_meet_only_at_their_second_addresses(
     virtual, tmp_path
@@ -94,6 +95,7 @@ def test_one_copy_enters_an_office_whose_machines_meet_only_at_their_second_addr
     assert 2_000_000 < sum(entered) < 2_200_000
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_machines_that_cannot_reach_each_other_say_so_until_they_can(virtual):
     office = Office(virtual)
@@ -110,6 +112,7 @@ def test_machines_that_cannot_reach_each_other_say_so_until_they_can(virtual):
     assert office.warnings() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_a_machine_that_is_switched_off_causes_no_warning(virtual):
     office = Office(virtual)

@@ -34,6 +34,8 @@ def push(origin: Process, folder: Path, *references: str) -> None:
         publish(origin, path, reference)
 
 
+@pytest.mark.slow
+@pytest.mark.story
 async def test_what_is_current_follows_its_name(tmp_path: Path) -> None:
     """Whatever came last, and whichever order the names came in."""
     into = tmp_path / "into"
@@ -57,6 +59,8 @@ async def test_what_is_current_follows_its_name(tmp_path: Path) -> None:
         await until(lambda: content(current) == b"app:1")
 
 
+@pytest.mark.slow
+@pytest.mark.story
 async def test_waves_are_names(tmp_path: Path) -> None:
     """A label, a share of all numbers, and back when the name is withdrawn."""
     async with (
@@ -81,6 +85,8 @@ async def test_waves_are_names(tmp_path: Path) -> None:
         await until(lambda: active() == [b"1", b"1"])
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 @pytest.mark.parametrize("end", ["withdrawn", "no canary"])
 async def test_a_restart_in_a_wave_does_not_go_back(tmp_path: Path, end: str) -> None:
     """The node knows the pointer of all machines before that of its wave."""
@@ -111,6 +117,7 @@ async def test_a_restart_in_a_wave_does_not_go_back(tmp_path: Path, end: str) ->
         await until(lambda: content(current) == b"app:1")
 
 
+@pytest.mark.slow
 async def test_the_command_gets_the_tag_that_a_version_has_lost(tmp_path: Path) -> None:
     into, log = tmp_path / "into", tmp_path / "tags"
     run = (Hook("*", f"echo $STREW_TAG >> {log}"),)
@@ -130,6 +137,7 @@ async def test_the_command_gets_the_tag_that_a_version_has_lost(tmp_path: Path) 
         assert content(log) == b"1\n1\n1\n"
 
 
+@pytest.mark.slow
 async def test_an_activation_during_a_check_stays(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -168,6 +176,8 @@ async def test_an_activation_during_a_check_stays(
         assert [path.parent.name for path in linked] == ["2"]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 async def test_a_moved_tag_replaces_nothing_that_is_active(tmp_path: Path) -> None:
     """The version that lost its name is deleted when it is not active any more."""
     into = tmp_path / "into"
@@ -187,6 +197,7 @@ async def test_a_moved_tag_replaces_nothing_that_is_active(tmp_path: Path) -> No
         await until(lambda: len(versions(into)) == 1)
 
 
+@pytest.mark.guard("invariant 3")
 async def test_a_folder_in_the_way_of_the_link_stays(tmp_path: Path) -> None:
     into = tmp_path / "into"
     mine = write(into / "app/current/mine", b"mine")

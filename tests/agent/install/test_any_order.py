@@ -16,7 +16,7 @@ from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_active_name, is_pointer, is_previous
 from tests.agent.gossiping_fleet import content, matching, member, publish, until, write
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 STEPS = 24
 FILES, TAGS = ("app", "tool"), ("1", "2", "latest", "current", "previous")
@@ -62,6 +62,7 @@ contents: dict[str, bytes] = {}
 """By artifact."""
 
 
+@pytest.mark.guard("invariant 7")
 @pytest.mark.parametrize("seed", range(3))
 async def test_nodes_end_with_the_same_files_whatever_came_first(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)

@@ -49,7 +49,7 @@ from tests.agent.gossiping_fleet import content, member, serving, until, write
 if TYPE_CHECKING:  # test_on_threads imports this module in a Python without greenlet
     from tests.virtual.world import World
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SIZE_BYTES = 1_500_000
 
@@ -138,6 +138,7 @@ async def pushed(origin: Process, path: Path, reference: str) -> Publication:
         return await upload.name()
 
 
+@pytest.mark.guard("Notices only start downloads")
 @pytest.mark.parametrize("has_tracker", [True, False])
 async def test_machines_download_during_the_upload_and_install_only_by_the_name(
     tmp_path: Path, has_tracker: bool
@@ -182,6 +183,7 @@ async def test_machines_download_during_the_upload_and_install_only_by_the_name(
         await until(lambda: not origin.swarms.upcoming(manifest.id))
 
 
+@pytest.mark.guard("Notices only start downloads")
 async def test_a_notice_starts_nothing_that_its_name_would_not(tmp_path: Path) -> None:
     path, trusted = version(tmp_path, 1), Signatory((SigningKey(b"t" * 32),), 3600.0)
     trust = (Anchor(trusted.keys[0]),)
@@ -327,6 +329,7 @@ async def test_a_node_beside_the_publisher_is_not_held_to_its_rate_limit(
         await until(lambda: have(node, upload.manifest) == upload.half)
 
 
+@pytest.mark.guard("Nodes are not proxies")
 async def test_another_machine_cannot_name_a_publisher_at_a_loopback_address(
     tmp_path: Path,
 ) -> None:
@@ -368,6 +371,7 @@ async def test_an_early_download_that_gets_a_name_of_others_leaves_nothing(
         assert os.listdir(tmp_path / "node/into") == []
 
 
+@pytest.mark.guard("invariant 1")
 async def test_a_deleted_file_that_has_borrowed_chunks_is_fetched_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -431,6 +435,7 @@ class SmallStore(DiskStore):
         return super().begin(manifest, target, **more)
 
 
+@pytest.mark.guard("Notices only start downloads")
 async def test_an_early_download_gives_up_its_disk_space_and_takes_none(tmp_path: Path) -> None:
     into = tmp_path / "node/into"
     other = write(tmp_path / "other/other", b"other")
@@ -453,6 +458,7 @@ async def test_an_early_download_gives_up_its_disk_space_and_takes_none(tmp_path
         await until(lambda: content(into / "other") and not hidden(into))
 
 
+@pytest.mark.guard("Notices only start downloads")
 async def test_an_upload_to_a_machine_that_downloads_early_installs_nothing(tmp_path: Path) -> None:
     """As when a push goes on at another tracker, which follows the name."""
     path = version(tmp_path, 1)

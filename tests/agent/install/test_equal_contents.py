@@ -14,7 +14,7 @@ from strew.settings.hook import Hook
 from tests.agent.gossiping_fleet import content, matching, member, publish, serving, until, write
 from tests.agent.gossiping_fleet import push as push_to
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 
 def following(folder: Path, *patterns: str, layout: str = "releases") -> dict[str, Any]:
@@ -39,6 +39,7 @@ async def settled(node: Process, reference: str) -> None:
     await asyncio.sleep(10.0)
 
 
+@pytest.mark.guard("invariant 16")
 async def test_a_name_that_is_not_followed_is_not_activated(tmp_path: Path) -> None:
     prod, test = tmp_path / "prod", tmp_path / "test"
     async with (
@@ -54,6 +55,7 @@ async def test_a_name_that_is_not_followed_is_not_activated(tmp_path: Path) -> N
         assert (hooks(prod), hooks(test)) == ([], ["test:2"])
 
 
+@pytest.mark.guard("invariant 16")
 async def test_a_name_is_activated_only_while_it_is_followed(tmp_path: Path) -> None:
     """Neither its next activation nor a new hook has an effect in between."""
     async with (
@@ -72,6 +74,7 @@ async def test_a_name_is_activated_only_while_it_is_followed(tmp_path: Path) -> 
         await until(lambda: hooks(tmp_path) == ["test:1", "test:2"])
 
 
+@pytest.mark.guard("invariant 16")
 async def test_a_new_hook_does_not_run_for_a_name_that_is_no_longer_followed(
     tmp_path: Path,
 ) -> None:
@@ -105,7 +108,7 @@ async def test_a_node_that_follows_current_takes_part_in_waves(tmp_path: Path) -
         assert content(tmp_path / "srv/app/current/app") == b"one"
 
 
-@pytest.mark.long
+@pytest.mark.guard("invariant 16")
 async def test_a_node_that_follows_a_series_activates_only_that_series(tmp_path: Path) -> None:
     settings = following(tmp_path, "app:1.*", "other:*")
     async with (
@@ -146,6 +149,7 @@ async def test_a_removal_counts_where_its_name_is_followed(tmp_path: Path, layou
         assert [content(path) for path in matching(test, "srv/**/app")] == [b"two"]
 
 
+@pytest.mark.guard("invariant 16")
 async def test_another_name_does_not_remove_a_file_that_has_lost_its_tag(tmp_path: Path) -> None:
     """The next version has another file name, so this one is not replaced."""
     async with (
@@ -173,6 +177,7 @@ async def test_another_name_does_not_keep_an_old_version_in_the_folder(tmp_path:
         await until(lambda: versions(tmp_path, "prod") == ["2"])
 
 
+@pytest.mark.guard("lost data")
 async def test_a_tracker_keeps_the_versions_of_each_name_by_themselves(tmp_path: Path) -> None:
     async with serving(tmp_path / "tracker", keep=1) as tracker:
         one, two = write(tmp_path / "one/app", b"one"), write(tmp_path / "two/app", b"two")
@@ -185,6 +190,7 @@ async def test_a_tracker_keeps_the_versions_of_each_name_by_themselves(tmp_path:
         assert tracker.store.find(left[0].artifact) is not None
 
 
+@pytest.mark.guard("invariant 16")
 async def test_a_removed_version_cannot_be_activated_for_its_other_name(tmp_path: Path) -> None:
     async with serving(tmp_path / "tracker") as tracker:
         for reference in ("test:1", "prod:1"):
@@ -196,6 +202,7 @@ async def test_a_removed_version_cannot_be_activated_for_its_other_name(tmp_path
         await client.publish(Name("test", "current"), record.artifact)
 
 
+@pytest.mark.guard("false success")
 @pytest.mark.parametrize("code", [0, 1])
 async def test_each_name_of_a_file_has_its_own_hook(tmp_path: Path, code: int) -> None:
     """It runs once, whatever became of the other one."""

@@ -32,6 +32,8 @@ def state_told(by: Process, artifact: str, to: Process) -> str:
     return next((held.state for held in holdings if held.id == by.identity.node), "")
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 7")
 @pytest.mark.parametrize("memory", ["names", "floors"])
 async def test_a_restart_brings_no_older_version_back(tmp_path: Path, memory: str) -> None:
     """Whatever is heard first, and also if the names were not written down before a kill."""
@@ -54,6 +56,7 @@ async def test_a_restart_brings_no_older_version_back(tmp_path: Path, memory: st
         assert content(into / "app") == NEW
 
 
+@pytest.mark.slow
 async def test_a_new_machine_begins_few_downloads_at_a_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -75,6 +78,7 @@ async def test_a_new_machine_begins_few_downloads_at_a_time(
     assert max(running) == 2
 
 
+@pytest.mark.slow
 async def test_downloads_that_are_stuck_hold_up_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -100,6 +104,8 @@ async def test_a_remembered_name_that_no_flag_would_take_costs_no_other(tmp_path
         assert [record.reference for record in node.fleet.names()] == ["app:1"]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 7")
 async def test_of_several_names_for_one_file_the_last_published_counts(tmp_path: Path) -> None:
     """Also for a machine that was away meanwhile, and when a name goes back to an older file."""
     into, data = tmp_path / "into", tmp_path / "node"
@@ -116,6 +122,7 @@ async def test_of_several_names_for_one_file_the_last_published_counts(tmp_path:
             await until(lambda: content(into / "app") == NEW)
 
 
+@pytest.mark.slow
 async def test_what_somebody_deleted_comes_back(tmp_path: Path) -> None:
     """A file, and the whole folder."""
     into = tmp_path / "into"
@@ -132,6 +139,8 @@ async def test_what_somebody_deleted_comes_back(tmp_path: Path) -> None:
         await until(lambda: content(into / "app") == NEW)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 6")
 async def test_a_name_that_is_not_believed_is_told_as_failed_until_it_is(tmp_path: Path) -> None:
     into, data = tmp_path / "into", tmp_path / "node"
 
@@ -170,6 +179,8 @@ def transfer_gauges(node: Process) -> dict[str, float]:
     return {state: values[f"strew_transfers_{state}"] for state in ("active", "paused")}
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 15")
 async def test_a_missing_disk_is_waited_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -187,6 +198,7 @@ async def test_a_missing_disk_is_waited_for(
         await until(lambda: transfer_gauges(node) == {"active": 0, "paused": 0})
 
 
+@pytest.mark.slow
 async def test_a_version_that_has_no_room_to_begin_counts_as_paused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -207,6 +219,8 @@ async def test_a_version_that_has_no_room_to_begin_counts_as_paused(
         await until(lambda: transfer_gauges(node) == {"active": 0, "paused": 0})
 
 
+@pytest.mark.slow
+@pytest.mark.story
 async def test_what_was_taken_back_goes_or_gives_way_to_the_newest_that_is_left(
     tmp_path: Path,
 ) -> None:
@@ -230,6 +244,7 @@ async def test_what_was_taken_back_goes_or_gives_way_to_the_newest_that_is_left(
         assert content(into / "notes") == b"mine"
 
 
+@pytest.mark.guard("false success")
 async def test_what_is_pushed_to_a_node_counts_as_there_once_it_is_in_place(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -254,6 +269,7 @@ async def test_what_is_pushed_to_a_node_counts_as_there_once_it_is_in_place(
         assert node.node.participations[part.swarm.key] is part, "no peer was left"
 
 
+@pytest.mark.slow
 async def test_what_is_pushed_to_a_node_that_follows_it_is_put_in_place(tmp_path: Path) -> None:
     """As anything else that it follows, and stays in its store when the next version comes."""
     into = tmp_path / "into"
@@ -277,6 +293,7 @@ def publish_here(node: Process, artifact: ArtifactId, reference: str) -> None:
     node.publisher.give_name(reference, node.store.manifest(artifact))
 
 
+@pytest.mark.slow
 async def test_a_version_returns_while_the_next_is_being_put_in_place(tmp_path: Path) -> None:
     """The download is cancelled, but the store's thread ends its work."""
     into = tmp_path / "into"

@@ -24,6 +24,8 @@ def ended_text(data: Path) -> str:
     return content(data / hooks.HOOKS_FILE).decode()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 async def test_a_hook_that_a_signal_without_a_name_ends_has_failed(tmp_path: Path) -> None:
     number, data = signal.SIGRTMIN + 3, tmp_path / "node"
     async with (
@@ -34,6 +36,7 @@ async def test_a_hook_that_a_signal_without_a_name_ends_has_failed(tmp_path: Pat
         await until(lambda: f"was ended by signal {number}" in ended_text(data))
 
 
+@pytest.mark.slow
 async def test_the_timeout_also_ends_a_program_that_ignores_sigterm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -50,6 +53,8 @@ async def test_the_timeout_also_ends_a_program_that_ignores_sigterm(
         await until(lambda: not content(Path(f"/proc/{int(content(pid))}/cmdline")))
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 async def test_the_hook_runs_for_a_version_that_returns_after_an_interrupted_one(
     tmp_path: Path,
 ) -> None:
@@ -82,6 +87,7 @@ async def test_a_node_that_stops_ends_its_hook_and_what_that_started(tmp_path: P
         await until(lambda: not content(program / "cmdline"))
 
 
+@pytest.mark.slow
 async def test_a_node_that_stops_during_a_timeout_ends_a_program_that_ignores_sigterm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -101,6 +107,8 @@ async def test_a_node_that_stops_during_a_timeout_ends_a_program_that_ignores_si
     await until(lambda: not content(program / "cmdline"))
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 async def test_a_hook_that_is_cut_short_again_and_again_has_failed(tmp_path: Path) -> None:
     """As one that restarts its own node. A new push gives it new starts."""
     log, data = tmp_path / "log", tmp_path / "node"
@@ -131,6 +139,7 @@ async def test_a_failure_is_reported_by_its_cause_and_not_by_the_advice_after_it
         await until(lambda: "Access denied" in ended_text(data))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_served", [True, False])
 async def test_a_hook_that_ends_while_its_version_is_replaced_leaves_no_trace(
     tmp_path: Path, is_served: bool

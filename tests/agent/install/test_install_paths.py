@@ -83,6 +83,8 @@ async def believing(tmp_path: Path) -> AsyncIterator[tuple[Process, Process, Pro
             yield origin, other, node
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Only followed names are installed")
 async def test_what_somebody_asks_for_stays_in_the_store_unless_a_name_wants_it(
     tmp_path: Path,
 ) -> None:
@@ -108,6 +110,7 @@ async def test_what_somebody_asks_for_stays_in_the_store_unless_a_name_wants_it(
     assert fetched == [evil, old, new], "who asked for what stands in the audit log"
 
 
+@pytest.mark.guard("Only followed names are installed")
 async def test_a_node_that_follows_nothing_installs_nothing(tmp_path: Path) -> None:
     async with member(tmp_path / "origin") as origin, member(tmp_path / "node", origin) as node:
         artifact = publish(origin, write(tmp_path / "1/app", GOOD), "app:1").artifact
@@ -116,6 +119,7 @@ async def test_a_node_that_follows_nothing_installs_nothing(tmp_path: Path) -> N
         await until(lambda: is_held(node, artifact))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("runs", [True, False])
 async def test_a_fetch_that_somebody_asked_for_keeps_no_followed_name_waiting(
     tmp_path: Path, *, runs: bool
@@ -133,6 +137,7 @@ async def test_a_fetch_that_somebody_asked_for_keeps_no_followed_name_waiting(
         await until(lambda: content(into / "app") == GOOD)
 
 
+@pytest.mark.slow
 async def test_what_is_damaged_in_the_folder_is_mended_as_long_as_a_name_wants_it(
     tmp_path: Path,
 ) -> None:
@@ -175,6 +180,7 @@ def rot(path: Path) -> bytes:
     return rotten
 
 
+@pytest.mark.guard("Nodes are not proxies")
 def test_a_process_dials_known_members_alone_because_somebody_asks() -> None:
     """And nothing on its own machine or cable, whatever members say, unless it lives there."""
     addresses = [
@@ -203,6 +209,7 @@ def test_a_process_dials_known_members_alone_because_somebody_asks() -> None:
     assert may_dial("127.0.0.1", 7300), "it was started with that tracker"
 
 
+@pytest.mark.guard("Nodes are not proxies")
 async def test_a_node_refuses_a_source_that_is_not_a_member(tmp_path: Path) -> None:
     async with member(tmp_path / "origin") as origin, member(tmp_path / "node", origin) as node:
         artifact = publish(origin, write(tmp_path / "1/app", GOOD), "app:1").artifact

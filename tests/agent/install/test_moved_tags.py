@@ -11,7 +11,7 @@ from strew.store.system.posix import no_room_error
 from tests.agent.gossiping_fleet import content, serving, until, write
 from tests.agent.install.test_early import StuckStore, follower, pushed, uploading
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 OLD = random.Random(1).randbytes(1_500_000)
 NEW = OLD + b"more"
@@ -21,6 +21,7 @@ def installed(folder):
     return [content(path) for path in folder.glob("node/into/app/releases/*/file")]
 
 
+@pytest.mark.guard("lost data")
 async def test_it_stays_until_its_successor_has_taken_its_chunks(tmp_path):
     async with (
         serving(tmp_path / "origin") as origin,

@@ -10,7 +10,7 @@ from strew.tracker.service import Tracker
 from tests.end_to_end.access.test_locking import with_key
 from tests.support.processes import until
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 
 @pytest.fixture
@@ -43,6 +43,7 @@ def replace_by(first, *tags):
         assert f"secret-app:{tag - 1}" not in first.run("ls").out
 
 
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize("tags", [(2,), (2, 3)])
 def test_a_file_stays_until_its_successor_arrives(fleet, tags):
     first, late, delayed = fleet
@@ -73,6 +74,7 @@ def test_it_goes_if_the_node_does_not_follow_its_successor(virtual):
     assert not pinned.has(1)
 
 
+@pytest.mark.guard("lost data")
 def test_a_tag_that_is_pushed_again_while_its_withdrawal_waits_stays(fleet, monkeypatch):
     async def withdraw_late(*arguments):
         waiting.append(arguments)

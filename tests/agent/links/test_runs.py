@@ -54,6 +54,8 @@ async def followers(folder: Path, origin: Process, *names: str, **settings) -> A
         yield
 
 
+@pytest.mark.slow
+@pytest.mark.story
 @pytest.mark.parametrize("threads", [0, 2])
 async def test_an_upload_and_its_push_travel_in_runs(tmp_path, runs, threads, monkeypatch) -> None:
     monkeypatch.setattr(parts, "threads_for", lambda wanted: Threads(threads))
@@ -67,6 +69,7 @@ async def test_an_upload_and_its_push_travel_in_runs(tmp_path, runs, threads, mo
     assert {Role.SERVED, Role.OWNED} <= {header.role for header in runs}
 
 
+@pytest.mark.slow
 async def test_a_folder_of_small_files_travels_in_runs(tmp_path, runs) -> None:
     files = {f"{number}": noise(20_000, number) for number in range(300)}
     for name, data in files.items():
@@ -77,6 +80,7 @@ async def test_a_folder_of_small_files_travels_in_runs(tmp_path, runs) -> None:
     assert runs and all(content(tmp_path / "a/app" / name) == files[name] for name in files)
 
 
+@pytest.mark.slow
 async def test_chunks_that_are_to_be_packed_travel_one_by_one(tmp_path, runs) -> None:
     data = noise(SIZE_BYTES // 4)
     async with member(tmp_path / "o", pack="always") as origin, followers(tmp_path, origin, "a"):

@@ -17,7 +17,7 @@ from tests.agent.fleet.test_reach import Office
 from tests.virtual.machines import Site
 from tests.virtual.network import Endpoint
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SIZE_BYTES = 2_000_000
 SWITCH = "192.168.1."
@@ -164,6 +164,7 @@ def test_a_tracker_is_dialled_where_it_was_joined(office, patch):
     assert office.world.now - began_s < 3.0
 
 
+@pytest.mark.guard("Chunks")
 def test_plain_payload_stays_in_the_tunnel(office):
     office.add_desks(2)
     office.open(f"{ZONE} --plain-payload")

@@ -214,6 +214,7 @@ def test_the_disk_of_each_folder_is_measured(scrapes: Scrapes, folder: str) -> N
     assert value(node, "strew_disk_size_bytes", folder=folder) > free_bytes > 0
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_a_transfer_is_counted_at_both_ends(tmp_path: Path) -> None:
     """On the real clock of a busy machine, a chunk that is late is sent twice."""
@@ -233,6 +234,7 @@ def test_a_transfer_is_counted_at_both_ends(tmp_path: Path) -> None:
     assert value(serve, "strew_tracker_nodes") == 2
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 async def test_a_node_that_left_without_the_newest_publication_is_missing(tmp_path: Path) -> None:
     async with serving(tmp_path / "serve") as origin:
@@ -265,6 +267,8 @@ async def test_a_scrape_does_not_wait_for_a_disk_that_hangs(tmp_path: Path) -> N
     assert len(calls) <= 1
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="prometheus is not installed")
 @pytest.mark.parametrize("whose", Scrapes._fields)
 def test_prometheus_has_no_fault_to_find(scrapes: Scrapes, whose: str) -> None:

@@ -146,6 +146,7 @@ async def report_at(fleet: Small, manifest: Manifest) -> Report:
     return report
 
 
+@pytest.mark.slow
 async def test_a_fetch_is_told_of_while_it_runs_and_when_it_is_over(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -172,6 +173,7 @@ async def test_a_fetch_is_told_of_while_it_runs_and_when_it_is_over(
             assert any(0 < swarm.received_bytes_per_s < RATE * 1.5 for swarm in running)
 
 
+@pytest.mark.slow
 async def test_an_origin_tells_what_its_uplink_does_and_falls_silent_after_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -197,6 +199,7 @@ async def test_an_origin_tells_what_its_uplink_does_and_falls_silent_after_it(
         assert {link.peer for link in links} == {node.identity.node for node in fleet.nodes}
 
 
+@pytest.mark.slow
 async def test_the_report_of_a_small_fleet_adds_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -219,6 +222,7 @@ async def test_the_report_of_a_small_fleet_adds_up(
             assert sum(machine.lost_s) == pytest.approx(lost_s, rel=0.03)
 
 
+@pytest.mark.slow
 async def test_what_was_not_heard_is_told_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -240,6 +244,7 @@ async def test_what_was_not_heard_is_told_again(
         assert last.swarms[0].timeline is not None
 
 
+@pytest.mark.guard("security hole")
 async def test_a_tracker_hears_only_whom_it_knows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -249,6 +254,7 @@ async def test_a_tracker_hears_only_whom_it_knows(
             await client.telemetry(Telemetry(node=PeerId("b" * 32), at_s=0.0))
 
 
+@pytest.mark.slow
 async def test_a_slow_disk_is_blamed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write = Placement.write
 
@@ -266,6 +272,7 @@ async def test_a_slow_disk_is_blamed(tmp_path: Path, monkeypatch: pytest.MonkeyP
         assert lost[0].cause == LossCause.DISK and lost[0].seconds > 2.0
 
 
+@pytest.mark.slow
 async def test_a_sender_that_is_slow_is_blamed(tmp_path: Path) -> None:
     """One that is no origin, over a link that would carry five times as much."""
     theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
@@ -310,6 +317,7 @@ async def test_a_sender_that_is_slow_is_blamed(tmp_path: Path) -> None:
     assert lost[LossCause.SLOW_SENDERS] > sum(lost.values()) / 2
 
 
+@pytest.mark.slow
 async def test_it_ends_also_where_something_changes_in_the_same_moment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -330,6 +338,7 @@ async def test_it_ends_also_where_something_changes_in_the_same_moment(
         assert task.cancelled()
 
 
+@pytest.mark.slow
 async def test_sampling_goes_on_after_an_exception(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

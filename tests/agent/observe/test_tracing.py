@@ -102,6 +102,7 @@ def collector() -> Iterator[Collector]:
     collector.server.server_close()
 
 
+@pytest.mark.slow
 def test_spans_reach_the_collector_and_one_that_is_down_costs_a_log_line(
     tmp_path: Path, collector: Collector
 ) -> None:
@@ -126,7 +127,7 @@ def test_spans_reach_the_collector_and_one_that_is_down_costs_a_log_line(
         check_transfer(span, collector.below(span))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_span_of_a_failed_transfer_has_the_reason(tmp_path: Path, collector: Collector) -> None:
     """A node looks for a manifest for ten seconds before it gives up."""
     nowhere = artifact_id("nobody has this")
@@ -179,6 +180,7 @@ def test_what_is_no_collectors_address_is_refused(tmp_path: Path, text: str) -> 
     assert done.code in (2, 9) and "collector" in done.final["message"]
 
 
+@pytest.mark.slow
 def test_a_download_with_a_read_token_has_a_span(tmp_path: Path, collector: Collector) -> None:
     with Members(tmp_path) as fleet:
         serve = fleet.tracker("serve")

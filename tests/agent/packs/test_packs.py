@@ -75,6 +75,8 @@ def packed(monkeypatch):
     return indexes
 
 
+@pytest.mark.slow
+@pytest.mark.story
 async def test_chunks_are_packed_once_and_the_next_version_is_a_patch(fleet, packed):
     await fleet.start(**SLOW)
     for _ in range(3):
@@ -89,6 +91,7 @@ async def test_chunks_are_packed_once_and_the_next_version_is_a_patch(fleet, pac
     assert 0.2 < (await fleet.shares(NEW))[-1] <= 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("tag", "name"), [(1, "app"), (2, "app-2")])
 async def test_the_manifest_of_the_next_version_is_a_patch(fleet, monkeypatch, tag, name):
     bases = []
@@ -119,6 +122,7 @@ async def test_signatures_travel_without_their_manifest(fleet, monkeypatch):
     assert set(payloads) == {b""}
 
 
+@pytest.mark.slow
 async def test_nobody_tries_again_to_pack_random_bytes(fleet, packed):
     await fleet.start(**SLOW)
     for _ in range(2):
@@ -127,12 +131,14 @@ async def test_nobody_tries_again_to_pack_random_bytes(fleet, packed):
     assert packed and sorted(packed) == sorted(set(packed))
 
 
+@pytest.mark.slow
 async def test_a_version_with_another_file_name_is_a_patch(fleet):
     await (await fleet.start(**SLOW)).node()
     await fleet.push(OLD, 1, "app-1.0")
     assert (await fleet.push(NEW, 2, "app-1.1"))[0] < 0.01
 
 
+@pytest.mark.slow
 async def test_fast_links_and_nodes_that_say_never_get_chunks_as_they_are(fleet, packed):
     await fleet.start()
     await fleet.node(pack="never", rate_down_bytes_per_s=10_000_000)
@@ -142,6 +148,7 @@ async def test_fast_links_and_nodes_that_say_never_get_chunks_as_they_are(fleet,
     assert not packed
 
 
+@pytest.mark.slow
 async def test_a_limit_of_the_receiver_counts(fleet):
     await (await fleet.start()).node(rate_down_bytes_per_s=10_000_000)
     assert (await fleet.push(OLD, 1))[0] < 0.45
@@ -153,6 +160,8 @@ async def test_records_may_come_in_slices(fleet, monkeypatch):
     assert (await fleet.push(OLD[:100_000], 1))[0] < 0.45
 
 
+@pytest.mark.slow
+@pytest.mark.guard("A packed chunk is verified like any other")
 @pytest.mark.parametrize(
     "edit",
     [
@@ -175,6 +184,8 @@ async def test_a_machine_whose_old_version_differs_ends_with_the_right_bytes(
     assert node.metrics.verify_failures._value.get() == 0
 
 
+@pytest.mark.slow
+@pytest.mark.guard("A packed chunk is verified like any other")
 @pytest.mark.parametrize("is_patch", [False, True])
 async def test_a_false_record_costs_one_chunk(fleet, monkeypatch, is_patch):
     await fleet.start(**SLOW)
@@ -196,6 +207,7 @@ async def test_a_false_record_costs_one_chunk(fleet, monkeypatch, is_patch):
     assert node.store.verify(fleet.artifact) == []
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 async def test_records_and_bases_are_freed_by_themselves(fleet):
     await (await fleet.start(**SLOW)).node()

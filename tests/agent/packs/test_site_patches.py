@@ -12,7 +12,7 @@ from strew.agent.packs.packs import KEPT_S, SWEEP_EVERY_S
 from strew.protocol.messages import swarm_key_of
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SIZE_BYTES = 1_000_000
 
@@ -78,6 +78,7 @@ async def fleet(tmp_path):
                 await fleet.stop(name)
 
 
+@pytest.mark.story
 async def test_empty_machines_do_not_take_the_patch_from_their_site(fleet):
     for name in ("office2", "office3"):
         await fleet.start(name, follow=("app:2",))

@@ -35,6 +35,7 @@ async def test_a_push_is_refused_by_the_key_that_is_to_sign(tmp_path: Path, proc
             await client.check(Name("tool", "1"), CheckRequest(5, "tool", keys=(stranger.id,)))
 
 
+@pytest.mark.slow
 async def test_a_push_is_refused_for_lack_of_room_with_what_may_go_counted_in(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

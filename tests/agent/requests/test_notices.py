@@ -77,6 +77,7 @@ async def test_only_a_later_notice_takes_a_place_and_one_that_ended_is_not_taken
     assert not await invited.begins(later)
 
 
+@pytest.mark.slow
 async def test_a_named_download_keeps_its_place_and_few_downloads_wait_for_names(invited):
     named = invited.notice(b"named")
     place = Followed(invited.folder / "into", named)

@@ -96,6 +96,7 @@ def test_serve_has_a_key_of_its_own_unless_it_is_given_one(tmp_path: Path) -> No
     assert not (tmp_path / "other/publisher.key").exists()
 
 
+@pytest.mark.guard("A machine cannot publish")
 def test_where_publishing_wants_a_token_the_fleet_key_gives_and_takes_back_no_name(
     tmp_path: Path,
 ) -> None:
@@ -127,6 +128,7 @@ async def test_minimum_versions_outlast_a_restart(tmp_path: Path, node: Trusting
             later.require(old, NOW_S)
 
 
+@pytest.mark.guard("invariant 6")
 async def test_only_trusted_names_that_have_not_expired_are_fetched(node: Trusting) -> None:
     good, forged, spent = record("app:1"), record("app:2", by=(MALLORY,)), record("app:3")
     altered = msgspec.structs.replace(good, reference="app:4")
@@ -137,6 +139,7 @@ async def test_only_trusted_names_that_have_not_expired_are_fetched(node: Trusti
     assert "check the clock" in caught.value.hint
 
 
+@pytest.mark.guard("invariant 6")
 async def test_nothing_begins_whose_floor_cannot_be_kept(node: Trusting) -> None:
     assert node.records is not None
     node.records.close()
@@ -174,6 +177,7 @@ def test_signatures_over_a_manifest_are_kept_if_one_is_by_a_trusted_key(node: Tr
 # --- changes -------------------------------------------------------------------------------------
 
 
+@pytest.mark.guard("Signed versions")
 @pytest.mark.virtual
 async def test_a_running_process_takes_up_changes_and_survives_bad_ones(
     tmp_path: Path, node: Trusting

@@ -35,7 +35,7 @@ from tests.support.machines import Machine
 from tests.support.members import Members, Process, make_file
 from tests.support.processes import until
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 UNWANTED_S = 30.0
 
@@ -84,6 +84,7 @@ def copies(*folders: Path) -> int:
     return len({path.stat().st_ino for top in folders for path in top.rglob("weights")})
 
 
+@pytest.mark.story
 def test_only_machines_with_a_volume_fetch_and_they_need_no_tracker(fleet: Members) -> None:
     first, second, idle = (member(fleet, name) for name in ("first", "second", "idle"))
     assert take(first, "a", "model:1").code == "not-found"
@@ -225,6 +226,7 @@ def test_deleting_the_links_of_a_version_stops_no_other(
     assert weights(node, "c", "model:1").read_bytes() == contents[0]
 
 
+@pytest.mark.guard("false success")
 def test_versions_share_a_file_and_each_mount_notices_its_changes(fleet: Members) -> None:
     node = member(fleet, "node")
     for tag, name in (("1", "model"), ("2", "renamed")):
@@ -258,6 +260,7 @@ def test_versions_share_a_file_and_each_mount_notices_its_changes(fleet: Members
     assert copies(node.data) == 1
 
 
+@pytest.mark.guard("invariant 3")
 def test_an_edit_of_a_followed_version_is_kept_and_given_to_no_pod(fleet: Members) -> None:
     node = member(fleet, "node", "--follow", "model:*")
     content = push(fleet, "model:1", 1)
@@ -270,6 +273,7 @@ def test_an_edit_of_a_followed_version_is_kept_and_given_to_no_pod(fleet: Member
     assert followed.read_bytes() == path.read_bytes() == b"mine"
 
 
+@pytest.mark.guard("invariant 13")
 def test_what_is_in_use_is_not_deleted_for_its_room(fleet: Members) -> None:
     node = member(fleet, "node", "--store-limit", "1M")
     push(fleet, "model:1", 1, 700_000)
@@ -361,6 +365,7 @@ def test_a_full_disk_is_the_reason_also_during_a_retry(
         assert "is paused: not enough space" in take(node, "a", "model:1").problem
 
 
+@pytest.mark.guard("false success")
 def test_an_edited_file_is_not_given_to_a_new_volume(fleet: Members) -> None:
     node = member(fleet, "node")
     content = push(fleet, "model:1", 1)
@@ -371,6 +376,7 @@ def test_an_edited_file_is_not_given_to_a_new_volume(fleet: Members) -> None:
     assert weights(node, "b", "model:1").read_bytes() == content
 
 
+@pytest.mark.guard("A pod mounts only allowed names")
 def test_names_must_be_allowed_and_trusted(fleet: Members) -> None:
     node = member(fleet, "node")
     wary = member(fleet, "wary", "--trust", SigningKey(bytes(32)).public.text)

@@ -55,6 +55,7 @@ async def test_nobody_in_between_gets_a_token_by_playing_an_old_server(tmp_path:
         assert token.encode() not in copy
 
 
+@pytest.mark.guard("No downgrade")
 @pytest.mark.virtual
 async def test_who_proves_nothing_gets_no_token(tmp_path: Path) -> None:
     """Neither the process of another fleet, nor a server that is none of strew's."""

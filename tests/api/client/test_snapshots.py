@@ -4,10 +4,14 @@ import asyncio
 import socket
 from pathlib import Path
 
+import pytest
+
 from strew.api.client.client import Clients
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import MachineFacts
 from tests.agent.gossiping_fleet import KEY, WITHIN_S, member, publish, write
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_node_knows_the_active_versions_and_machines_of_the_others(tmp_path: Path) -> None:

@@ -94,6 +94,7 @@ def test_only_the_newest_versions_are_compared(tmp_path: Path) -> None:
     assert [version.artifact for version in versions] == newest[:VERSIONS_MAX]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("many", [FILES_MAX, FILES_MAX + 1])
 def test_of_very_many_files_the_largest_are_told(tmp_path: Path, many: int) -> None:
     tree = tmp_path / "tree"

@@ -84,6 +84,7 @@ async def test_a_refusal_says_which_credential_is_missing(tmp_path: Path) -> Non
                 assert (answer.status, challenge) == (401, f'Bearer realm="strew"{error}')
 
 
+@pytest.mark.guard("A patch over HTTP needs the right to both versions")
 @pytest.mark.parametrize("opens", ["base", "next", "nothing"])
 async def test_a_patch_needs_the_token_of_its_base(tmp_path: Path, opens: str) -> None:
     """With the chunk, a patch gives bytes of its base."""

@@ -127,8 +127,9 @@ async def test_the_process_that_is_asked_has_the_name_the_caller_gave_it(
     assert groups == [{"targets": [found.format(port=on.address.port)], "labels": {"zone": ""}}]
 
 
+@pytest.mark.system
 @needs_root
-@pytest.mark.long
+@pytest.mark.slow
 def test_every_process_of_a_fleet_of_machines_lists_what_others_reach(tmp_path: Path) -> None:
     """All listen on all interfaces, as documented; one has the default, its loopback address, and
     one another address of the tracker's machine."""

@@ -202,6 +202,7 @@ async def test_what_was_made_can_be_left(tmp_path: Path) -> None:
         assert {token.id: token.state for token in await issuer.admin.tokens()}[made.id] == "live"
 
 
+@pytest.mark.guard("security hole")
 @pytest.mark.virtual
 @pytest.mark.parametrize("alone", [False, True])
 def test_the_event_streams_of_all_revoked_tokens_end_and_no_others(

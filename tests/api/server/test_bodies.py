@@ -111,6 +111,7 @@ async def test_large_bodies_take_turns_and_small_ones_wait_for_none(
         assert uploads.most == 3
 
 
+@pytest.mark.guard("invariant 11")
 @pytest.mark.virtual
 async def test_who_finds_no_room_in_time_is_told_to_come_back(
     monkeypatch: pytest.MonkeyPatch,

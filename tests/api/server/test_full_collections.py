@@ -7,6 +7,8 @@ import pytest
 
 from strew.api.server.loop_turns import SMALL_BLOCKS
 
+pytestmark = pytest.mark.slow
+
 CHURN = """
 import collections, gc, sys
 from strew.api.server.loop_turns import rare_full_collections

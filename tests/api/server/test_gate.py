@@ -127,6 +127,7 @@ async def test_the_page_has_a_budget_of_its_own(monkeypatch: pytest.MonkeyPatch)
         assert seen == [401, 401, 401, 429, 200, 200, 200, 429]
 
 
+@pytest.mark.guard("security hole")
 @pytest.mark.parametrize("by", ["revoked", "expired"])
 @pytest.mark.virtual
 async def test_a_stream_ends_with_the_token_that_opened_it(tmp_path: Path, by: str) -> None:

@@ -77,6 +77,7 @@ def test_scripts_find_the_line_about_modules() -> None:
     assert finding.level == "ok"
 
 
+@pytest.mark.slow
 def test_a_taken_port_is_seen() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"

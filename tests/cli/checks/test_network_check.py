@@ -62,6 +62,7 @@ def test_a_machine_that_is_reached_hears_so(fleet: Fleet) -> None:
     assert "16 KiB" in findings["path"]["detail"]
 
 
+@pytest.mark.slow
 def test_where_a_node_runs_that_node_is_dialled(fleet: Fleet) -> None:
     node = fleet.node("one")
     address = f"127.0.0.1:{node.port}"
@@ -71,6 +72,7 @@ def test_where_a_node_runs_that_node_is_dialled(fleet: Fleet) -> None:
     assert "reached udp" not in findings
 
 
+@pytest.mark.slow
 def test_a_node_can_be_asked_as_well_as_a_tracker(fleet: Fleet) -> None:
     node = fleet.node("two")
     address = f"127.0.0.1:{node.port}"
@@ -78,6 +80,7 @@ def test_a_node_can_be_asked_as_well_as_a_tracker(fleet: Fleet) -> None:
     assert levels(findings, "version", "reached", "reached udp", "path") == ["ok"] * 4
 
 
+@pytest.mark.slow
 def test_a_port_that_only_udp_cannot_have_is_seen_by_the_other_side(fleet: Fleet) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
         taken.bind(("127.0.0.1", own_port()))
@@ -155,6 +158,7 @@ def wrapped(fleet: Fleet, wrapping: Sequence[str]) -> dict[str, dict[str, str]]:
     return found(run(*words, "--json", env=fleet.env, cwd=fleet.folder, wrapped=wrapping))
 
 
+@pytest.mark.slow
 def test_a_clock_that_is_ahead_is_seen_by_the_other_sides(fleet: Fleet) -> None:
     library = next((path for path in LIBRARIES if path.exists()), None)
     if library is None:
@@ -166,6 +170,8 @@ def test_a_clock_that_is_ahead_is_seen_by_the_other_sides(fleet: Fleet) -> None:
     assert AHEAD_S - 30 <= skew_s <= AHEAD_S  # the time that the request took is left out
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_a_slow_disk_and_a_clock_that_nobody_keeps_are_seen(fleet: Fleet, tmp_path: Path) -> None:
     """The kernel's answers are made up: a flush takes three seconds, and the clock runs free."""
     faults = ("inject=fsync:delay_enter=3000000", "inject=adjtimex,clock_adjtime:retval=5")
@@ -175,6 +181,8 @@ def test_a_slow_disk_and_a_clock_that_nobody_keeps_are_seen(fleet: Fleet, tmp_pa
     assert "NTP" in findings["time sync"]["remedy"]
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_a_clock_that_somebody_keeps_is_ok(fleet: Fleet, tmp_path: Path) -> None:
     calls = "trace=adjtimex,clock_adjtime"
     fault = "inject=adjtimex,clock_adjtime:retval=0"
@@ -182,8 +190,9 @@ def test_a_clock_that_somebody_keeps_is_ok(fleet: Fleet, tmp_path: Path) -> None
     assert findings["time sync"]["level"] == "ok"
 
 
+@pytest.mark.system
 @needs_root
-@pytest.mark.long
+@pytest.mark.slow
 def test_on_machines_of_their_own_a_closed_port_and_a_narrow_path_are_told_apart(
     tmp_path: Path,
 ) -> None:

@@ -60,6 +60,7 @@ def test_names_are_none_where_nobody_answers(monkeypatch: pytest.MonkeyPatch) ->
     assert candidates(line) == []
 
 
+@pytest.mark.slow
 def test_bash_completes_by_the_script(tmp_path: Path) -> None:
     script = f"""
         strew() {{ {sys.executable} -m strew "$@"; }}

@@ -96,6 +96,8 @@ def hosts(tmp_path: Path) -> Hosts:
     return Hosts(tmp_path)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 def test_hosts_that_fail_are_named_and_the_others_finish(hosts: Hosts) -> None:
     hosts.without_forks()
     (hosts.folder / "list").write_bytes(b"busy\r\nold\r\n")
@@ -148,7 +150,8 @@ def test_the_source_is_not_read_to_its_end_if_no_host_is_left(hosts: Hosts) -> N
     assert hosts.leftovers() == []
 
 
-@pytest.mark.long
+@pytest.mark.guard("invariant 14")
+@pytest.mark.slow
 def test_a_host_may_be_the_machine_with_the_source(hosts: Hosts) -> None:
     """So it is in most Slurm jobs. The other host is still served afterwards."""
     source = hosts.folder / "hosts/own/m"
@@ -162,7 +165,7 @@ def test_a_host_may_be_the_machine_with_the_source(hosts: Hosts) -> None:
         assert (hosts.folder / "hosts" / host / "m/w.bin").read_bytes() == WEIGHTS[:500_000]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_second_run_sends_only_what_changed(hosts: Hosts) -> None:
     first = hosts.cp("m", "a[1-2]:")
     assert first.code == 0 and "\nm (2.00 MiB) is on 2 of 2 hosts after " in first.out
@@ -178,7 +181,7 @@ def test_a_second_run_sends_only_what_changed(hosts: Hosts) -> None:
     assert hosts.leftovers() == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_all_kinds_of_sources(hosts: Hosts, tmp_path_factory: pytest.TempPathFactory) -> None:
     assert hosts.cp("m", "a:some", "--include", "sub/").code == 0
     piped = ["sh", "-c", 'cat m/w.bin | "$@"', "sh"]
@@ -199,7 +202,7 @@ def claimed(hosts: Hosts) -> list[int]:
     return [ClaimList.count(str(path)) for path in hosts.folder.glob("hosts/*/new/folder/.*.have")]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
 def test_only_the_parts_remain_after_a_signal(hosts: Hosts, number: int) -> None:
     hosts.without_forks()
@@ -227,7 +230,7 @@ def test_only_the_parts_remain_after_a_signal(hosts: Hosts, number: int) -> None
         assert os.listdir(hosts.folder / "hosts/slow2/new/folder") == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_gc_deletes_the_parts_of_a_killed_host(hosts: Hosts) -> None:
     hosts.program("strew", f'#!/bin/sh\necho $$ > pid\nexec {sys.executable} -m strew "$@"\n')
     home = hosts.folder / "hosts/slow"
@@ -242,21 +245,22 @@ def test_gc_deletes_the_parts_of_a_killed_host(hosts: Hosts) -> None:
     assert os.listdir(home / "new/folder") == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_copy_may_bring_the_folders_above_the_data_folder(hosts: Hosts) -> None:
     (hosts.folder / "m/.local/share").mkdir(parents=True)
     assert hosts.cp("m/.local", "a:").code == 0
     assert hosts.files("a") == [".local", ".local/share"]
 
 
-@pytest.mark.long
+@pytest.mark.guard("false success")
+@pytest.mark.slow
 def test_the_deadline_names_the_hosts_that_lack_it(hosts: Hosts) -> None:
     done = hosts.cp("m", "mute:", "--deadline", "3s", "--json")
     assert done.code == 10 and "it is missing on mute" in done.final["hint"]
     assert hosts.leftovers() == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_host_without_strew(hosts: Hosts) -> None:
     done = hosts.cp("m", "a:", "--remote-strew", "/nowhere/strew")
     assert done.code == 8
@@ -264,7 +268,7 @@ def test_a_host_without_strew(hosts: Hosts) -> None:
     assert "/nowhere/strew: not found (check --remote-strew)" in done.err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_hosts_with_an_odd_umask_a_terminal_or_a_wrong_setting(hosts: Hosts) -> None:
     hosts.without_forks()
     done = hosts.cp("m", "masked,terminal,wrong:", "--json")
@@ -283,7 +287,7 @@ read end
 """A host that has the files at once, as no machine can run a thousand nodes."""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_thousand_hosts_with_few_descriptors(hosts: Hosts) -> None:
     hosts.program("rsh", CROWD)
     (hosts.folder / "logins").mkdir()
@@ -293,14 +297,14 @@ def test_a_thousand_hosts_with_few_descriptors(hosts: Hosts) -> None:
     assert hosts.leftovers() == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_hosts_that_take_turns_all_get_the_files(hosts: Hosts) -> None:
     hosts.without_forks()
     assert hosts.cp("m", "n[1-5]:", wrapped=["prlimit", "--nofile=138"]).code == 0
     assert [path.read_bytes() for path in hosts.folder.glob("hosts/*/m/w.bin")] == 5 * [WEIGHTS]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_second_copy_over_a_slow_link_is_a_patch(hosts: Hosts) -> None:
     first, shares = program(1_000_000), []
     for content in (first, rebuilt(first)):
@@ -317,7 +321,8 @@ def portrait(folder: Path) -> dict[Path, tuple[int, int]]:
     return {path: (path.stat().st_ino, path.stat().st_ctime_ns) for path in paths}
 
 
-@pytest.mark.long
+@pytest.mark.guard("invariant 14")
+@pytest.mark.slow
 def test_a_source_that_strew_installed_is_never_changed(hosts: Hosts) -> None:
     assert hosts.cp("m", "own:").code == 0
     source = hosts.folder / "hosts/own/m"
@@ -330,7 +335,7 @@ def test_a_source_that_strew_installed_is_never_changed(hosts: Hosts) -> None:
     assert hosts.files("other") == ["m", "m/sub", "m/sub/notes"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_installed_folder_is_updated_whatever_is_in_it(hosts: Hosts) -> None:
     assert hosts.cp("m", "a:").code == 0
     names = [f"log{number}" for number in range(5)]
@@ -345,7 +350,8 @@ def test_an_installed_folder_is_updated_whatever_is_in_it(hosts: Hosts) -> None:
     assert (hosts.folder / "hosts/a/.before-strew/2/m/w.bin").read_bytes() == WEIGHTS
 
 
-@pytest.mark.long
+@pytest.mark.guard("invariant 3")
+@pytest.mark.slow
 def test_folders_that_strew_did_not_install(hosts: Hosts) -> None:
     for path in ("similar/m/w.bin", "similar/m/log", "other/m/letter"):
         (hosts.folder / "hosts" / path).parent.mkdir(parents=True, exist_ok=True)
@@ -360,7 +366,8 @@ def test_folders_that_strew_did_not_install(hosts: Hosts) -> None:
     assert hosts.files("other") == ["m", "m/sub", "m/sub/notes", "m/w.bin"]
 
 
-@pytest.mark.long
+@pytest.mark.guard("lost data")
+@pytest.mark.slow
 def test_a_job_in_the_folder_stays_in_it(hosts: Hosts) -> None:
     hosts.without_forks()
     assert hosts.cp("m", "busier,idle:").code == 0
@@ -372,7 +379,8 @@ def test_a_job_in_the_folder_stays_in_it(hosts: Hosts) -> None:
     assert (folder / "result").read_text() == "changed"
 
 
-@pytest.mark.long
+@pytest.mark.guard("lost data")
+@pytest.mark.slow
 def test_another_source_of_the_same_name_deletes_nothing(hosts: Hosts) -> None:
     assert hosts.cp("m", "a:").code == 0
     (hosts.folder / "feb/m").mkdir(parents=True)
@@ -382,7 +390,8 @@ def test_another_source_of_the_same_name_deletes_nothing(hosts: Hosts) -> None:
     assert (hosts.folder / "hosts/a/.before-strew/1/m/sub/notes").read_text() == "text"
 
 
-@pytest.mark.long
+@pytest.mark.guard("lost data")
+@pytest.mark.slow
 def test_a_dry_run_shows_the_plan_of_each_host_and_changes_nothing(hosts: Hosts) -> None:
     for name in ("gone", "same", "twin"):
         (hosts.folder / "m/sub" / name).write_text("1")
@@ -405,7 +414,7 @@ def test_a_dry_run_shows_the_plan_of_each_host_and_changes_nothing(hosts: Hosts)
     assert "m/sub/gone" in hosts.files("a")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_only_checksum_finds_an_edit_that_keeps_the_time(hosts: Hosts) -> None:
     (hosts.folder / "m/large").write_bytes(random.Random(2).randbytes(4 << 20))
     assert "kept the digests of m in" in hosts.cp("m", "a:").err

@@ -72,7 +72,7 @@ def tree(top: Path) -> dict[str, bytes | None]:
     }
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "path"), [("m/", "www/html/"), ("m", "."), ("m/w.bin", "www/other"), ("m", "-")]
 )
@@ -90,7 +90,8 @@ def test_the_path_is_the_copy_itself_as_with_cp(hosts: Hosts, source: str, path:
         assert f"{host}: {hosts.folder / 'hosts' / host / path}\n" in done.out
 
 
-@pytest.mark.long
+@pytest.mark.guard("invariant 14")
+@pytest.mark.slow
 def test_an_exact_path_never_leads_to_a_change_of_the_source(hosts: Hosts) -> None:
     links = {"same": "m", "inside": "m/sub", "above": ".", "other": "home"}
     for host, target in links.items():
@@ -115,8 +116,9 @@ def rights(top: Path) -> dict[str, object]:
     return {str(path.relative_to(top)): of(path) for path in (top, *top.rglob("*"))}
 
 
+@pytest.mark.system
 @ROOT_ONLY
-@pytest.mark.long
+@pytest.mark.slow
 def test_owners_are_kept_as_rsync_keeps_them(hosts: Hosts) -> None:
     source, copy = hosts.folder / "m", hosts.folder / "hosts/a/m"
 
@@ -157,8 +159,9 @@ def test_owners_are_kept_as_rsync_keeps_them(hosts: Hosts) -> None:
     assert [(copy.parent / name).stat().st_uid for name in ("etc", "etc/sub")] == [0, OWNER]
 
 
+@pytest.mark.system
 @ROOT_ONLY
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_host_that_may_not_set_owners_fails(hosts: Hosts) -> None:
     """So it is on NFS with root_squash. The file must not become a set-uid program of root."""
     os.chown(hosts.folder / "m/w.bin", OWNER, OWNER)
@@ -170,7 +173,7 @@ def test_a_host_that_may_not_set_owners_fails(hosts: Hosts) -> None:
     assert (hosts.folder / "hosts/a/m/w.bin").stat().st_mode & 0o7777 == 0o755
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_wrong_clock_does_not_stop_a_copy(hosts: Hosts) -> None:
     shifts = (
         'case $PWD in */behind) by=-45d;; */ahead) by=+2y;; *) by="@1970-01-02 00:00:00";; esac'
@@ -183,7 +186,7 @@ def test_a_wrong_clock_does_not_stop_a_copy(hosts: Hosts) -> None:
     assert [path.read_bytes() for path in hosts.folder.glob("hosts/*/m/w.bin")] == 3 * [WEIGHTS]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_host_is_not_silent_while_the_sender_is_suspended(hosts: Hosts) -> None:
     """The clock of the sender is put forward, as it finds it after `fg`."""
     jump = (

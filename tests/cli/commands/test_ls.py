@@ -11,6 +11,8 @@ from tests.cli.terminals import OnTerminal
 from tests.support.members import Members, make_file
 from tests.support.processes import PATIENCE_S, until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def fleet(tmp_path: Path) -> Iterator[Members]:

@@ -11,6 +11,8 @@ import pytest
 
 from tests.support.processes import PATIENCE_S, Running, call, environment, until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("role", ["node", "serve"])
 def test_a_reload_says_what_it_has_applied_and_what_not(role: str, tmp_path: Path) -> None:
@@ -84,7 +86,6 @@ def test_sighup_at_the_start_ends_no_service_but_still_its_children(
     assert subprocess.run(words, env=environment(tmp_path), timeout=PATIENCE_S).returncode == code
 
 
-@pytest.mark.long
 def test_a_node_ends_with_its_terminal(tmp_path: Path) -> None:
     terminal, own_end = pty.openpty()
     words = ["env", "--default-signal=HUP", "setsid", "--ctty"]  # the tests may run under nohup

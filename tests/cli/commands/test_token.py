@@ -47,6 +47,8 @@ def joining(fleet: Fleet, token: str, data: str = "n1.data", **more: str) -> Run
     return Running(*words, "--listen", "127.0.0.1:0", env=env, cwd=fleet.folder)
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_a_machine_joins_by_a_token_fetches_and_needs_no_token_again(fleet: Fleet) -> None:
     token = made(fleet, "--role", "join")
     node = joining(fleet, token)
@@ -74,6 +76,7 @@ def test_a_machine_joins_by_a_token_fetches_and_needs_no_token_again(fleet: Flee
     assert not (fleet.folder / "n2.data" / KEY_FILE).exists()
 
 
+@pytest.mark.slow
 def test_after_a_change_of_the_fleets_key_a_new_token_lets_a_machine_in(fleet: Fleet) -> None:
     """Not the key that it kept, which was another fleet's or this one's before."""
     data, old = fleet.folder / "n3.data", FleetKey(bytes(32))
@@ -99,6 +102,8 @@ def test_with_an_admin_token_goes_what_it_made_and_lists_say_what_that_is(fleet:
     assert ask(fleet, "token", "revoke", id_of(first)).final["also"] == [id_of(second)]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 def test_a_publisher_with_a_token_names_what_its_scope_allows(fleet: Fleet) -> None:
     token = made(fleet, "--role", "publish", "--scope", "app:*", "--for", "10m")
     (fleet.folder / "app.bin").write_bytes(b"first" * 1000)

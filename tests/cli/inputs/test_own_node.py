@@ -10,7 +10,7 @@ from strew.client.machine.running_node import SOCKET_FILE, running_node
 from tests.support.members import Members, Process, make_file
 from tests.support.processes import Done, call, until
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 
 @pytest.fixture
@@ -59,12 +59,14 @@ def test_verify_repairs_from_the_tracker_of_the_node(fleet: Members, node: Proce
     until(lambda: node.shows(file), "the repaired file")
 
 
+@pytest.mark.guard("security hole")
 def test_only_commands_that_read_take_the_fleet_of_the_node(fleet: Members) -> None:
     assert typed(fleet, "ls").code == 0
     assert typed(fleet, "rm", "app:1").code == 9
     assert typed(fleet, "ls", "--fleet-key", "ab" * 32).code == 5
 
 
+@pytest.mark.guard("Secrets stay private")
 @pytest.mark.real
 def test_the_key_is_told_only_for_the_secret_and_is_not_stored(
     fleet: Members, node: Process

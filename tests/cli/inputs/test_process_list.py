@@ -4,11 +4,16 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.processes import environment
+
+pytestmark = pytest.mark.slow
 
 KEY = "0123456789abcdef" * 4
 
 
+@pytest.mark.guard("Secrets stay private")
 def test_a_key_is_not_in_the_list_of_processes(tmp_path: Path) -> None:
     words = ("serve", "--listen", "127.0.0.1:0", f"--fleet-key={KEY}", "--zone", "rack-7")
     with subprocess.Popen(
@@ -25,6 +30,7 @@ def test_a_key_is_not_in_the_list_of_processes(tmp_path: Path) -> None:
     assert KEY.encode() not in shown and b"--fleet-key=***" in shown and b"rack-7" in shown
 
 
+@pytest.mark.guard("Secrets stay private")
 def test_the_password_of_a_database_to_copy_is_not_in_the_list(tmp_path: Path) -> None:
     program = "from strew.cli.main import main; main(); print(open('/proc/self/cmdline').read())"
     words = ("state", "copy", "missing", f"postgresql://strew:hunter2@/strew?host={tmp_path}")

@@ -84,6 +84,7 @@ def test_after_an_error_the_same_line_is_written_again(
     until(lambda: path.read_bytes() == LINE, "the line")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("role", "output"), [("serve", "full"), ("serve", "unread"), ("node", "closed")]
 )

@@ -12,6 +12,8 @@ from tests.cli.crowds import NODES, REFERENCE, Crowd
 from tests.cli.terminals import OnTerminal
 from tests.support.processes import until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def crowd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Crowd]:

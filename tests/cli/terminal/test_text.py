@@ -53,6 +53,7 @@ def test_what_is_drawn_holds_no_control_character(text: str) -> None:
     assert is_harmless(text_of([((text, ""),)]).plain)
 
 
+@pytest.mark.guard("Text from other machines is data")
 @pytest.mark.parametrize("text", HOSTILE)
 def test_no_way_to_speak_lets_a_control_character_through(
     text: str, capsys: pytest.CaptureFixture[str]

@@ -60,6 +60,7 @@ def line_of(pilot: Page, number: int) -> str:
     return pilot.app.screen.query_one(Listing).render_line(number).text
 
 
+@pytest.mark.slow
 async def test_from_the_list_into_a_transfer_and_back(crowd: Crowd) -> None:
     async with opened(crowd) as pilot:
         await until(pilot, lambda: "1 transfer" in text_of(pilot, "#head"), "the list")
@@ -75,6 +76,7 @@ async def test_from_the_list_into_a_transfer_and_back(crowd: Crowd) -> None:
     assert pilot.app.return_value is None
 
 
+@pytest.mark.slow
 async def test_machines_are_sorted_and_the_cursor_stays_with_its_own(crowd: Crowd) -> None:
     async with opened(crowd, ArtifactId(crowd.artifact)) as pilot:
         await until(pilot, lambda: len(transfer(pilot).order) == NODES + 1, "the machines")
@@ -97,6 +99,7 @@ async def test_machines_are_sorted_and_the_cursor_stays_with_its_own(crowd: Crow
         assert listing.cursor > 2
 
 
+@pytest.mark.slow
 async def test_the_map_fills_can_grow_and_be_put_away(crowd: Crowd) -> None:
     async with opened(crowd, ArtifactId(crowd.artifact)) as pilot:
         await until(
@@ -117,6 +120,7 @@ async def test_the_map_fills_can_grow_and_be_put_away(crowd: Crowd) -> None:
         await until(pilot, lambda: not chart.display, "no map")
 
 
+@pytest.mark.slow
 async def test_stragglers_alone_with_their_cause(crowd: Crowd) -> None:
     async with opened(crowd, ArtifactId(crowd.artifact)) as pilot:
         await until(pilot, lambda: "1 paused" in text_of(pilot, "#head"), "the full disk")
@@ -126,6 +130,7 @@ async def test_stragglers_alone_with_their_cause(crowd: Crowd) -> None:
         assert "no space left on the device; " in text_of(pilot, "#why")
 
 
+@pytest.mark.slow
 async def test_what_is_not_there_ends_the_page_with_the_reason(crowd: Crowd) -> None:
     async with opened(crowd, ArtifactId("blake3:" + "0" * 64)) as pilot:
         await until(pilot, lambda: not pilot.app.is_running, "the end")

@@ -93,7 +93,7 @@ def write_program(path: Path, text: str) -> None:
     path.chmod(0o755)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_each_part_is_sent_once(networks: Networks, sender: Machine) -> None:
     """The hosts fetch it by bash, by Python and by nc. The sender is behind NAT."""
     lacks = (NO_PYTHON, ":", hiding("/bin/bash"), f"{NO_PYTHON}; {hiding('/bin/bash')}")
@@ -108,7 +108,7 @@ def test_each_part_is_sent_once(networks: Networks, sender: Machine) -> None:
     check_only_the_files(*hosts)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_hosts_that_cannot_share_get_it_through_their_login(
     networks: Networks, sender: Machine
 ) -> None:
@@ -122,7 +122,7 @@ def test_hosts_that_cannot_share_get_it_through_their_login(
     check_only_the_files(*hosts)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_it_passes_through_the_port_that_the_user_has_opened(
     networks: Networks, sender: Machine
 ) -> None:
@@ -137,7 +137,7 @@ def test_it_passes_through_the_port_that_the_user_has_opened(
     check_only_the_files(*hosts)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_host_with_nothing_but_busybox(networks: Networks, sender: Machine) -> None:
     """It has no C library that it could name, so that is brought too."""
     busybox, root = program("busybox"), sender.folder.with_name("root")
@@ -158,7 +158,7 @@ def test_a_host_with_nothing_but_busybox(networks: Networks, sender: Machine) ->
     assert os.listdir(root / "tmp") == ["in"] and (root / "tmp/in/weights").read_bytes() == WEIGHTS
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_strew_that_is_older_or_broken_is_passed_over(
     networks: Networks, sender: Machine
 ) -> None:
@@ -185,7 +185,7 @@ def test_a_strew_that_is_older_or_broken_is_passed_over(
     assert "the host runs Linux s390x" in failed["message"] and "install strew" in failed["hint"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_host_that_cannot_run_it_gets_the_remedy(networks: Networks, sender: Machine) -> None:
     """The next host takes its place as the first to get the bundle."""
     places = ("/tmp", "/var/tmp", "/dev/shm")
@@ -201,7 +201,7 @@ def test_a_host_that_cannot_run_it_gets_the_remedy(networks: Networks, sender: M
     assert "does not start there: " in second["message"] and "install strew" in second["hint"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["Ctrl-C on the way", "lost in the copy"])
 def test_nothing_remains(networks: Networks, sender: Machine, end: str) -> None:
     host = networks.machine("a", setup=NO_STREW)
@@ -223,7 +223,7 @@ def test_nothing_remains(networks: Networks, sender: Machine, end: str) -> None:
         check_clean(host)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_nodes_of_a_slurm_job_get_it(tmp_path: Path) -> None:
     """They have no router, and the variables of the login at which the job was submitted."""
     with cluster_of(SUITES[0], tmp_path / "log") as cluster:
@@ -235,7 +235,7 @@ def test_the_nodes_of_a_slurm_job_get_it(tmp_path: Path) -> None:
         assert os.listdir(cluster.local("n1")) == os.listdir(cluster.local("n2")) == ["weights"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_code_has_all_that_a_host_may_import() -> None:
     """Also what strew imports only inside a function, and nothing that only tests use."""
     (part,) = await make_parts([CODE])
@@ -262,6 +262,7 @@ async def test_the_code_has_all_that_a_host_may_import() -> None:
     }
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("tags", ["--enable-new-dtags", "--disable-new-dtags"])
 def test_a_binary_loses_its_search_paths_and_still_runs(tmp_path: Path, tags: str) -> None:
     built = tmp_path / "program"
@@ -297,6 +298,7 @@ def in_shell(shell: str, calls: str, setup: str = ":", **variables: str) -> str:
     return done.stdout.removesuffix('{"type":"deleting"}\n')
 
 
+@pytest.mark.system
 @ROOT_ONLY
 @SHELLS
 @pytest.mark.parametrize(
@@ -322,6 +324,8 @@ def test_the_folder_has_room_runs_programs_and_is_safe(
     assert said.startswith('{"type":"settled"}\ndrwx------' if is_used else '{"type":"unfit"')
 
 
+@pytest.mark.system
+@pytest.mark.guard("`strew cp` runs only the code that it has sent")
 @ROOT_ONLY
 @SHELLS
 def test_a_folder_that_another_user_has_made_is_not_used(shell: str) -> None:
@@ -330,6 +334,7 @@ def test_a_folder_that_another_user_has_made_is_not_used(shell: str) -> None:
     assert said.splitlines()[-1] == "/mnt/own"
 
 
+@pytest.mark.system
 @SHELLS
 def test_the_folder_is_deleted_if_nobody_reads(shell: str, tmp_path: Path) -> None:
     name, *options = shell.split()
@@ -342,6 +347,8 @@ def test_the_folder_is_deleted_if_nobody_reads(shell: str, tmp_path: Path) -> No
     assert process.returncode == 7 and not own.exists()
 
 
+@pytest.mark.system
+@pytest.mark.guard("`strew cp` runs only the code that it has sent")
 @ROOT_ONLY
 @SHELLS
 def test_a_part_with_another_digest_is_not_unpacked(shell: str) -> None:

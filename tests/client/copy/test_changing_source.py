@@ -54,6 +54,8 @@ def fill(folder, rng):
     return sorted(folder.glob("file-*"))
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 14")
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("step", STEPS)
 def test_a_source_that_changes_is_never_written_to(hosts, monkeypatch, step, seed):
@@ -128,6 +130,8 @@ def test_the_types_of_a_source_have_no_means_to_write():
         assert not hasattr(ReadableCopy, name) and not hasattr(Files, name)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 14")
 def test_the_home_folder_can_be_copied_twice_without_the_folders_of_strew(hosts):
     home = hosts.folder / "home"
     (home / "large").write_bytes(random.Random(0).randbytes(5 << 20))
@@ -146,6 +150,7 @@ def test_the_home_folder_can_be_copied_twice_without_the_folders_of_strew(hosts)
     sources.harmed[:] = (path for path in sources.harmed if not path.startswith(own))
 
 
+@pytest.mark.slow
 def test_a_second_copy_does_not_read_the_unchanged_source(hosts, monkeypatch):
     (hosts.folder / "m/w.bin").write_bytes(random.Random(0).randbytes(8 << 20))
     words = "cp", "m", "a:x", "--pack", "never", *hosts.flags

@@ -285,6 +285,7 @@ async def test_a_warning_at_the_end_of_a_shell_is_given_however_the_copy_ends(ho
     assert hosts.out.warnings[0] == "a: killed"
 
 
+@pytest.mark.slow
 def test_the_sender_imports_no_node_before_it_logs_in():
     code = "import sys, strew.cli.commands.cp; print(*sys.modules)"
     imported = subprocess.check_output([sys.executable, "-c", code], text=True).split()

@@ -266,7 +266,7 @@ def logins_by_ansible(path: Path) -> dict[str, set[str]]:
     return {name: of(name) for name in listed.keys() - {"_meta"}}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_an_inventory_means_what_it_means_to_ansible(tmp_path: Path, seed: int) -> None:
     (tmp_path / "hosts").write_text(generated_inventory(random.Random(seed)))

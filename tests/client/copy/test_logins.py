@@ -16,7 +16,7 @@ from tests.client.copy.networks import STREW, Machine, Networks, cp_words, open_
 from tests.support.processes import PATIENCE_S, until
 from tests.support.programs import program
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.system, pytest.mark.slow]
 
 LOGGED = 'set -- "$@" -E "$PWD.log"'
 """Has sshd write its log beside the home folder."""

@@ -21,7 +21,7 @@ from tests.packing.contents import program, rebuilt
 from tests.support.processes import Done, Running, until
 from tests.support.users import OWNER
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.system, pytest.mark.slow]
 
 WEIGHTS = random.Random(1).randbytes(16 * MIB)
 

@@ -86,6 +86,8 @@ async def fetched(line):
         return await out.first("fetched", task)
 
 
+@pytest.mark.slow
+@pytest.mark.story
 async def test_a_host_serves_at_the_given_port_until_its_input_ends():
     port = own_port()
     async with sharing() as order:
@@ -102,6 +104,8 @@ async def test_a_host_serves_at_the_given_port_until_its_input_ends():
     assert content(Path("new/folder/src/notes")) == b"notes"
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 async def test_files_that_the_patterns_leave_out_are_not_deleted():
     for name in ("weights.bin", "stale"):
         write(Path("host/src", name), b"mine")
@@ -125,6 +129,8 @@ async def test_a_host_that_has_the_source_itself_leaves_it_alone():
             await fetched(order("top"))
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 3")
 async def test_a_file_in_the_way_is_only_replaced_by_order():
     write(Path("host/src"), b"mine")
     async with sharing() as order:
@@ -200,12 +206,14 @@ async def test_a_host_that_waits_for_its_order_says_that_it_is_alive(monkeypatch
         assert await out.first("alive", task)
 
 
+@pytest.mark.slow
 def test_a_host_refuses_an_input_whose_end_it_could_not_wait_for():
     words = [sys.executable, "-m", "strew", "cp", "--receive", "--json"]
     done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=60)
     assert done.returncode == UsageError.exit_code and b"is for the hosts" in done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_sender", [False, True])
 async def test_a_host_says_that_its_port_is_taken_unless_it_is_the_sender(is_sender, monkeypatch):
     monkeypatch.setattr("strew.client.copy.receiver.is_own_address", lambda host: is_sender)

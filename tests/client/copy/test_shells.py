@@ -20,6 +20,7 @@ HERE = "sh -c 'exec sh'"
 """A remote shell that stays on this machine."""
 
 
+@pytest.mark.system
 @pytest.mark.skipif(not shutil.which("ssh"), reason="needs ssh")
 def test_ssh_leaves_out_what_is_set_up_for_interactive_logins(tmp_path: Path) -> None:
     config = tmp_path / "config"
@@ -30,6 +31,7 @@ def test_ssh_leaves_out_what_is_set_up_for_interactive_logins(tmp_path: Path) ->
     assert "tmux" not in shown and "8888" not in shown
 
 
+@pytest.mark.system
 @pytest.mark.skipif(not shutil.which("ssh"), reason="needs ssh")
 @pytest.mark.parametrize("rsh", [None, "ssh -4v -tt"])
 @pytest.mark.parametrize(

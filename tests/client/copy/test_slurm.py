@@ -14,6 +14,8 @@ from strew.content.digest import digest_of
 from tests.client.copy.slurm_cluster import NODES, SUITES, Cluster, cluster_of
 from tests.support.processes import until
 
+pytestmark = pytest.mark.system
+
 WEIGHTS = random.Random(0).randbytes(100_000)
 
 REACH = """
@@ -44,7 +46,7 @@ def test_the_hosts_of_a_job() -> None:
     assert job_hosts({}) == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_host_lists_mean_what_they_mean_to_slurm(cluster: Cluster) -> None:
     chance = random.Random(0)
 
@@ -67,7 +69,7 @@ def test_host_lists_mean_what_they_mean_to_slurm(cluster: Cluster) -> None:
         assert sorted(expand_hosts(text)) == sorted(set(shown.split())), text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "count"),
     [
@@ -84,7 +86,7 @@ def test_all_nodes_of_a_job_are_reached(cluster: Cluster, flags: str, count: int
     assert len(reached) == len(set(reached) & set(NODES)) == count, reached
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [
@@ -103,7 +105,7 @@ def test_what_a_step_or_the_user_has_set_changes_nothing(cluster: Cluster, comma
     assert sorted(said.split()) == list(NODES)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_job_does_not_take_the_components_of_the_job_that_submitted_it(cluster: Cluster) -> None:
     saved = "salloc -Q -N1 : -N1 sh -c 'export -p' > variables"
     inner = "sbatch --parsable -o inner -w n3 --wrap 'python reach.py; echo .'"
@@ -113,7 +115,7 @@ def test_a_job_does_not_take_the_components_of_the_job_that_submitted_it(cluster
     assert output.read_text().split() == ["n3", "."]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_copy_reaches_a_heterogeneous_job_without_an_environment(cluster: Cluster) -> None:
     strew = cluster.run("command -v strew").strip()
     flags = "--export=NONE -N2 --gpus=4 : --export=NONE -N1"
@@ -123,7 +125,7 @@ def test_a_copy_reaches_a_heterogeneous_job_without_an_environment(cluster: Clus
         assert (cluster.local(node) / "x/weights").read_bytes() == WEIGHTS
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_relative_folder_is_the_same_on_a_node_without_it(cluster: Cluster) -> None:
     copy = "w=$PWD/weights; mkdir /run/local/job; cd /run/local/job; strew cp $w :x"
     cluster.batch("-N3", copy)
@@ -131,7 +133,7 @@ def test_a_relative_folder_is_the_same_on_a_node_without_it(cluster: Cluster) ->
         assert (cluster.local(node) / "job/x/weights").read_bytes() == WEIGHTS
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_job_that_has_ended_is_named(cluster: Cluster) -> None:
     job = "SLURM_JOB_ID=99999 SLURM_JOB_NODELIST=n1"
     assert "the job has ended" in cluster.run(f"{job} strew cp weights :x 2>&1; [ $? = 8 ]")
@@ -149,7 +151,7 @@ while size := sys.stdin.buffer.readline():
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_srun_passes_any_bytes_in_and_each_line_out_at_once(cluster: Cluster) -> None:
     """Each answer is awaited before more is sent, so one that is held back ends the test."""
     (cluster.home / "echo.py").write_text(ECHO)

@@ -12,7 +12,7 @@ from tests.virtual.machines import Machine, Site
 from tests.virtual.processes import Process
 from tests.virtual.world import World
 
-pytestmark = [pytest.mark.virtual, pytest.mark.long]
+pytestmark = [pytest.mark.virtual, pytest.mark.slow]
 
 SIZE_BYTES = 4_000_000
 

@@ -12,7 +12,7 @@ from tests.client.copy.test_bundle import sender as sender
 from tests.support.programs import program
 from tests.support.users import OTHER
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.system, pytest.mark.slow]
 
 
 def host_with(networks: Networks, name: str, tag: str, folder: Path) -> Machine:

@@ -274,6 +274,7 @@ def test_a_rollback_names_a_version_without_a_tag_by_its_id() -> None:
     assert f"failed to activate {NEW}" in done.err and "app:current" not in done.out + done.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moves_s", [10.0, 200.0])
 def test_a_rollback_gives_up_a_download_that_receives_nothing(moves_s: float) -> None:
     stuck = {"why": "6 of its missing chunks are on no running machine"}

@@ -105,6 +105,7 @@ async def test_what_is_here_already_needs_no_peer(tmp_path: Path) -> None:
     assert (tmp_path / "app").read_bytes() == b"content"
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_a_node_that_is_asked_sends_although_no_datagram_arrives(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -13,6 +13,8 @@ from tests.support.members import Members, Process, make_file
 from tests.support.processes import call, environment
 from tests.support.trees import same_bytes
 
+pytestmark = pytest.mark.slow
+
 NODE = {
     "aiohttp.web",
     "prometheus_client",

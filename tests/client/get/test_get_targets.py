@@ -12,7 +12,8 @@ from tests.store.merges import texts, write
 from tests.support.processes import PATIENCE_S, Running, call, environment, run
 
 
-@pytest.mark.long
+@pytest.mark.guard("lost data")
+@pytest.mark.slow
 def test_delete_spares_what_the_sharer_has_left_out(tmp_path: Path) -> None:
     files = {"sub/notes": "text", "sub/w.bin": "only copy"}
     source, env = write(tmp_path / "top/m", files), environment(tmp_path / "home")
@@ -36,7 +37,7 @@ def test_an_empty_value_is_not_the_default(tmp_path: Path, flag: str) -> None:
     assert done.code == 2 and f"{flag} is empty" in done.err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_terminal_is_asked_for_the_ticket(tmp_path: Path) -> None:
     keyboard, terminal = pty.openpty()
     os.write(keyboard, b"ticket+AQ\n\n")

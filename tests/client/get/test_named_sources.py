@@ -11,7 +11,7 @@ from strew.content.reference import parse_address
 from tests.support.members import Members, make_file
 from tests.support.trees import same_bytes
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 
 async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

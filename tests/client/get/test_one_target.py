@@ -10,7 +10,7 @@ from strew.content.digest import ArtifactId
 from tests.support.members import Members, Process, make_file
 from tests.support.processes import Running, until
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SIZE_BYTES = 6 << 20
 RATE = "3M"
@@ -48,6 +48,7 @@ def fetches(fleet: Members) -> list[Path]:
     return list(fleet.folder.glob("**/fetch/*"))
 
 
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize("other", ["the same", "another version"])
 def test_two_commands_for_one_path_end_well(fleet: Members, other: str) -> None:
     with fleet:
@@ -80,6 +81,7 @@ def test_a_command_takes_over_from_one_that_was_killed(fleet: Members) -> None:
         assert left_in(fleet.folder) == [] == fetches(fleet)
 
 
+@pytest.mark.guard("lost data")
 def test_a_command_for_a_file_that_a_node_installs(fleet: Members) -> None:
     with fleet:
         tracker = fleet.tracker("tracker", "--rate-up", RATE)

@@ -57,6 +57,8 @@ def files_in(folder: Path) -> dict[str, bytes]:
     return {str(path.relative_to(folder)): path.read_bytes() for path in found}
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 3")
 def test_a_get_keeps_what_it_leaves_out_and_the_files_of_the_user(
     model: Published, tmp_path: Path
 ) -> None:
@@ -85,6 +87,7 @@ def test_a_get_keeps_what_it_leaves_out_and_the_files_of_the_user(
     assert sorted(os.listdir(tmp_path)) == [".before-strew", "model"]
 
 
+@pytest.mark.slow
 def test_with_a_token_only_selected_chunks_travel(
     model: Published, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -105,6 +108,7 @@ def test_with_a_token_only_selected_chunks_travel(
     assert 3_000_000 < sum(requested) < 3_000_000 + EDGE_BYTES
 
 
+@pytest.mark.slow
 def test_machines_with_the_same_selection_share(model: Published, tmp_path: Path) -> None:
     get = ("get", "model:1", "--include", "*.bin", "-o")
     first = model.fleet.start(*get, str(tmp_path / "one"), "--stay", "--at", model.serve.at)
@@ -115,6 +119,7 @@ def test_machines_with_the_same_selection_share(model: Published, tmp_path: Path
     assert second["from_origin_ratio"] < 0.7
 
 
+@pytest.mark.slow
 def test_from_python(model: Published, tmp_path: Path) -> None:
     fleet: strew.Options = {
         "at": model.serve.at,
@@ -138,7 +143,7 @@ def test_what_cannot_be_selected(model: Published, tmp_path: Path) -> None:
     model.call("push", model.artifact, "none:1", "--include", "*.bin", code=2)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_holders_of_a_ticket_with_the_same_selection_share(
     model: Published, tmp_path: Path
 ) -> None:
@@ -152,6 +157,7 @@ def test_holders_of_a_ticket_with_the_same_selection_share(
     assert second["from_origin_ratio"] < 0.7
 
 
+@pytest.mark.slow
 def test_a_pattern_that_matches_nothing_is_named(model: Published, tmp_path: Path) -> None:
     patterns = ["--include=*.json", "--include=*.{json,yaml}", "--include=*.safetensor"]
     patterns += ["--exclude=*.bin,*.onnx", "--exclude=model/onnx", "--exclude=*.bin"]

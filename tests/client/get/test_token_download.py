@@ -14,6 +14,8 @@ from tests.support.members import Members, Process, make_file
 from tests.support.processes import Done, call, environment, until
 from tests.support.trees import same_bytes
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass
 class Outsider:
@@ -48,6 +50,7 @@ def outsider(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Outsider]:
         yield Outsider(fleet, serve, node, tokens)
 
 
+@pytest.mark.story
 @pytest.mark.parametrize("names_the_node", [False, True])
 def test_the_chunks_come_from_a_node(
     outsider: Outsider, tmp_path: Path, names_the_node: bool
@@ -72,6 +75,7 @@ def test_what_a_source_lacks_comes_from_the_next_or_not_at_all(
     assert got.final["from_origin_ratio"] == 1
 
 
+@pytest.mark.guard("security hole")
 def test_a_token_opens_only_the_names_of_its_scope(outsider: Outsider, tmp_path: Path) -> None:
     assert outsider.get(tmp_path, "model:3").code == 3
     assert outsider.get(tmp_path, "secret:1").code == 6
@@ -81,6 +85,7 @@ def test_a_token_opens_only_the_names_of_its_scope(outsider: Outsider, tmp_path:
     assert outsider.get(tmp_path, "model:1", "--stay").code == 9
 
 
+@pytest.mark.guard("Signed versions")
 def test_a_trusted_key_is_obeyed(outsider: Outsider, tmp_path: Path) -> None:
     other = member_key(FleetKey(bytes(32))).public.text
     assert outsider.get(tmp_path, "model:2", "--trust", other).code == 4
@@ -115,6 +120,7 @@ def test_only_one_of_two_trackers_knows_the_token(tmp_path: Path) -> None:
         assert lacking.code == 5 and f"{node.at} lacks app:2, or does not accept" in lacking.err
 
 
+@pytest.mark.guard("false success")
 @pytest.mark.virtual
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_an_earlier_download_is_confirmed_without_a_tracker_unless_it_is_known_to_be_removed(

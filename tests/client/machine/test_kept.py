@@ -33,7 +33,8 @@ def copies_in(*folders: Path) -> list[Path]:
     return [path for path in files if SECRET in path.read_bytes()]
 
 
-@pytest.mark.long
+@pytest.mark.guard("Standard input is never kept")
+@pytest.mark.slow
 def test_cp_keeps_nothing_of_standard_input(tmp_path: Path, env: dict[str, str]) -> None:
     done = run("cp", "-", "h:to", "--file-name", "s", *HERE, env=env, cwd=tmp_path, wrapped=PIPED)
     assert done.code == 0 and "kept a copy" not in done.err, done.err
@@ -41,7 +42,8 @@ def test_cp_keeps_nothing_of_standard_input(tmp_path: Path, env: dict[str, str])
     assert not copies_in(tmp_path / "home", tmp_path / "tmp")
 
 
-@pytest.mark.long
+@pytest.mark.guard("Standard input is never kept")
+@pytest.mark.slow
 def test_share_keeps_nothing_of_standard_input(tmp_path: Path, env: dict[str, str]) -> None:
     words, redirected = ("share", "-", "--file-name", "s"), ("sh", "-c", 'exec "$@" <secret', "sh")
     sharer = Running(*words, *HERE, env=env, cwd=tmp_path, wrapped=redirected)
@@ -53,7 +55,8 @@ def test_share_keeps_nothing_of_standard_input(tmp_path: Path, env: dict[str, st
     assert not copies_in(tmp_path / "home", tmp_path / "tmp")
 
 
-@pytest.mark.long
+@pytest.mark.guard("Standard input is never kept")
+@pytest.mark.slow
 def test_push_keeps_a_file_but_not_standard_input(tmp_path: Path) -> None:
     (tmp_path / "secret").write_bytes(SECRET)
     (tmp_path / "fleet").mkdir()
@@ -66,7 +69,7 @@ def test_push_keeps_a_file_but_not_standard_input(tmp_path: Path) -> None:
         assert copies_in(tmp_path / "data")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_cp_says_what_it_keeps_and_gc_deletes_that(tmp_path: Path, env: dict[str, str]) -> None:
     done = run("cp", "secret", "h:to", *HERE, env=env, cwd=tmp_path)
     (copy,) = copies_in(tmp_path / "home")
@@ -77,7 +80,8 @@ def test_cp_says_what_it_keeps_and_gc_deletes_that(tmp_path: Path, env: dict[str
     assert not copies_in(tmp_path / "home", tmp_path / "tmp")
 
 
-@pytest.mark.long
+@pytest.mark.guard("security hole")
+@pytest.mark.slow
 def test_gc_deletes_the_key_of_a_killed_command_but_not_of_a_running_one(
     tmp_path: Path, env: dict[str, str]
 ) -> None:

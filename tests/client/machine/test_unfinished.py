@@ -11,6 +11,7 @@ from tests.support.members import make_file
 from tests.support.processes import until
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_gc_deletes_the_parts_of_a_killed_download(tmp_path: Path) -> None:
     with Fleet(tmp_path) as fleet:

@@ -26,6 +26,8 @@ def uploaded(fleet, path, content, *words):
     return (result["new_bytes"] - result["saved_bytes"]) / len(content)
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_a_file_that_was_overwritten_is_uploaded_as_a_patch(fleet, tmp_path):
     assert 0.2 < uploaded(fleet, tmp_path / "one-1", OLD, "one:1", *SLOW) < 0.45
     (tmp_path / "one-1").unlink()
@@ -34,6 +36,7 @@ def test_a_file_that_was_overwritten_is_uploaded_as_a_patch(fleet, tmp_path):
     assert "KiB uploaded (packing saved 1.4" in said
 
 
+@pytest.mark.slow
 def test_base_names_the_earlier_version(fleet, tmp_path):
     old = program(500_000, seed=5)
     assert uploaded(fleet, tmp_path / "two", old, "two:1", *SLOW, "--pack", "never") == 1
@@ -47,7 +50,7 @@ def test_base_names_the_earlier_version(fleet, tmp_path):
     assert "is not the origin's last version" in said
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_mode_of_a_push_holds_on_all_links(fleet, tmp_path):
     node = fleet.node("slow", "--follow", "three:*", *SLOW)
     for tag, (mode, is_packed) in enumerate({"never": False, "auto": True}.items()):

@@ -26,12 +26,15 @@ def make(fleet: Fleet, name: str, seed: int, size_bytes: int = 300_000) -> str:
     return name
 
 
+@pytest.mark.slow
 def test_a_name_that_nobody_follows_is_a_warning(fleet: Fleet) -> None:
     done = fleet.run("push", make(fleet, "typed.bin", 1), "ap:1", "--wait")
     assert done.code == 0
     assert "no node follows ap:1: check the name" in done.err
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 def test_another_name_of_the_same_is_waited_for_on_its_followers(fleet: Fleet) -> None:
     file = make(fleet, "named.bin", 2)
     assert fleet.json("push", file, "app:named", "--wait")["nodes_done"] == 1
@@ -48,11 +51,14 @@ def test_a_name_before_the_path_is_reported(fleet: Fleet) -> None:
     assert fleet.run("push", "missing.bin", "swapped.bin").code == 3  # named like another file
 
 
+@pytest.mark.slow
 def test_expect_takes_a_positive_number(fleet: Fleet) -> None:
     assert fleet.json("push", make(fleet, "one.bin", 3), "app:one", "--expect", "1")["nodes_done"]
     assert fleet.run("push", "one.bin", "app:one", "--expect", "0").code == 2
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_standard_input_is_published_under_the_last_part_of_its_name(fleet: Fleet) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "strew", "push", "-", "app/tool:1", "-q", "--json"],
@@ -67,6 +73,8 @@ def test_standard_input_is_published_under_the_last_part_of_its_name(fleet: Flee
     assert fleet.run("push", "-").code == 2
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 def test_standard_input_that_is_cut_is_not_published(
     fleet: Fleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -97,6 +105,8 @@ def test_what_may_not_be_pushed_is_not_read(fleet: Fleet) -> None:
     assert (lost.code, lost.events[0]["type"]) == (5, "error")
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 @pytest.mark.virtual
 def test_a_machine_that_refuses_the_name_is_named(tmp_path: Path) -> None:
     fleet = Fleet(tmp_path)
@@ -120,6 +130,8 @@ def test_a_machine_that_refuses_the_name_is_named(tmp_path: Path) -> None:
         fleet.stop()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 @pytest.mark.virtual
 def test_a_node_that_reconnects_to_a_restarted_tracker_is_waited_for(tmp_path: Path) -> None:
     fleet = Fleet(tmp_path)
@@ -134,6 +146,8 @@ def test_a_node_that_reconnects_to_a_restarted_tracker_is_waited_for(tmp_path: P
         fleet.stop()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 def test_a_machine_that_is_away_is_named(fleet: Fleet) -> None:
     node = fleet.start(
         *("node", "--join", fleet.at, "--follow", "release:*", "--into", "two"),
@@ -155,7 +169,8 @@ def test_a_machine_that_is_away_is_named(fleet: Fleet) -> None:
     assert fleet.json("push", file, "other:1", "--fail-if-away")["away"] == []
 
 
-@pytest.mark.faults
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 @pytest.mark.virtual
 def test_a_machine_that_dies_on_the_way_is_named(tmp_path: Path) -> None:
     fleet = Fleet(tmp_path)

@@ -14,6 +14,7 @@ from strew.store.disk import DiskStore
 SIZE_BYTES = 2 << 20
 
 
+@pytest.mark.slow
 def test_each_version_reads_back_and_small_ones_are_appended(tmp_path: Path) -> None:
     rng, path, written = random.Random(1), tmp_path / "copy", []
     content = rng.randbytes(SIZE_BYTES)

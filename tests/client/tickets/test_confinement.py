@@ -34,6 +34,8 @@ from strew.security.access.routes import ROUTES
 from strew.settings.config import load
 from strew.store.disk import DiskStore
 
+pytestmark = pytest.mark.slow
+
 LOCAL = "127.0.0.1"
 
 
@@ -82,6 +84,7 @@ async def until(true: Callable[[], object]) -> None:
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.guard("A ticket is the right to read one artifact")
 async def test_only_the_routes_for_reading_the_artifact_answer(machines: Machines) -> None:
     key, session = machines.ticket.key, machines.holder.clients.session
     assert session is not None and machines.holder.hand_made is not None
@@ -107,6 +110,7 @@ async def test_only_the_routes_for_reading_the_artifact_answer(machines: Machine
             await client.fetch(machines.private.id, [Address(*machines.holder.address)])
 
 
+@pytest.mark.guard("A ticket is the right to read one artifact")
 async def test_no_name_of_a_holder_counts(machines: Machines, tmp_path: Path) -> None:
     """It moves the name, withdraws it, adds another, and evicts both; by gossip and over links."""
     holder = machines.holder
@@ -140,6 +144,7 @@ async def test_no_name_of_a_holder_counts(machines: Machines, tmp_path: Path) ->
         assert victim.store.bitfield(machines.manifest.id).complete
 
 
+@pytest.mark.guard("A ticket is the right to read one artifact")
 async def test_peers_answer_nothing_about_another_artifact(machines: Machines) -> None:
     holder = machines.holder
     for victim in machines.victims:

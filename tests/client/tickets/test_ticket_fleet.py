@@ -119,6 +119,7 @@ async def test_a_sharer_is_the_origin_until_its_file_is_found_changed():
             await source.watch()
 
 
+@pytest.mark.slow
 async def test_a_sharer_that_has_packed_has_a_base_for_the_next_version():
     request = Share(push=Push(source="m/sub dir/a%20#?.txt"), listen=Address(LOCAL, 0))
     for bases in (0, 1):

@@ -163,7 +163,7 @@ def test_a_ticket_leaves_the_list_of_processes_before_the_slow_imports(tmp_path:
     assert re.search(r"\0get(\0\*+){3}\0-o\0mine\0", shown)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_share_and_get(tmp_path: Path) -> None:
     for folder in ("m", "tmp"):
         (tmp_path / folder).mkdir()
@@ -198,6 +198,8 @@ def test_share_and_get(tmp_path: Path) -> None:
     assert late.code == 5 and "cannot reach the machine that shares it" in late.final["message"]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 @pytest.mark.virtual
 def test_a_sharer_ends_when_its_file_has_changed(tmp_path: Path, monkeypatch) -> None:
     """It does not read the whole file again for each chunk that it fails to send."""

@@ -85,6 +85,7 @@ def test_nesting_ends_at_its_limit(opening: bytes, closing: bytes) -> None:
         decode(opening * 30_000)
 
 
+@pytest.mark.slow
 @given(values)
 def test_what_was_written_is_read(value: Encodable) -> None:
     if _depth(value) <= DEPTH_MAX:
@@ -100,6 +101,7 @@ def test_any_bytes_are_read_or_refused(data: bytes) -> None:
     assert decode(encode(value)) == value
 
 
+@pytest.mark.slow
 @given(values, st.data())
 def test_a_value_cut_short_is_refused(value: Encodable, draw: st.DataObject) -> None:
     data = encode(value)

@@ -497,6 +497,7 @@ events = (
 )
 
 
+@pytest.mark.slow
 @given(st.lists(queries | events | st.tuples(small_ids, nodes) | st.floats(0.0, 400.0)), st.data())
 def test_any_input_is_accepted_and_not_amplified(
     steps: list[Query | DhtEvent | tuple[NodeId, list[Contact]] | float], draw: st.DataObject

@@ -17,6 +17,8 @@ from strew.discovery.dht.queries import TIMEOUT_S
 from strew.discovery.dht.routing import BUCKET_CONTACTS_MAX
 from strew.protocol.messages import Action, Datagram, DatagramReceived, PeerId, SendDatagram, Tick
 
+pytestmark = pytest.mark.slow
+
 PORT = 7301
 SEED = 20261
 MACHINES = 100

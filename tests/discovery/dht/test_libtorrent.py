@@ -16,6 +16,8 @@ from strew.discovery.dht.dht import Dht, DhtEvent, Find, Provide, ProvidersFound
 from strew.discovery.dht.krpc import BYTES_IN_MAX, Krpc, decode, encode
 from strew.protocol.messages import DatagramReceived, PeerId, SendDatagram, Tick
 
+pytestmark = pytest.mark.system
+
 HOST = "127.0.0.1"
 WITHIN_S = 30.0
 """Longest wait for libtorrent, which does some of its work every few seconds only."""

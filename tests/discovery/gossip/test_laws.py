@@ -42,6 +42,7 @@ def test_a_publication_reaches_all_nodes_within_a_second(seed: int) -> None:
     assert late_s[len(late_s) // 2] < 0.02
 
 
+@pytest.mark.slow
 def test_lost_datagrams_cause_no_deaths_and_idle_traffic_stays_small(seed: int) -> None:
     network = Network(COUNT, seed, loss=0.05)
     network.run(180.0)
@@ -76,6 +77,7 @@ def test_copies_to_dead_members_do_not_count_as_sent(unlucky: int) -> None:
         assert [at_s < died_s + 11.0 for at_s in deaths(machine, 0)] == [True]
 
 
+@pytest.mark.slow
 def test_a_restarted_node_returns_with_its_new_incarnation(seed: int) -> None:
     network = Network(COUNT, seed, loss=0.05)
     network.run(5.0)
@@ -109,6 +111,7 @@ def test_nodes_that_know_but_one_address_find_each_other(seed: int) -> None:
     assert [len(machine.gossip.members()) for machine in network.machines] == [COUNT - 1] * COUNT
 
 
+@pytest.mark.slow
 def test_both_sides_of_a_partition_learn_what_they_missed(seed: int) -> None:
     network = Network(COUNT, seed)
     network.run(5.0)
@@ -124,6 +127,7 @@ def test_both_sides_of_a_partition_learn_what_they_missed(seed: int) -> None:
     assert sum(len(machine.named) for machine in network.machines) == COUNT - 1
 
 
+@pytest.mark.slow
 def test_a_withdrawn_name_does_not_return_with_nodes_that_were_away(seed: int) -> None:
     """Half of the fleet is disconnected when the name is withdrawn, and a restarted node publishes
     the old record again."""
@@ -144,6 +148,7 @@ def test_a_withdrawn_name_does_not_return_with_nodes_that_were_away(seed: int) -
         assert [named.publication for named in machine.gossip.names()] == [taken]
 
 
+@pytest.mark.slow
 def test_a_suspended_process_that_continues_declares_no_deaths(seed: int) -> None:
     network = Network(COUNT, seed, loss=0.05)
     network.run(5.0)
@@ -161,6 +166,7 @@ def test_a_suspended_process_that_continues_declares_no_deaths(seed: int) -> Non
         assert len(machine.gossip.members()) == COUNT - 1
 
 
+@pytest.mark.slow
 def test_a_flood_of_invented_members_is_bounded_and_replaces_no_real_one() -> None:
     network = Network(8, 1)
     network.run(5.0)
@@ -178,6 +184,7 @@ def test_a_flood_of_invented_members_is_bounded_and_replaces_no_real_one() -> No
     assert true <= {known.id for known in victim.gossip.members()}
 
 
+@pytest.mark.slow
 def test_a_flood_of_invented_members_hides_no_death_and_delays_no_publication() -> None:
     network = Network(20, 1, loss=0.02)
     network.run(5.0)
@@ -251,6 +258,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert first.measured_bytes == second.measured_bytes
 
 
+@pytest.mark.slow
 def test_in_a_fleet_larger_than_the_table_each_node_knows_other_members(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -104,6 +104,7 @@ def test_the_oldest_of_too_many_conflicts_is_deleted() -> None:
     assert "app:0" not in names.conflicts
 
 
+@pytest.mark.slow
 def test_the_lowest_version_of_too_many_names_is_deleted() -> None:
     names = Names()
     for number in range(NAMES_MAX):
@@ -124,6 +125,7 @@ def test_sums_do_not_depend_on_the_order() -> None:
     assert one.digests.sums() == other.digests.sums()
 
 
+@pytest.mark.slow
 def test_an_eviction_is_not_deleted_for_other_names() -> None:
     names = Names()
     for number in range(100):

@@ -124,6 +124,7 @@ def test_a_forgotten_tombstone_makes_no_difference() -> None:
     assert compare(one, other) is None
 
 
+@pytest.mark.slow
 def test_entries_beyond_the_limit_follow_in_the_next_exchange() -> None:
     one, other = Side(1), Side(2)
     long = "f" * 200

@@ -16,6 +16,8 @@ from strew.security.vault import ADMIN_FILE
 from tests.support.members import Members, Process, make_file
 from tests.support.processes import until
 
+pytestmark = pytest.mark.slow
+
 ANSWER_WITHIN_S = 60.0
 
 
@@ -100,6 +102,7 @@ def state(fleet: Members, serve: Process) -> dict[str, Any]:
     }
 
 
+@pytest.mark.guard("security hole")
 @pytest.mark.usefixtures("plain_http")
 def test_a_copied_request_changes_nothing(fleet: Members, tmp_path: Path) -> None:
     serve = fleet.tracker("serve")

@@ -24,7 +24,7 @@ from tests.virtual.machines import Site
 from tests.virtual.processes import Process
 from tests.virtual.world import World
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 TRACKER = "10.1.0.1:7300"
 DAY_S = 86_400.0
@@ -109,6 +109,8 @@ def files_of(folder: Path) -> dict[str, bytes]:
     return {name: (folder / name).read_bytes() for name in ("tokens.json", "enrolled.jsonl")}
 
 
+@pytest.mark.story
+@pytest.mark.guard("security hole")
 def test_a_token_lets_in_as_many_machines_as_it_has_uses(computers: list[Computer]) -> None:
     tracker, one, two, three, _ = computers
     tracker.serve()
@@ -150,6 +152,7 @@ def test_a_machine_whose_answer_was_lost_asks_again_with_the_same_token(
     assert one.certified == first
 
 
+@pytest.mark.guard("A token pins its tracker")
 @pytest.mark.parametrize("poser", ["serve", "node"])
 def test_a_holder_of_a_token_cannot_pose_as_its_tracker(
     computers: list[Computer], poser: str
@@ -167,6 +170,7 @@ def test_a_holder_of_a_token_cannot_pose_as_its_tracker(
     assert not (one.data / "fleet.key").exists()
 
 
+@pytest.mark.guard("A machine cannot pass as another")
 def test_a_node_with_the_fleet_key_enrols_with_its_id_and_no_other_key_gets_that(
     computers: list[Computer],
 ) -> None:
@@ -288,6 +292,7 @@ def test_certificates_renew_themselves_also_after_a_month(computers: list[Comput
     assert "was evicted" in gone.run(*gone.node_words(), code=6)
 
 
+@pytest.mark.guard("UDP", "An eviction ends a certificate")
 def test_an_eviction_ends_all_that_a_machine_has_and_stops_nobody_else(
     computers: list[Computer],
 ) -> None:
@@ -320,6 +325,7 @@ def test_an_eviction_ends_all_that_a_machine_has_and_stops_nobody_else(
     push(tracker, 3, one, two, gone)
 
 
+@pytest.mark.guard("An eviction ends a certificate")
 def test_a_laptop_is_evicted_by_its_token_once_the_fleet_is_locked(
     computers: list[Computer],
 ) -> None:
@@ -346,6 +352,7 @@ def test_a_laptop_is_evicted_by_its_token_once_the_fleet_is_locked(
     push(tracker, 3, one)
 
 
+@pytest.mark.guard("Revocations survive a restored backup")
 @pytest.mark.parametrize("before_lock", [False, True])
 def test_an_eviction_survives_a_restored_backup(
     computers: list[Computer], before_lock: bool
@@ -378,6 +385,7 @@ def test_an_eviction_survives_a_restored_backup(
     push(tracker, 1, one)
 
 
+@pytest.mark.guard("A machine cannot pass as another")
 def test_a_machine_moves_to_another_zone_only_with_a_new_token(computers: list[Computer]) -> None:
     tracker, one, *_ = computers
     tracker.serve()

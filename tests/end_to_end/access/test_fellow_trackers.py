@@ -21,7 +21,7 @@ from tests.end_to_end.access.test_enrolling import (
 from tests.end_to_end.access.test_identity import lock, readiness, skip
 from tests.virtual.disks import used_bytes
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 __all__ = ["computers"]
 
@@ -92,6 +92,7 @@ def test_trackers_at_rest_rarely_ask_each_other(
     assert 4 <= len(sealed) <= 8
 
 
+@pytest.mark.guard("Only a tracker gets the secrets of the trackers")
 def test_only_a_token_for_trackers_gives_the_secrets(computers: list[Computer]) -> None:
     first, second, one, *_ = computers
     lock(first)
@@ -148,6 +149,7 @@ def test_a_lock_makes_the_authority_of_trackers_that_join_each_other(
     push(computers[1 - locker], 1, one, STREW_FLEET_KEY=key)
 
 
+@pytest.mark.guard("A replaced authority ends")
 def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     computers: list[Computer],
 ) -> None:
@@ -214,6 +216,7 @@ def test_a_tracker_that_misses_a_new_authority_is_named_before_and_says_so_after
     assert "newer authority" not in second.run("status")
 
 
+@pytest.mark.guard("Revocations survive a restored backup")
 def test_evictions_outlast_the_signing_key_and_a_full_disk(computers: list[Computer]) -> None:
     tracker, one, gone, *_ = computers
     lock(tracker, one, gone)

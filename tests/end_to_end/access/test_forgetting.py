@@ -11,7 +11,7 @@ from tests.support.machines import Machine
 from tests.support.members import Members, make_file
 from tests.support.processes import until
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 
 def away_ports(process: Machine) -> list[int]:

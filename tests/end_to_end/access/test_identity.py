@@ -12,7 +12,7 @@ from strew.security.certificates.holding import HeldCertificate
 from tests.end_to_end.access.test_enrolling import DAY_S, TRACKER, Computer, computers, push
 from tests.virtual.disks import used_bytes
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 __all__ = ["computers"]
 
@@ -79,6 +79,7 @@ def test_a_node_that_boots_with_an_old_date_works_once_its_clock_is_set(
     push(tracker, 1, one)
 
 
+@pytest.mark.guard("A lock or a revocation keeps whoever came before it")
 @pytest.mark.parametrize("credential", ["fleet key", "join token"])
 def test_an_ended_credential_keeps_the_machines_of_a_clock_that_was_ahead(
     computers: list[Computer], credential: str
@@ -100,6 +101,7 @@ def test_an_ended_credential_keeps_the_machines_of_a_clock_that_was_ahead(
     push(tracker, 1, one)
 
 
+@pytest.mark.guard("A lock or a revocation keeps whoever came before it")
 def test_a_restored_tracker_evicts_whom_it_has_let_in_with_a_revoked_token(
     computers: list[Computer],
 ) -> None:
@@ -171,6 +173,7 @@ def test_a_node_gets_back_what_it_can_prove_and_names_what_it_cannot(
     push(tracker, 1, one)
 
 
+@pytest.mark.guard("invariant 15")
 def test_a_tracker_that_has_lost_a_secret_names_it_and_does_not_start(
     computers: list[Computer],
 ) -> None:

@@ -15,7 +15,7 @@ from tests.fleets.checkers.views_asking import Metrics
 from tests.support.processes import until
 from tests.virtual.world import World
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 
 @pytest.fixture

@@ -45,6 +45,7 @@ def failed_checks(host: Host) -> str:
     return str([finding for finding in done.final["findings"] if finding["level"] == "failed"])
 
 
+@pytest.mark.slow
 def test_a_lock_lists_tokens_of_earlier_versions_and_their_refusal_says_why(virtual: World) -> None:
     tracker = with_key(virtual, "tracker")
     tracker.as_released()
@@ -66,6 +67,7 @@ def test_a_lock_lists_tokens_of_earlier_versions_and_their_refusal_says_why(virt
         assert done.code == 6 and "earlier version" in done.out, done.out
 
 
+@pytest.mark.slow
 def test_a_script_that_still_has_the_fleet_key_downloads_with_its_token(virtual: World) -> None:
     tracker = locked(virtual)
     joined(tracker, "node")
@@ -81,6 +83,7 @@ def test_a_mistyped_join_token_is_named(virtual: World) -> None:
     assert done.code == 6 and "mistyped" in done.out
 
 
+@pytest.mark.slow
 def test_only_a_node_that_has_joined_starts_without_its_token_file(virtual: World) -> None:
     tracker, host = locked(virtual), Host(virtual, "a")
     file = host.home / "join.token"
@@ -94,6 +97,7 @@ def test_only_a_node_that_has_joined_starts_without_its_token_file(virtual: Worl
     assert tracker.push(1).code == 0 and host.has(1)
 
 
+@pytest.mark.slow
 def test_those_who_were_shut_out_are_told_so(virtual: World) -> None:
     tracker = locked(virtual)
     host, token = joined(tracker, "a"), tracker.token("publish")
@@ -107,6 +111,7 @@ def test_those_who_were_shut_out_are_told_so(virtual: World) -> None:
     assert "evicted" in failed_checks(host)
 
 
+@pytest.mark.slow
 def test_an_eviction_names_earlier_installations(virtual: World) -> None:
     tracker = locked(virtual)
     host = joined(tracker, "a")
@@ -121,6 +126,7 @@ def test_an_eviction_names_earlier_installations(virtual: World) -> None:
     assert tracker.result("evict", "--off", earlier)["earlier"] == []
 
 
+@pytest.mark.slow
 def test_a_copied_data_folder_gets_the_right_advice(virtual: World) -> None:
     host, clone = joined(locked(virtual), "a"), Host(virtual, "clone")
     host.stop()
@@ -133,6 +139,7 @@ def test_a_copied_data_folder_gets_the_right_advice(virtual: World) -> None:
     assert "folder of its own" in line and "folder of its own" in failed_checks(clone)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("days", [-10, 1])
 def test_a_wrong_clock_is_named(virtual: World, monkeypatch: pytest.MonkeyPatch, days: int) -> None:
     token, certify = locked(virtual).token("join"), Authority.certify
@@ -147,6 +154,7 @@ def test_a_wrong_clock_is_named(virtual: World, monkeypatch: pytest.MonkeyPatch,
     assert "the clock of this machine says" in node.service.stderr.read()
 
 
+@pytest.mark.slow
 def test_plain_payload_is_shown(virtual: World) -> None:
     tracker = with_key(virtual, "tracker").start("serve")
     plain = with_key(virtual, "a").join("--plain-payload")
@@ -170,6 +178,8 @@ def test_the_names_in_a_certificate_are_accepted_as_hosts(virtual: World) -> Non
             assert answer.status == 200
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Secrets stay private")
 def test_a_push_at_the_tracker_is_credited_to_it_and_hooks_get_no_join_token(
     virtual: World,
 ) -> None:
@@ -183,6 +193,8 @@ def test_a_push_at_the_tracker_is_credited_to_it_and_hooks_get_no_join_token(
     assert (change["token"], change["token_name"]) == ("", "tracker")
 
 
+@pytest.mark.slow
+@pytest.mark.guard("An eviction ends a certificate")
 def test_an_evicted_node_that_restarts_at_once_is_not_listed_again(virtual: World) -> None:
     tracker, one, gone = started(virtual, "serve")
     peer = (gone.data / "node.id").read_text().strip()
@@ -196,6 +208,8 @@ def test_an_evicted_node_that_restarts_at_once_is_not_listed_again(virtual: Worl
         assert peer not in str(host.result("status", f"--at={host.machine.host}:7300"))
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Signed versions")
 def test_a_version_from_the_future_ends_with_the_trust_in_its_key(virtual: World) -> None:
     tracker, one, ahead = started(virtual, "serve")
     ahead.machine.epoch_s += 86_400
@@ -210,6 +224,8 @@ def test_a_version_from_the_future_ends_with_the_trust_in_its_key(virtual: World
     assert (one.home / "in/secret-file").read_bytes() == (tracker.home / "secret-file").read_bytes()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("No replay")
 def test_a_node_refuses_older_versions_also_after_a_lock_and_says_so(virtual: World) -> None:
     tracker, one = with_key(virtual, "tracker").start("serve"), with_key(virtual, "a").join()
     time.sleep(5)
@@ -235,6 +251,8 @@ def test_a_node_refuses_older_versions_also_after_a_lock_and_says_so(virtual: Wo
     until(lambda: one.has(1), "the older version", 60)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Only the tracker locks")
 def test_what_the_fleet_key_has_signed_before_a_lock_shuts_out_nobody(virtual: World) -> None:
     tracker, one, other = started(virtual, "serve")
     token, peer = tracker.token("publish"), (one.data / "node.id").read_text().strip()
@@ -254,6 +272,8 @@ def test_what_the_fleet_key_has_signed_before_a_lock_shuts_out_nobody(virtual: W
     assert pushed.code == 0 and one.has(1), pushed.out
 
 
+@pytest.mark.slow
+@pytest.mark.guard("The fleet key is not enough")
 def test_a_machine_that_joins_a_locked_fleet_is_locked_before_it_listens(virtual: World) -> None:
     host = Host(virtual, "a", STREW_JOIN_TOKEN=locked(virtual).token("join"))
     host.machine.delay_s = 0.1

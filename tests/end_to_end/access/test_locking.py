@@ -142,6 +142,8 @@ def captured(virtual: World, monkeypatch: pytest.MonkeyPatch) -> bytearray:
     return seen
 
 
+@pytest.mark.slow
+@pytest.mark.guard("A new fleet encrypts")
 @pytest.mark.parametrize("first", ["serve", "node"])
 def test_a_capture_of_a_new_fleet_has_no_content_names_or_tokens(
     virtual: World, captured: bytearray, first: str
@@ -163,6 +165,7 @@ def test_a_capture_of_a_new_fleet_has_no_content_names_or_tokens(
         assert text.encode() not in captured, text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["serve", "node"])
 def test_an_upgraded_fleet_encrypts_after_one_command_during_a_push(
     virtual: World, captured: bytearray, first: str
@@ -185,6 +188,8 @@ def test_an_upgraded_fleet_encrypts_after_one_command_during_a_push(
     assert laptop.result("status")["nodes_in_clear"] == []
 
 
+@pytest.mark.slow
+@pytest.mark.guard("A new fleet encrypts")
 def test_nodes_that_trust_only_a_key_which_none_of_them_has_encrypt_too(virtual: World) -> None:
     trusted = SigningKey(bytes(32)).public.text
     hosts = [with_key(virtual, name, STREW_TRUST=trusted) for name in ("first", "a", "b")]
@@ -203,6 +208,7 @@ def test_serve_says_what_is_open(virtual: World) -> None:
     assert "can publish" in line and "'strew lock'" in line
 
 
+@pytest.mark.slow
 def test_a_lock_lists_what_it_would_shut_out_and_refuses(virtual: World) -> None:
     tracker, one, _ = started(virtual, "serve")
     [finding] = [f for f in one.run("doctor").final["findings"] if f["check"] == "access"]
@@ -233,6 +239,7 @@ def test_a_fleet_without_a_tracker_cannot_be_locked(virtual: World) -> None:
     assert refused.code == 2 and "only a tracker" in refused.out and first.state == "encrypted"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pusher", ["operator", "token"])
 def test_a_lock_fails_no_push(virtual: World, pusher: str) -> None:
     tracker, one, other = started(virtual, "serve")
@@ -246,6 +253,8 @@ def test_a_lock_fails_no_push(virtual: World, pusher: str) -> None:
     assert one.has(1) and other.has(1)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("The fleet key is not enough", "A machine cannot publish")
 def test_in_a_locked_fleet_the_fleet_key_is_not_enough(virtual: World) -> None:
     tracker, one, away = started(virtual, "serve")
     publish, read = tracker.token("publish"), tracker.token("read", "--scope=*")
@@ -284,6 +293,8 @@ def test_in_a_locked_fleet_the_fleet_key_is_not_enough(virtual: World) -> None:
         assert get("/metrics", token, authority)[0] == get(files, token, authority)[0] == 403
 
 
+@pytest.mark.slow
+@pytest.mark.guard("A token pins its tracker")
 def test_a_machine_cannot_answer_in_the_place_of_the_tracker(virtual: World) -> None:
     tracker, one, _ = started(virtual, "serve")
     reader = Host(virtual, "reader", STREW_TOKEN=tracker.token("read", "--scope=*"))
@@ -296,6 +307,8 @@ def test_a_machine_cannot_answer_in_the_place_of_the_tracker(virtual: World) -> 
     assert refused.code == 6 and "a node at another address" in refused.out
 
 
+@pytest.mark.slow
+@pytest.mark.guard("A token pins its tracker")
 def test_the_fleet_key_cannot_answer_a_command_with_a_token(virtual: World) -> None:
     tracker = with_key(virtual, "first").start("serve")
     laptop = with_key(virtual, "laptop", STREW_TOKEN=tracker.token("read", "--scope=*"))
@@ -318,6 +331,8 @@ def _completed(host: Host) -> list[str]:
     return process.stdout.read().split()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("No downgrade")
 def test_a_node_that_takes_no_signatures_gets_no_token(
     virtual: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -328,6 +343,8 @@ def test_a_node_that_takes_no_signatures_gets_no_token(
     assert refused.code == 6 and "takes no signed requests" in refused.out
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_two_commands_and_one_on_each_machine_make_a_locked_fleet(virtual: World) -> None:
     tracker = Host(virtual, "tracker").start("serve", "--profile=strict")
     token = tracker.token("join", "--uses=2")
@@ -338,6 +355,8 @@ def test_two_commands_and_one_on_each_machine_make_a_locked_fleet(virtual: World
     assert Path(tracker.data / STATE_FILE).read_text() == "locked\n"
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Only the tracker locks")
 @pytest.mark.parametrize("whose", ["member", "tracker"])
 def test_the_fleet_key_neither_locks_nor_prevents_a_lock(
     virtual: World, monkeypatch: pytest.MonkeyPatch, whose: str
@@ -362,6 +381,8 @@ def _is_false_elsewhere(
     return protection._folder != forger.data and check(protection, record)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Only the tracker locks")
 def test_a_tracker_without_the_authority_cannot_lock(virtual: World) -> None:
     tracker = with_key(virtual, "first").start("serve")
     second = with_key(virtual, "second").start("serve", f"--join={FIRST}")
@@ -372,6 +393,7 @@ def test_a_tracker_without_the_authority_cannot_lock(virtual: World) -> None:
     assert tracker.state == second.state == "encrypted"
 
 
+@pytest.mark.slow
 def test_a_lock_asks_the_nodes_of_another_tracker_what_they_lack(virtual: World) -> None:
     tracker = with_key(virtual, "first").start("serve")
     second = with_key(virtual, "second").start("serve", f"--join={FIRST}")
@@ -381,6 +403,8 @@ def test_a_lock_asks_the_nodes_of_another_tracker_what_they_lack(virtual: World)
     assert "has no certificate" in listed["reason"]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Only the tracker locks")
 def test_a_node_that_trusts_the_tracker_for_some_names_follows_its_lock(virtual: World) -> None:
     tracker = with_key(virtual, "first").start("serve")
     one = with_key(virtual, "a").join(f"--trust={publisher_key(tracker.data).public.text}=other:*")

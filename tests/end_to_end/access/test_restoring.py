@@ -44,6 +44,8 @@ def states(tracker: Computer) -> dict[str, tuple[str, int]]:
     return {token["name"]: (token["state"], token["joined"]) for token in listed if token["name"]}
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Revocations survive a restored backup")
 def test_tokens_stay_revoked_and_used_from_the_first_request(computers: list[Computer]) -> None:
     tracker, one, two, three, laptop = computers
     tracker.serve()
@@ -74,6 +76,8 @@ def test_tokens_stay_revoked_and_used_from_the_first_request(computers: list[Com
     }
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Revocations survive a restored backup")
 def test_a_node_that_was_off_ends_the_token_and_what_it_has_made(computers: list[Computer]) -> None:
     tracker, one, *_ = computers
     tracker.serve()
@@ -96,6 +100,8 @@ def test_a_node_that_was_off_ends_the_token_and_what_it_has_made(computers: list
     }
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Revocations survive a restored backup")
 @pytest.mark.parametrize("command", ["evict", "revoke"])
 def test_a_backup_may_be_restored_as_soon_as_access_is_taken(
     computers: list[Computer], command: str
@@ -119,6 +125,8 @@ def test_a_backup_may_be_restored_as_soon_as_access_is_taken(
     assert states(tracker)["image"][0] == "revoked"
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Revocations survive a restored backup")
 def test_a_backup_from_before_the_lock_lets_no_fleet_key_publish(computers: list[Computer]) -> None:
     tracker, one, *_ = computers
     tracker.serve()
@@ -139,6 +147,8 @@ def test_a_backup_from_before_the_lock_lets_no_fleet_key_publish(computers: list
         assert "is locked" in refused.value.read().decode()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Only the tracker locks")
 def test_the_fleet_key_revokes_no_token(computers: list[Computer]) -> None:
     tracker, one, *_ = computers
     tracker.serve()

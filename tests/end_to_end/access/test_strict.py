@@ -115,6 +115,8 @@ def refused(done: Done, message: str) -> None:
 # --- it works -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 def test_a_name_is_taken_back_by_whoever_may_give_it(fleet: Strict) -> None:
     path = make_file(fleet.folder / "brief.bin", 100_000)
     fleet.result("push", str(path), "brief:1", "--wait")
@@ -131,6 +133,8 @@ def test_a_name_is_taken_back_by_whoever_may_give_it(fleet: Strict) -> None:
         until(lambda names=names: "brief:1" not in names(), f"{machine} to heed it")
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_push_get_and_status_work_as_ever(fleet: Strict) -> None:
     path = make_file(fleet.folder / "app.bin", SIZE_BYTES)
     pushed = fleet.result("push", str(path), "app:1", "--wait")
@@ -148,6 +152,7 @@ def test_push_get_and_status_work_as_ever(fleet: Strict) -> None:
         assert "Traceback" not in running.errors
 
 
+@pytest.mark.slow
 def test_a_command_with_the_certificate_of_a_node_warns(fleet: Strict) -> None:
     path = make_file(fleet.folder / "warned.bin", 1000)
     env = fleet.env | variables(fleet.issuer.files("spare"))
@@ -157,6 +162,8 @@ def test_a_command_with_the_certificate_of_a_node_warns(fleet: Strict) -> None:
     assert "warning" not in fleet.call("get", "warned:1", "-o", "again", env=fleet.env).err
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 def test_a_limited_certificate_gets_only_its_names(fleet: Strict) -> None:
     for seed, name in enumerate(("app", "lib")):
         path = make_file(fleet.folder / f"{name}-9.bin", 100_000, seed=seed)
@@ -171,6 +178,7 @@ def test_a_limited_certificate_gets_only_its_names(fleet: Strict) -> None:
     assert "lib:9" not in fleet.call("ls", env=env).out
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_a_staged_folder_spreads_while_it_is_uploaded(tmp_path: Path) -> None:
     """Signed by its publisher, with a scoped token, to a node that may read only these names; and
@@ -200,6 +208,7 @@ def test_a_staged_folder_spreads_while_it_is_uploaded(tmp_path: Path) -> None:
         assert not (node.into / "app/current").exists()
 
 
+@pytest.mark.slow
 def test_doctor_looks_at_a_strict_fleet(fleet: Strict) -> None:
     files = fleet.issuer.files("doctor")
     env = fleet.env | variables(files)
@@ -209,6 +218,7 @@ def test_doctor_looks_at_a_strict_fleet(fleet: Strict) -> None:
     assert fleet.issuer.authority.peer_of("doctor") in found["certificate"]["detail"]
 
 
+@pytest.mark.slow
 def test_files_go_to_outside_tools_over_https(fleet: Strict, tmp_path: Path) -> None:
     path = make_file(fleet.folder / "web.bin", SIZE_BYTES, seed=8)
     fleet.result("push", str(path), "web:1")
@@ -235,6 +245,8 @@ def test_a_client_of_another_authority_is_refused_in_one_line(
     refused(fleet.call("ls", env=variables(files)), "it does not know the CA")
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 @pytest.mark.parametrize("kind", ["plain", "another authority's"])
 def test_a_node_that_does_not_belong_ends_with_one_line(
     fleet: Strict, tmp_path: Path, kind: str
@@ -253,6 +265,8 @@ def test_a_node_that_does_not_belong_ends_with_one_line(
     assert not list((tmp_path / "in").iterdir()) and "Traceback" not in running.errors
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.skipif(shutil.which("faketime") is None, reason="faketime is not installed")
 def test_a_machine_with_a_wrong_clock_learns_that_its_certificate_has_expired(
     fleet: Strict, tmp_path: Path
@@ -269,6 +283,7 @@ def test_a_machine_with_a_wrong_clock_learns_that_its_certificate_has_expired(
     running.stop()
 
 
+@pytest.mark.slow
 def test_a_strict_client_reports_a_fleet_of_another_profile(fleet: Strict, tmp_path: Path) -> None:
     with Fleet(tmp_path) as plain:
         at = ("--at", plain.at)
@@ -355,6 +370,7 @@ def serial_at(port: int, context: ssl.SSLContext) -> int:
     return x509.load_der_x509_certificate(der).serial_number
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_new_files_are_taken_up_and_cut_no_transfer(tmp_path: Path) -> None:
     with Strict(tmp_path, "--rate-up", "400K") as fleet:
@@ -378,6 +394,7 @@ def test_new_files_are_taken_up_and_cut_no_transfer(tmp_path: Path) -> None:
         assert same_bytes(path, machine.into / "app.bin")
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_invalid_files_are_reported_and_not_loaded(tmp_path: Path) -> None:
     with Strict(tmp_path) as fleet:
@@ -391,6 +408,7 @@ def test_invalid_files_are_reported_and_not_loaded(tmp_path: Path) -> None:
         assert serial_at(machine.port, fleet.tls) == serial
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_a_node_renews_its_certificate_with_a_serve_that_issues_them(tmp_path: Path) -> None:
     issuing = Strict(tmp_path)

@@ -133,6 +133,8 @@ def has_key(host: Host, tracker: Host) -> bool:
     return any(key in path.read_bytes() for path in host.home.rglob("*") if path.is_file())
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Access is denied by default")
 @pytest.mark.parametrize("is_locked", [False, True], ids=["open", "locked"])
 def test_each_role_runs_what_it_allows_and_hears_what_the_rest_needs(
     virtual: World, flags: dict[str, set[str]], address: str, is_locked: bool
@@ -208,6 +210,8 @@ def check_functions(host: Host, role: str) -> None:
     assert all(f"role {needed[name]}" in hint for name, hint in hints.items()), hints
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Only a publish token of this release gets the fleet key")
 def test_only_a_new_publish_token_gets_the_fleet_key(virtual: World) -> None:
     tracker = Host(virtual, "tracker").start("serve")
     earlier = tracker.token("publish")
@@ -231,6 +235,7 @@ def test_only_a_new_publish_token_gets_the_fleet_key(virtual: World) -> None:
     assert "was revoked" in builder.push(2, STREW_TOKEN=new).final["message"]
 
 
+@pytest.mark.slow
 def test_the_first_certificate_comes_from_any_tracker_that_answers(virtual: World) -> None:
     tracker = Host(virtual, "tracker").start("serve")
     tracker.result("lock")
@@ -247,6 +252,7 @@ def test_a_scope_that_is_too_long_is_refused_for_that_reason(virtual: World) -> 
     assert done.code == 2 and "the scope has" in done.final["message"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["serve", "node"])
 def test_the_printed_commands_join_and_publish_without_the_fleet_key(
     virtual: World, command: str

@@ -43,6 +43,8 @@ def fill_disk(monkeypatch: pytest.MonkeyPatch, host: Host) -> None:
         monkeypatch.setattr(module, "write_whole", write)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Going back does not open the lock")
 def test_every_folder_of_a_locked_fleet_is_closed_and_stays_so(
     virtual: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -81,6 +83,8 @@ def test_every_folder_of_a_locked_fleet_is_closed_and_stays_so(
     assert "the file of tokens is missing" in tracker.service.stderr.read()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Going back does not open the lock")
 def test_a_folder_that_the_last_release_has_locked_is_closed_at_the_start(virtual: World) -> None:
     tracker = Host(virtual, "tracker").start("serve", "--profile=strict")
     assert is_closed(tracker)
@@ -98,6 +102,7 @@ def test_hand_made_certificates_close_no_folder(virtual: World, tmp_path: Path) 
     assert (version_of(tracker), tracker.state) == (1, "encrypted")
 
 
+@pytest.mark.slow
 def test_the_owner_gets_a_new_token_without_a_restart_and_a_full_disk_stops_no_start(
     virtual: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,7 +12,7 @@ from tests.support.members import Members
 from tests.support.processes import call, until
 from tests.upgrade.released import FIRST, FOURTH, released
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 GOOD = ("--run", "grep good $STREW_PATH")
 
@@ -34,6 +34,7 @@ def roll_back(fleet: Fleet, *flags: str) -> Any:
     return result["reference"]
 
 
+@pytest.mark.guard("false success")
 @pytest.mark.parametrize("tags", ["1234", "llll"], ids=["own tags", "one tag"])
 def test_a_rollback_walks_back_through_plain_pushes(tmp_path: Path, tags: str) -> None:
     with Fleet(tmp_path) as fleet:
@@ -54,6 +55,7 @@ def test_a_rollback_walks_back_through_plain_pushes(tmp_path: Path, tags: str) -
         assert push(fleet, "5", "good 5") == 0 and file.read_text() == "good 5"
 
 
+@pytest.mark.guard("false success")
 @pytest.mark.parametrize("layout", ["flat", "releases"])
 def test_a_failure_counts_although_its_machine_was_away_at_the_next_push(
     tmp_path: Path, layout: str
@@ -79,6 +81,7 @@ def changes(fleet: Fleet) -> list[tuple[str, str, str]]:
     ]
 
 
+@pytest.mark.guard("The history names the author")
 def test_the_history_says_who_changed_what_also_after_a_restart(tmp_path: Path) -> None:
     with Fleet(tmp_path) as fleet:
         fleet.node("one", *SIDE_BY_SIDE)
@@ -112,6 +115,7 @@ def test_the_history_says_who_changed_what_also_after_a_restart(tmp_path: Path) 
         assert fleet.run("push", path, "app:strew.history.0").code == 2
 
 
+@pytest.mark.guard("lost data")
 def test_a_failed_rollout_destroys_nothing_also_over_a_restart(tmp_path: Path) -> None:
     with Fleet(tmp_path, "--keep", "1") as fleet:
         machine = fleet.node("one", *SIDE_BY_SIDE, "--keep", "1", *GOOD)
@@ -129,6 +133,7 @@ def test_a_failed_rollout_destroys_nothing_also_over_a_restart(tmp_path: Path) -
         assert machine.api.metric("strew_chunk_bytes_received_total") == received
 
 
+@pytest.mark.guard("The history names the author")
 def test_the_publisher_signs_the_history_and_a_limited_token_does_not(tmp_path: Path) -> None:
     home = tmp_path / "keys"
     home.mkdir()
@@ -150,6 +155,7 @@ def test_the_publisher_signs_the_history_and_a_limited_token_does_not(tmp_path: 
         assert push(fleet, "strew.history", "4") == 2
 
 
+@pytest.mark.guard("false success")
 def test_a_rollback_that_would_reach_no_machine_is_refused(tmp_path: Path) -> None:
     with Fleet(tmp_path) as fleet:
         fleet.start(
@@ -192,6 +198,7 @@ def test_a_rollback_reaches_a_machine_that_follows_only_the_tag_current(tmp_path
         assert (machine.into / "app.txt").read_text() == "1"
 
 
+@pytest.mark.guard("false success")
 def test_a_rollback_is_refused_if_nobody_follows_the_name(tmp_path: Path) -> None:
     with Fleet(tmp_path) as fleet:
         for text in "12":
@@ -201,6 +208,7 @@ def test_a_rollback_is_refused_if_nobody_follows_the_name(tmp_path: Path) -> Non
         assert code == 9 and "no machine follows app:current" in error["message"], error
 
 
+@pytest.mark.guard("false success")
 def test_a_repair_does_not_guess_the_version_in_a_release_folder(tmp_path: Path) -> None:
     (folder := tmp_path / "srv/app/releases/1").mkdir(parents=True)
     path = write(folder, "edited")

@@ -12,7 +12,7 @@ from tests.support.machines import Fleet
 from tests.support.members import Members
 from tests.support.processes import until
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 LAYOUTS = pytest.mark.parametrize("layout", ["flat", "releases"])
 
@@ -32,6 +32,7 @@ def until_counted(fleet, reference, state):
     until(lambda: wait_for(fleet, "status", reference)[1][state] == 1, f"{reference}: {state}")
 
 
+@pytest.mark.guard("false success")
 @LAYOUTS
 def test_a_failure_outlasts_a_slow_start(tmp_path, monkeypatch, layout):
     with Fleet(tmp_path) as fleet:
@@ -47,6 +48,7 @@ def test_a_failure_outlasts_a_slow_start(tmp_path, monkeypatch, layout):
         until_counted(fleet, "app:2", "failed")
 
 
+@pytest.mark.guard("false success")
 @LAYOUTS
 def test_a_failure_outlasts_a_second_download(tmp_path, layout):
     with Fleet(tmp_path) as fleet:

@@ -12,7 +12,7 @@ from tests.support.machines import Fleet, Machine
 from tests.support.processes import call, until
 from tests.upgrade.released import released
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 
 @pytest.fixture
@@ -41,6 +41,7 @@ def wait_for(fleet: Fleet, *words: str) -> tuple[int, dict[str, Any]]:
 # --- commands after an installation --------------------------------------------------------------
 
 
+@pytest.mark.story
 def test_a_command_runs_after_each_version_and_knows_it(fleet: Fleet, tmp_path: Path) -> None:
     """What it prints last is reported with the machine."""
     log = tmp_path / "log"
@@ -69,6 +70,7 @@ def test_a_command_runs_after_each_version_and_knows_it(fleet: Fleet, tmp_path: 
     until(lambda: len(lines(log)) == 4, "the command for the file that came back")
 
 
+@pytest.mark.guard("false success")
 @pytest.mark.real
 def test_a_push_fails_where_the_command_fails(fleet: Fleet, tmp_path: Path) -> None:
     fleet.node("good", "--run", "true")
@@ -89,6 +91,7 @@ def test_a_push_fails_where_the_command_fails(fleet: Fleet, tmp_path: Path) -> N
     assert fleet.machines["bad"].api.metric("strew_commands_failed") == 1
 
 
+@pytest.mark.guard("false success")
 @pytest.mark.real
 def test_a_command_that_did_not_end_runs_again(fleet: Fleet, tmp_path: Path) -> None:
     """The machine lost power between the installation and the end of the command."""
@@ -157,6 +160,7 @@ def activate(fleet: Fleet, *words: str) -> dict[str, Any]:
     return result
 
 
+@pytest.mark.story
 def test_versions_are_staged_activated_and_rolled_back(fleet: Fleet, tmp_path: Path) -> None:
     """With the command of the settings after each step, and without fetching anything again."""
     log = tmp_path / "log"
@@ -183,6 +187,7 @@ def test_versions_are_staged_activated_and_rolled_back(fleet: Fleet, tmp_path: P
     assert sorted(lines(log)) == sorted(["1.0 1.0", "1.1 1.1"] * 4)
 
 
+@pytest.mark.story
 def test_a_push_without_stage_activates(fleet: Fleet, tmp_path: Path) -> None:
     """A folder is the version's own folder. With `keep` older versions go."""
     machine = fleet.node("one", *SIDE_BY_SIDE, "--keep", "2")
@@ -201,6 +206,7 @@ def test_a_push_without_stage_activates(fleet: Fleet, tmp_path: Path) -> None:
     until(kept, "the oldest version to be deleted")
 
 
+@pytest.mark.guard("lost data")
 def test_bad_versions_do_not_push_out_the_last_good_one(fleet: Fleet, tmp_path: Path) -> None:
     """A rollback leads there, and an activation brings back what was deleted since."""
     machine = fleet.node("one", *SIDE_BY_SIDE, "--keep", "1", "--run", "grep good $STREW_PATH")
@@ -285,6 +291,7 @@ def test_a_released_node_installs_what_is_active(fleet: Fleet, tmp_path: Path) -
 # --- waves ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.guard("false success")
 def test_a_rollout_stops_where_commands_fail(fleet: Fleet, tmp_path: Path) -> None:
     """And goes on when the same command runs again, after the cause was removed."""
     broken = tmp_path / "broken"

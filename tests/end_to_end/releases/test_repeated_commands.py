@@ -16,7 +16,7 @@ from tests.end_to_end.releases.test_releases import SIDE_BY_SIDE, active, wait_f
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import call, until
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 
 @pytest.fixture
@@ -37,6 +37,7 @@ def release(fleet: Fleet, *tags: str) -> None:
     assert [push(fleet, tag, tag) for tag in tags] == [0] * len(tags)
 
 
+@pytest.mark.guard("false success")
 def test_a_rollback_with_a_tag_leaves_that_version_however_often_it_runs(fleet: Fleet) -> None:
     machine = node(fleet, "one")
     release(fleet, "1", "2", "3")
@@ -139,6 +140,7 @@ def test_a_rollback_skips_a_version_that_was_rolled_back_before_a_canary(fleet: 
     assert roll_back(fleet) == "app:1"
 
 
+@pytest.mark.guard("false success")
 def test_a_repeated_activation_does_not_undo_its_release(fleet: Fleet) -> None:
     machines = [node(fleet, name) for name in ("one", "two", "three")]
     release(fleet, "1")
@@ -163,6 +165,7 @@ def test_undoing_a_wave_brings_back_a_flat_machine_that_has_joined(fleet: Fleet)
     assert wait_for(fleet, "rollback", "app:2")[0] == 0 and file.read_text() == "1"
 
 
+@pytest.mark.guard("false success")
 @pytest.mark.parametrize("first", ["rollback", "push"])
 def test_a_restored_tracker_decides_nothing_before_it_has_caught_up(
     fleet: Fleet, first: str
@@ -196,6 +199,7 @@ def test_a_restored_tracker_decides_nothing_before_it_has_caught_up(
     assert active(machine) == ("3" if first == "rollback" else "4")
 
 
+@pytest.mark.guard("false success")
 def test_a_pointer_is_refused_if_its_name_has_changed(fleet: Fleet) -> None:
     machine = node(fleet, "one")
     release(fleet, "1")

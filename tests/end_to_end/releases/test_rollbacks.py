@@ -14,7 +14,7 @@ from tests.support.members import Members
 from tests.support.processes import Done, call, until
 from tests.virtual.world import World
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SLOW = ("--run", "slow-hook")
 
@@ -50,6 +50,7 @@ def references(fleet: Fleet) -> set[str]:
     return {record["reference"] for record in fleet.api.json("names")}
 
 
+@pytest.mark.guard("false success")
 def test_an_outage_does_not_condemn_the_good_version(fleet: Fleet, tmp_path: Path) -> None:
     down = tmp_path / "down"
     hook = f"test ! -e {down} && grep good $STREW_PATH"
@@ -64,6 +65,7 @@ def test_an_outage_does_not_condemn_the_good_version(fleet: Fleet, tmp_path: Pat
     assert roll_back(fleet) == "app:1" and active(machine) == "good 1"
 
 
+@pytest.mark.guard("false success")
 def test_a_failed_rollout_returns_to_what_was_active_before_it(tmp_path: Path) -> None:
     with Fleet(tmp_path, "--keep", "1") as fleet:
         machine = fleet.node("one", *SIDE_BY_SIDE, "--keep", "1", *GOOD)
@@ -73,6 +75,7 @@ def test_a_failed_rollout_returns_to_what_was_active_before_it(tmp_path: Path) -
         assert roll_back(fleet) == "app:1"
 
 
+@pytest.mark.guard("false success")
 @pytest.mark.parametrize("layout", ["releases", "flat"])
 def test_a_hook_that_fails_after_the_next_push_counts(fleet: Fleet, layout: str) -> None:
     machine = fleet.node("one", "--layout", layout, "--keep", "2", *SLOW)
@@ -85,6 +88,7 @@ def test_a_hook_that_fails_after_the_next_push_counts(fleet: Fleet, layout: str)
     assert roll_back(fleet) == "app:1"
 
 
+@pytest.mark.guard("lost data")
 def test_a_rollback_keeps_the_staged_version(tmp_path: Path) -> None:
     with Fleet(tmp_path, "--keep", "1") as fleet:
         fleet.node("one", *SIDE_BY_SIDE, "--keep", "1")
@@ -95,6 +99,7 @@ def test_a_rollback_keeps_the_staged_version(tmp_path: Path) -> None:
         assert wait_for(fleet, "activate", "app:3")[0] == 0
 
 
+@pytest.mark.guard("false success")
 def test_a_rollback_to_a_version_that_no_machine_has_changes_nothing(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         one = fleet.member("one", *SIDE_BY_SIDE, "--keep", "2", follow="app:*")

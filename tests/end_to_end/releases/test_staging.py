@@ -8,7 +8,7 @@ import pytest
 from tests.support.members import Members, Process, make_file
 from tests.support.processes import Done, until
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 RELEASES = ("--layout", "releases")
 
@@ -23,6 +23,7 @@ def stop(node: Process, first: Process) -> None:
     until(lambda: first.api.json("nodes?away=1"), "the node to be away")
 
 
+@pytest.mark.guard("false success")
 @pytest.mark.parametrize("has_tracker", [True, False])
 def test_staging_refuses_while_a_flat_machine_is_away(tmp_path: Path, has_tracker: bool) -> None:
     with Members(tmp_path) as fleet:
@@ -68,6 +69,7 @@ def test_the_layout_outlives_a_restart_of_the_tracker(
         assert ("layout is unknown" in done.out + done.err) == (layout is None)
 
 
+@pytest.mark.guard("false success")
 def test_commands_count_only_the_machines_and_hooks_of_their_name(tmp_path: Path) -> None:
     """One build has two names, and the hook of one of them fails."""
     flags = (*RELEASES, "--run", 'test "$STREW_NAME" = prod')

@@ -8,7 +8,7 @@ import pytest
 from tests.support.members import Members, Process, make_file
 from tests.support.processes import until
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SIZE_BYTES = 300_000
 
@@ -83,6 +83,7 @@ def test_a_name_is_withdrawn_for_members_that_are_away_too(
     one.has(tmp_path / "again", again, within_s=WITHIN_S)
 
 
+@pytest.mark.guard("No replay")
 def test_a_tracker_that_was_away_does_not_bring_a_name_back(fleet: Members, tmp_path: Path) -> None:
     """Its own state still has the name, and a new node asks it first of all."""
     serve = fleet.tracker("serve")
@@ -99,6 +100,7 @@ def test_a_tracker_that_was_away_does_not_bring_a_name_back(fleet: Members, tmp_
     gone(fleet, "app:1")
 
 
+@pytest.mark.story
 def test_a_name_is_withdrawn_without_a_tracker(fleet: Members, tmp_path: Path) -> None:
     one = fleet.member("one", follow="*")
     two, three = (fleet.member(name, by=[one.at], follow="*") for name in ("two", "three"))

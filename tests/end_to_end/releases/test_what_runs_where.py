@@ -19,7 +19,7 @@ from tests.end_to_end.releases.test_releases import (
 from tests.support.machines import Api, Fleet
 from tests.support.processes import call, until
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 __all__ = ["fleet"]
 
@@ -45,6 +45,7 @@ def push(fleet: Fleet, reference: str, text: str) -> int:
     return wait_for(fleet, "push", str(path), reference, "--wait")[0]
 
 
+@pytest.mark.guard("false success")
 def test_a_machine_that_is_away_stays_in_the_count_until_it_is_forgotten(fleet: Fleet) -> None:
     here, away = (fleet.node(name, *SIDE_BY_SIDE) for name in ("here", "away"))
     fleet.knows("here", "away")
@@ -117,6 +118,7 @@ def test_a_rollout_that_stays_on_the_canary_has_stopped(fleet: Fleet) -> None:
     assert not samples(fleet.api, "strew_rollout_stopped")
 
 
+@pytest.mark.guard("false success")
 @pytest.mark.parametrize("layout", ["flat", "releases"])
 def test_a_failed_hook_is_named_also_after_its_version_was_replaced(
     fleet: Fleet, tmp_path: Path, layout: str
@@ -165,6 +167,7 @@ def test_a_version_without_a_tag_does_not_take_that_of_another_name(fleet: Fleet
     assert runs.read_text().split() == ["trial:7", "app:1", "app:1", "app:current"]
 
 
+@pytest.mark.guard("security hole")
 def test_a_read_token_for_one_name_learns_nothing_of_others(fleet: Fleet) -> None:
     machine = fleet.node("one", *SIDE_BY_SIDE, "--run", "false", follow="*")
     fleet.knows("one")

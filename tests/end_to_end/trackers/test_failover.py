@@ -78,6 +78,7 @@ def dies(moment: Moment, tracker: Process) -> Iterator[None]:
     assert not tracker.is_up()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "moments"),
     [
@@ -112,6 +113,7 @@ def test_a_push_survives_its_tracker(
             assert not two.node()["gossip"]["conflicts"], moment
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", ACTIVATIONS)
 def test_a_push_waits_for_its_activation_at_the_next_tracker(
     moment: str, request: pytest.FixtureRequest, tmp_path: Path
@@ -128,6 +130,7 @@ def test_a_push_waits_for_its_activation_at_the_next_tracker(
         assert same_bytes(file, node.into / "app/current/app")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", REMOVALS)
 def test_a_removal_survives_its_tracker(
     moment: str, request: pytest.FixtureRequest, tmp_path: Path
@@ -166,7 +169,7 @@ def has_heard(tracker: Process, node: Process, complete: int) -> bool:
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.real
 def test_other_commands_go_on_at_the_next_tracker(database_url: str, tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
@@ -204,6 +207,7 @@ def test_other_commands_go_on_at_the_next_tracker(database_url: str, tmp_path: P
         one.signal(signal.SIGCONT)
 
 
+@pytest.mark.slow
 def test_a_version_is_activated_on_nodes_of_a_tracker_that_died(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         one = fleet.tracker("one")
@@ -227,6 +231,7 @@ def test_all_trackers_are_named_if_none_answers(tmp_path: Path) -> None:
         assert "127.0.0.1:1, 127.0.0.1:2" in failed.final["message"]
 
 
+@pytest.mark.slow
 def test_the_key_of_one_tracker_is_enough_for_all(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         one, two = fleet.tracker("one"), fleet.tracker("two")

@@ -23,7 +23,7 @@ from tests.support.processes import until
 from tests.support.promises import Measured
 from tests.support.trees import same_bytes
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 WITHIN_S = 90.0
 MOVES_WITHIN_S = 10.0
@@ -41,6 +41,7 @@ def start(fleet: Members, kind: str, request: pytest.FixtureRequest) -> tuple[Pr
     return fleet.tracker("one"), fleet.tracker("two")
 
 
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_file_outlives_the_tracker_it_was_pushed_to(
     kind: str, request: pytest.FixtureRequest, tmp_path: Path
@@ -61,6 +62,7 @@ def test_a_file_outlives_the_tracker_it_was_pushed_to(
         assert got.code == 0 and same_bytes(file, copy)
 
 
+@pytest.mark.system
 @pytest.mark.real
 def test_no_name_is_lost_or_given_twice_when_a_tracker_dies(
     database_url: str, tmp_path: Path, measured: Measured
@@ -121,6 +123,7 @@ async def publish_all(
         return killed_s
 
 
+@pytest.mark.guard("false success")
 def test_push_waits_for_the_nodes_of_trackers_without_a_database(
     request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
@@ -136,6 +139,7 @@ def test_push_waits_for_the_nodes_of_trackers_without_a_database(
         assert far.shows(file) and near.shows(file)
 
 
+@pytest.mark.system
 @pytest.mark.real
 def test_a_tracker_moves_to_a_database_and_others_need_no_key(
     database_url: str, tmp_path: Path
@@ -169,6 +173,7 @@ def test_a_tracker_moves_to_a_database_and_others_need_no_key(
         assert shown.code == 0 and PASSWORD not in shown.out
 
 
+@pytest.mark.system
 @pytest.mark.real
 def test_a_push_waits_for_the_database_and_says_so(tmp_path: Path) -> None:
     with server() as database, Members(tmp_path) as fleet:
@@ -225,6 +230,7 @@ def test_nodes_that_would_refuse_the_second_tracker_are_reported(
         until(lambda: node.shows(file), "the node to install the version", WITHIN_S)
 
 
+@pytest.mark.system
 @pytest.mark.real
 def test_trackers_on_one_database_have_one_authority(database_url: str, tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:

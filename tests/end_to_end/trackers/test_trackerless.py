@@ -22,7 +22,7 @@ from tests.support.members import Members, Process, make_file
 from tests.support.processes import until
 from tests.support.trees import same_bytes
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SIZE_BYTES = 500_000
 RATE = "1M"
@@ -75,6 +75,7 @@ def all_name(fleet: Members, reference: str, artifact: str) -> None:
 # --- publishing ----------------------------------------------------------------------------------
 
 
+@pytest.mark.story
 def test_a_push_at_any_node_reaches_all_that_follow(fleet: Members, tmp_path: Path) -> None:
     file = make_file(tmp_path / "pushed", SIZE_BYTES)
     three = fleet.machines["three"]
@@ -147,6 +148,7 @@ def test_get_at_any_node_finds_what_others_hold(fleet: Members, tmp_path: Path) 
     assert (nothing.code, nothing.final["code"]) == (3, "not-found")
 
 
+@pytest.mark.story
 def test_a_second_version_replaces_the_first_and_is_all_a_late_node_gets(
     fleet: Members, tmp_path: Path
 ) -> None:
@@ -188,6 +190,7 @@ def test_names_given_at_two_nodes_at_once_conflict_for_all_to_see(
 # --- deaths --------------------------------------------------------------------------------------
 
 
+@pytest.mark.story
 def test_a_publisher_that_dies_is_not_missed_once_it_gave_all(
     fleet: Members, tmp_path: Path
 ) -> None:

@@ -21,6 +21,8 @@ from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 from tests.support.trees import change, copy_python, differences, regular_files, same_bytes
 
+pytestmark = pytest.mark.slow
+
 SIZE_BYTES = 120_000_000
 RATE = "30M"
 """Slow enough for kills in mid-transfer, fast enough for all of it to end in a minute or so."""
@@ -59,7 +61,6 @@ class Kill(NamedTuple):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.long
 def test_a_tree_through_a_fleet_that_is_harmed(tmp_path: Path) -> None:
     rng = random.Random(20)
     first, second = tmp_path / "first/tree", tmp_path / "second/tree"
@@ -335,6 +336,7 @@ def file(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.system
 def test_curl_resumes_a_download_that_broke_off(tmp_path: Path, file: Path) -> None:
     curl = program("curl")
     with Fleet(tmp_path) as fleet:
@@ -364,6 +366,7 @@ def test_curl_resumes_a_download_that_broke_off(tmp_path: Path, file: Path) -> N
         assert same_bytes(file, copy)
 
 
+@pytest.mark.system
 def test_aria2_fetches_over_two_connections(tmp_path: Path, file: Path) -> None:
     aria2 = program("aria2c")
     with Fleet(tmp_path) as fleet:

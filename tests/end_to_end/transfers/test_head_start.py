@@ -11,7 +11,7 @@ from strew.store.system.reserve import RESERVE_BYTES
 from tests.end_to_end.access.test_enrolling import TRACKER, Computer
 from tests.virtual.disks import used_bytes
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SIZE, RATE, HASHING_S = 6_000_000, 5e5, 6.0
 DATA = random.Random(1).randbytes(SIZE)
@@ -60,6 +60,7 @@ def fleet(virtual, monkeypatch):
     assert not any(it.said("Traceback") for it in (fleet.tracker, fleet.laptop, *fleet.nodes))
 
 
+@pytest.mark.story
 def test_hashing_costs_no_time_and_later_pushes_reuse_the_file(fleet):
     first = fleet.push()
     assert 1 < first["took_s"] * RATE / SIZE < 1.2 and first["new_bytes"] == SIZE
@@ -89,6 +90,7 @@ def test_a_push_that_was_killed_goes_on_with_what_has_arrived(fleet, pause_s):
     assert fleet.copies() == [1, 1, 1]
 
 
+@pytest.mark.guard("false success")
 def test_a_file_that_is_cut_off_meanwhile_leaves_only_what_has_arrived(fleet):
     pushing = fleet.laptop.start("push", "big", "app:1")
     time.sleep(3)

@@ -15,6 +15,7 @@ from tests.virtual.machines import Site
 pytestmark = pytest.mark.virtual
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("away", ["publisher", "publisher at first", "node", "node behind NAT"])
 def test_a_push_goes_on_when_the_link_is_back(virtual, away):
     def connect(is_on):
@@ -34,6 +35,7 @@ def test_a_push_goes_on_when_the_link_is_back(virtual, away):
     assert done.out.count("trying again until the deadline") == ("publisher" in away)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["file", "oci://registry.test/app:1"])
 @pytest.mark.parametrize("at", [FIRST, f"10.1.0.99:7300,{FIRST}"])
 def test_each_kind_of_push_waits_for_its_first_answer(virtual, source, at):
@@ -45,12 +47,15 @@ def test_each_kind_of_push_waits_for_its_first_answer(virtual, source, at):
     assert (done.code, done.out.count("trying again until the deadline")) == (10, 1)
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_a_push_finds_the_tracker_that_returns(virtual):
     first, publisher = with_key(virtual, "first"), with_key(virtual, "publisher")
     threading.Timer(60.0, first.start, ["serve"]).start()
     assert publisher.push(1, "--deadline=100s", f"--at=10.1.0.99:7300,{FIRST}").code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layout", ["flat", "releases"])
 @pytest.mark.parametrize("has_deadline", [True, False])
 @pytest.mark.parametrize("hook_code", [0, 1])
@@ -73,7 +78,8 @@ def test_a_link_may_go_while_the_hook_runs(virtual, layout, has_deadline, hook_c
     assert (time.monotonic() - began_s > 80) == has_deadline
 
 
-@pytest.mark.parametrize("is_locked", [pytest.param(False, marks=pytest.mark.long), True])
+@pytest.mark.slow
+@pytest.mark.parametrize("is_locked", [pytest.param(False, marks=pytest.mark.slow), True])
 def test_no_push_fails_while_the_only_tracker_restarts(virtual, is_locked):
     """Each upload takes 2 s. The tracker stops 4 s after the first has begun, for 12 s."""
 

@@ -12,7 +12,7 @@ from tests.support.machines import Api, Fleet
 from tests.support.members import Members, make_file
 from tests.support.processes import until
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 SIZE_BYTES = 2_000_000
 RATE = "1M"

@@ -66,7 +66,7 @@ def processes_below(folder: Path) -> list[str]:
     return found
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_all_ways_one_after_the_other(tmp_path: Path) -> None:
     words = ["--strategy", "all", "--nodes", "2", "--size", "1M", "--rate", "unlimited"]
     process = started(tmp_path, *words, "--json")
@@ -93,6 +93,7 @@ def test_all_ways_one_after_the_other(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("number", "moment"), [(signal.SIGTERM, "strategy"), (signal.SIGINT, "progress")]
 )
@@ -114,6 +115,7 @@ def test_an_interrupted_demo_leaves_nothing(
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_a_fleet_that_stays_can_be_looked_at_and_ends_on_a_signal(tmp_path: Path) -> None:
     words = ["--nodes", "1", "--size", "1M", "--rate", "unlimited", "--stay", "--json"]
     process = started(tmp_path, *words)

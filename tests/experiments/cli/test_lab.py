@@ -34,6 +34,8 @@ def home(folder: Path) -> dict[str, str]:
     return environment(folder, TMPDIR=str(folder))
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_chain
 def test_a_run_is_printed_and_drawn(tmp_path: Path) -> None:
     picture = tmp_path / "out.svg"
@@ -54,6 +56,8 @@ def test_a_run_is_printed_and_drawn(tmp_path: Path) -> None:
     assert {path.name for path in tmp_path.iterdir()} == {"out.svg", "strips.svg"}
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 @pytest.mark.parametrize(
     ("number", "begun"), [(signal.SIGINT, True), (signal.SIGTERM, True), (signal.SIGINT, False)]
@@ -74,7 +78,7 @@ def test_an_interrupted_lab_leaves_nothing(
 
 
 @needs_nat
-@pytest.mark.long
+@pytest.mark.slow
 def test_strew_reaches_a_site_behind_nat(tmp_path: Path) -> None:
     words = ["--nodes", "1", "--size", "1M", "--sites", "2", "--nat", "--site-rtt", "20ms"]
     words += ["--node-flags", "--rate-up 50Mbit", "--push-flags", "--deadline 80s"]
@@ -89,6 +93,8 @@ def test_strew_reaches_a_site_behind_nat(tmp_path: Path) -> None:
     assert not left_of(lab.process.pid)
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_an_ended_lab_with_sites_leaves_nothing(
@@ -109,6 +115,8 @@ def test_an_ended_lab_with_sites_leaves_nothing(
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 def test_the_next_lab_removes_what_a_killed_one_left(tmp_path: Path) -> None:
     lab = running(tmp_path)
@@ -133,6 +141,8 @@ def running(folder: Path, *more: str) -> Running:
     return lab
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_chain
 def test_copies_that_memory_has_no_room_for_go_to_the_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
@@ -143,6 +153,8 @@ def test_copies_that_memory_has_no_room_for_go_to_the_disk(
     assert "do not fit in memory and go to the disk" in capsys.readouterr().err
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.skipif(os.geteuid() != 0, reason="gives up root's rights")
 def test_without_root_it_is_refused(tmp_path: Path) -> None:
     done = as_nobody("lab", "--json", folder=tmp_path)
@@ -211,6 +223,8 @@ def test_a_mistake_is_one_line(
     assert output.err.count("\n") == 1
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 def test_an_unknown_contender_is_refused_with_a_suggestion(
     capsys: pytest.CaptureFixture[str],
@@ -220,7 +234,7 @@ def test_an_unknown_contender_is_refused_with_a_suggestion(
 
 
 @needs_nat
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "how", [["--way", "push-node"], ["--way", "mirror-url"], ["--contender", "trackerless"]]
 )

@@ -64,6 +64,7 @@ def test_the_result_object(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_network_of_sites_is_reported_and_its_command_repeats_it(tmp_path: Path) -> None:
     flags = "--sites 3x2 --site-rate unlimited,400Mbit --site-rtt 20ms --site-loss 0.00001"
     lines = sim(tmp_path, *flags.split(), "--rack-rate", "2Gbit", "--nat", "--no-zones").out
@@ -75,6 +76,7 @@ def test_a_network_of_sites_is_reported_and_its_command_repeats_it(tmp_path: Pat
     assert [zone["zone"] for zone in result["zones"][:2]] == ["region0", "region0/rack0"]
 
 
+@pytest.mark.slow
 def test_processor_time_is_reported_and_its_command_repeats_it(tmp_path: Path) -> None:
     lines = sim(tmp_path, "--cpu-chunk", "0.25ms", "--cpu-gib", "1.5", "--cpu-cores", "2").out
     assert "busiest main thread" in lines
@@ -85,6 +87,7 @@ def test_processor_time_is_reported_and_its_command_repeats_it(tmp_path: Path) -
     assert charged == [0.00025, 1.5, 2]
 
 
+@pytest.mark.slow
 def test_seed_and_every_option_come_first_and_the_digest_last(tmp_path: Path) -> None:
     done = sim(tmp_path, "--seed", "7")
     lines = done.out.splitlines()
@@ -99,6 +102,7 @@ def test_seed_and_every_option_come_first_and_the_digest_last(tmp_path: Path) ->
     assert (options["type"], options["seed"], options["command"]) == ("options", 7, lines[1])
 
 
+@pytest.mark.slow
 def test_the_printed_line_says_that_they_gossip(tmp_path: Path) -> None:
     lines = sim(tmp_path, "--gossip").out.splitlines()
     assert lines[1].endswith(" --gossip")
@@ -107,6 +111,7 @@ def test_the_printed_line_says_that_they_gossip(tmp_path: Path) -> None:
     assert (again["gossip"], again["trackerless"]) == (True, False)
 
 
+@pytest.mark.slow
 def test_all_strategies_are_compared_and_drawn(tmp_path: Path) -> None:
     done = sim(tmp_path, "--strategy", "all", "--plot", "out.svg", "--json")
     runs: list[dict[str, Any]] = done.final["runs"]
@@ -218,6 +223,7 @@ def test_a_mistake_is_one_line(
     assert said.err.count("\n") == 1
 
 
+@pytest.mark.slow
 def test_a_report_says_where_the_time_went_and_changes_nothing(tmp_path: Path) -> None:
     one_line, reported = sim(tmp_path, "--json"), sim(tmp_path, "--json", "--report")
     assert reported.final["trace_digest"] == one_line.final["trace_digest"]

@@ -10,6 +10,8 @@ from strew.errors import PartialError
 from strew.fleet_key import FleetKey
 from strew_experiments.demo.child import Child, start_child
 
+pytestmark = pytest.mark.slow
+
 KEY = FleetKey(bytes(32))
 
 

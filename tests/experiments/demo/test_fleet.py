@@ -16,6 +16,7 @@ from strew_experiments.demo.fleet import open_fleet, until_node_has_links, until
 KEY = FleetKey(bytes(32))
 
 
+@pytest.mark.slow
 async def test_a_fleet_is_gathered_when_its_last_member_listens(tmp_path: Path) -> None:
     words = ["serve", "--listen", "127.0.0.1:0", "--data", str(tmp_path / "origin")]
     origin = await start_child("origin", words, KEY, tmp_path)

@@ -28,6 +28,7 @@ def temporary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
+@pytest.mark.slow
 async def test_a_swarm_beats_one_server(temporary: Path) -> None:
     reports: list[NodeProgress] = []
     pids: list[int] = []
@@ -52,6 +53,7 @@ async def test_a_swarm_beats_one_server(temporary: Path) -> None:
             os.kill(pid, 0)
 
 
+@pytest.mark.slow
 async def test_a_node_that_dies_ends_the_run(temporary: Path) -> None:
     slow = DemoConfig(nodes=1, size_bytes=4 * MIB, rate_bytes_per_s=MIB)
     killed = False

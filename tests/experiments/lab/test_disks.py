@@ -13,6 +13,8 @@ from tests.experiments.lab.root import needs_root
 CONFIG = LabConfig(nodes=2, size_bytes=MIB)
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 def test_what_is_written_stays_in_memory_until_the_end(tmp_path: Path) -> None:
     with disks(CONFIG, tmp_path):

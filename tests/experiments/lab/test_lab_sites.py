@@ -83,6 +83,8 @@ def seen_as(source: Host, target: Host, within_s: float) -> str | None:
         return address
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_nat
 async def test_a_site_behind_nat_only_dials_out(tmp_path: Path) -> None:
     config = config_of(6, "3", nat=True, rtt_s=0.002)
@@ -97,6 +99,8 @@ async def test_a_site_behind_nat_only_dials_out(tmp_path: Path) -> None:
     assert not left_of(os.getpid())
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 async def test_a_link_limits_and_counts_what_crosses_it(tmp_path: Path) -> None:
     rates, size_bytes = (4 * MB, MB), 200_000

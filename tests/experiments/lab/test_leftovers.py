@@ -13,6 +13,8 @@ from strew_experiments.lab.network import PREFIX
 from strew_experiments.lab.processes import MEMBERS, group_roots
 from tests.experiments.lab.root import left_of, needs_root
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 
 @needs_root
 async def test_only_what_a_dead_process_left_is_removed(

@@ -10,6 +10,8 @@ from strew_experiments.lab.links import LinkCheck, LinksCheck, check_links
 from tests.experiments.lab.root import needs_root
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 async def test_every_link_is_loaded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(links, "FOR_S", 2)

@@ -12,6 +12,8 @@ from strew.errors import ConfigurationError, DeniedError
 from strew_experiments.lab import namespaces
 from tests.experiments.lab.root import needs_root
 
+pytestmark = pytest.mark.system
+
 NAME = f"strewlab{os.getpid()}-test"
 
 
@@ -26,6 +28,7 @@ def own() -> int:
     return os.stat("/proc/thread-self/ns/net").st_ino
 
 
+@pytest.mark.slow
 @needs_root
 def test_a_thread_goes_in_and_comes_back(namespace: str) -> None:
     before = own()
@@ -35,6 +38,7 @@ def test_a_thread_goes_in_and_comes_back(namespace: str) -> None:
     assert own() == before
 
 
+@pytest.mark.slow
 @needs_root
 def test_a_socket_stays_where_it_was_made(namespace: str) -> None:
     namespaces.run_batch("ip", ["link set lo up"], namespace)
@@ -48,6 +52,7 @@ def test_a_socket_stays_where_it_was_made(namespace: str) -> None:
             socket.create_connection(address).close()
 
 
+@pytest.mark.slow
 @needs_root
 def test_the_processes_of_a_namespace(namespace: str) -> None:
     child = subprocess.Popen(["ip", "netns", "exec", namespace, "sleep", "60"])
@@ -71,6 +76,7 @@ def test_the_error_of_a_tool_is_reported() -> None:
         namespaces.run(["strew-no-such-tool"])
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="gives up root's rights")
 def test_without_rights_it_is_denied() -> None:
     bare = ["setpriv", "--reuid", "65534", "--clear-groups"]

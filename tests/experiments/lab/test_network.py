@@ -47,6 +47,8 @@ async def sent(bench: Bench, source: Host, target: Host, size_bytes: int) -> flo
     return float(output)
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 async def test_each_link_is_shaped_both_ways(tmp_path: Path) -> None:
     config = LabConfig(nodes=2, rate_bytes_per_s=5 * MB, slow=Slow(0.5, MB))
@@ -74,6 +76,8 @@ async def test_each_link_is_shaped_both_ways(tmp_path: Path) -> None:
     assert not os.listdir(tmp_path)
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 async def test_only_the_lab_reaches_its_hosts(tmp_path: Path) -> None:
     async with open_bench(LabConfig(nodes=1, rate_bytes_per_s=None), tmp_path) as bench:
@@ -89,6 +93,8 @@ async def test_only_the_lab_reaches_its_hosts(tmp_path: Path) -> None:
             await asyncio.get_running_loop().sock_connect(dialled, (bench.origin.address, 9))
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 async def test_whatever_happens_nothing_is_left(tmp_path: Path) -> None:
     with pytest.raises(RuntimeError, match="in the middle"):
@@ -107,6 +113,8 @@ def test_a_bucket_holds_some_frames_and_some_milliseconds() -> None:
     assert bucket_bytes(100 * MB) == (200_000, 5 * MB)
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 async def test_a_confined_host_reaches_one_port_and_accepts_nothing(tmp_path: Path) -> None:
     config = LabConfig(nodes=1, rate_bytes_per_s=None, way=WAYS["push-outside"])

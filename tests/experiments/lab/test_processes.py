@@ -11,6 +11,8 @@ from strew_experiments.lab import namespaces, processes
 from strew_experiments.lab.processes import MEMBERS, Account, group_roots
 from tests.experiments.lab.root import needs_root
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 NAME = f"strewlab{os.getpid()}"
 BUSY_S = 0.3
 TICK_S = 0.05

@@ -59,6 +59,8 @@ def temporary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 @pytest.mark.parametrize("is_wrong", [False, True])
 async def test_copies_are_compared(temporary: Path, is_wrong: bool) -> None:
@@ -70,6 +72,8 @@ async def test_copies_are_compared(temporary: Path, is_wrong: bool) -> None:
     assert not os.listdir(temporary)
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 async def test_only_copies_on_the_disk_need_room_there(monkeypatch: pytest.MonkeyPatch) -> None:
     free_bytes = SPARE_BYTES + 3 * MIB
@@ -81,6 +85,8 @@ async def test_only_copies_on_the_disk_need_room_there(monkeypatch: pytest.Monke
             raise AssertionError("it was begun")
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 async def test_a_run_without_an_end_is_stopped(
     temporary: Path, monkeypatch: pytest.MonkeyPatch
@@ -114,6 +120,8 @@ async def test_without_root_it_is_refused(temporary: Path, monkeypatch: pytest.M
     assert not os.listdir(temporary)
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 def test_a_missing_tool_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(ConfigurationError, match="not installed: strew-no-such-tool"):

@@ -14,7 +14,7 @@ from strew_experiments.lab.source_server import SourceServer, serving
 from strew_experiments.lab.ways import WAYS
 from tests.experiments.lab.root import needs_root
 
-pytestmark = needs_root
+pytestmark = [pytest.mark.slow, pytest.mark.system, needs_root]
 
 CONTENT = random.Random(1).randbytes(1_000_003)
 

@@ -21,7 +21,7 @@ from strew_experiments.lab.ways import IMAGE, PUBLISHED, WAYS, Way
 from tests.experiments.lab.root import left_of, needs_root, processes_below
 from tests.support.programs import program
 
-pytestmark = needs_root
+pytestmark = [pytest.mark.slow, needs_root]
 
 needs_curl = pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 
@@ -45,6 +45,7 @@ async def run(config: LabConfig, below: Path, contender: Strew | None = None) ->
     return result
 
 
+@pytest.mark.system
 async def test_the_origin_has_the_file_before_the_clock_starts(
     temporary: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -60,7 +61,6 @@ async def test_the_origin_has_the_file_before_the_clock_starts(
     assert (copies, result.clock) == ([1, 0], "publication")
 
 
-@pytest.mark.long
 async def test_one_killed_one_late_and_one_like_most(temporary: Path) -> None:
     config = LabConfig(
         nodes=3,
@@ -87,11 +87,12 @@ async def test_one_killed_one_late_and_one_like_most(temporary: Path) -> None:
     assert result.rss_peak_bytes > 10 * MIB
 
 
+@pytest.mark.system
 @needs_curl
 @pytest.mark.parametrize(
     "way",
     [
-        pytest.param(way, id=name, marks=() if name in QUICK else pytest.mark.long)
+        pytest.param(way, id=name, marks=() if name in QUICK else pytest.mark.slow)
         for name, way in WAYS.items()
         if way != PUBLISHED and way.output != IMAGE
     ],
@@ -114,10 +115,11 @@ async def test_each_way_delivers_the_file(temporary: Path, way: Way) -> None:
         assert result.seconds_first_byte is None
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "way",
     [
-        pytest.param(way, id=name, marks=() if name in QUICK else pytest.mark.long)
+        pytest.param(way, id=name, marks=() if name in QUICK else pytest.mark.slow)
         for name, way in WAYS.items()
         if way.output == IMAGE
     ],
@@ -132,7 +134,6 @@ async def test_the_registry_sends_what_is_new(temporary: Path, way: Way) -> None
 
 
 @needs_curl
-@pytest.mark.long
 async def test_the_others_go_on_without_the_reader(temporary: Path) -> None:
     config = LabConfig(
         nodes=3,

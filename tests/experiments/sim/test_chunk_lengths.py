@@ -23,6 +23,7 @@ def shape(lengths: Sequence[int]) -> list[float]:
     return [length / mean for length in shape]
 
 
+@pytest.mark.slow
 def test_they_are_spread_as_those_that_are_cut() -> None:
     print("seed 1")
     rng = random.Random(1)

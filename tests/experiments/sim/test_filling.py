@@ -10,12 +10,13 @@ from strew_experiments.sim.filling import KEY, MirrorFleet, UploadFleet
 from strew_experiments.sim.fleet import Machine, SimConfig
 from strew_experiments.sim.peers import SimPeer
 
+pytestmark = pytest.mark.slow
+
 CHUNK_BYTES = 140_000
 SMALL = SimConfig(nodes=8, chunks=150, size_bytes=150 * CHUNK_BYTES, rate_bytes_per_s=12.5e6)
 LINE_S = SMALL.size_bytes / SMALL.rate_bytes_per_s
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("trackerless", [False, True])
 def test_an_upload_reaches_all_machines_in_the_time_of_one_link(trackerless: bool) -> None:
     config = replace(SMALL, chunks=950, size_bytes=128 << 20, trackerless=trackerless)

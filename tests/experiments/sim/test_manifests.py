@@ -7,6 +7,8 @@ from collections.abc import Callable
 from typing import Any
 from unittest import mock
 
+import pytest
+
 from strew.discovery.announce.redirects import ANSWERED_MAX
 from strew_experiments.sim import manifests
 from strew_experiments.sim.fleet import SimConfig, SimFleet
@@ -67,6 +69,7 @@ def test_over_fast_links_all_are_answered_at_once() -> None:
     assert found[0] >= 0.9 * FAST.nodes
 
 
+@pytest.mark.slow
 def test_a_redirect_to_a_dead_machine_is_answered_later() -> None:
     killed: list[SimPeer] = []
 

@@ -42,6 +42,7 @@ def test_a_processor_that_is_the_limit_sets_the_time(
     assert expected_s <= result.seconds_last <= 1.15 * expected_s
 
 
+@pytest.mark.slow
 def test_a_cheap_processor_changes_almost_nothing() -> None:
     free, cheap = run(FLEET, Costs()), run(FLEET, Costs(chunk_s=0.00005, gib_s=0.2))
     assert cheap.seconds_last == pytest.approx(free.seconds_last, rel=0.02)

@@ -39,6 +39,7 @@ def share_of(report: Report, *causes: LossCause) -> float:
     return sum(part.share for part in report.causes if part.cause in causes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_of_every_machine_the_causes_add_up(scenario: str) -> None:
     recording = recorded(scenario)
@@ -55,6 +56,8 @@ def test_of_every_machine_the_causes_add_up(scenario: str) -> None:
         assert sum(machine.lost_s) == pytest.approx(lost_s, rel=OFF_MAX)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 10")
 @pytest.mark.parametrize("scenario", ["flash", "liars"])
 def test_a_recorded_run_takes_the_same_course(scenario: str) -> None:
     alone = simulate(SWARM, scenario, SMALL).result
@@ -65,6 +68,7 @@ def test_a_recorded_run_takes_the_same_course(scenario: str) -> None:
     assert report.origin.sent_ratio == pytest.approx(alone.origin_sent_ratio, rel=0.1)
 
 
+@pytest.mark.slow
 def test_an_origin_with_a_quarter_of_the_rate_is_waited_for() -> None:
     report = report_of(recorded("flash", replace(SMALL, origin_ratio=0.25)))
     assert report.causes[0].cause == LossCause.FIRST_COPIES
@@ -72,6 +76,7 @@ def test_an_origin_with_a_quarter_of_the_rate_is_waited_for() -> None:
     assert report.origin.busy > 0.9
 
 
+@pytest.mark.slow
 def test_machines_that_send_slowly_are_blamed_and_not_the_origin() -> None:
     report = report_of(recorded("slow-up10"))
     assert share_of(report, LossCause.SLOW_SENDERS, LossCause.UPLINKS_BUSY) > 0.5
@@ -83,6 +88,7 @@ def test_a_late_machine_lost_its_time_before_its_start() -> None:
     assert report.causes[0].cause == LossCause.START
 
 
+@pytest.mark.slow
 def test_a_fleet_like_a_recorded_one_has_its_machines_and_takes_as_long() -> None:
     recording = recorded("slow10")
     config, scenario = like(recording, 1)
@@ -96,6 +102,7 @@ def test_a_fleet_like_a_recorded_one_has_its_machines_and_takes_as_long() -> Non
     assert now.seconds_last == pytest.approx(was.seconds_last, rel=0.15)
 
 
+@pytest.mark.slow
 def test_zones_links_and_starts_come_from_the_recording() -> None:
     recording = recorded("racks2")
     config, scenario = like(recording, 3)

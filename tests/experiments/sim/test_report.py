@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from strew_experiments.sim import report
 from strew_experiments.sim.fleet import SimConfig
 from strew_experiments.sim.run import SWARM, simulate
+
+pytestmark = pytest.mark.slow
 
 SMALL = SimConfig(nodes=12, chunks=30, size_bytes=30_000_000)
 

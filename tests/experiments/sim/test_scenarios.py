@@ -107,6 +107,7 @@ def test_broken_machines_are_not_waited_for() -> None:
     assert not is_wanted(Machine(corrupts=True))
 
 
+@pytest.mark.slow
 def test_a_tenth_dies_half_of_it_with_its_kernel() -> None:
     fleet = fleet_of("die10")
     fleet.spread()
@@ -125,6 +126,7 @@ def test_the_origin_dies_when_the_others_have_everything_between_them() -> None:
     assert fleet.done == 20
 
 
+@pytest.mark.slow
 def test_a_transfer_continues_without_its_tracker() -> None:
     fleet = fleet_of("tracker-gone")
     seen: list[bool] = []
@@ -134,6 +136,7 @@ def test_a_transfer_continues_without_its_tracker() -> None:
     assert not any(seen)
 
 
+@pytest.mark.slow
 def test_machines_with_the_old_version_receive_only_what_changed() -> None:
     fleet = fleet_of("update-half")
     fleet.spread()
@@ -151,6 +154,7 @@ def test_latency() -> None:
     assert fleet_of("latency5").network.latency_s == 0.005
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["flash", "die10", "liars"])
 def test_runs_save_decisions_and_cost_little_time(name: str, monkeypatch) -> None:
     """A free processor gains nothing by runs, so this is their worst case."""

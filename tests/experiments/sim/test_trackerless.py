@@ -23,6 +23,7 @@ def result_of(config: SimConfig) -> SimResult:
     return simulate(SWARM, "flash", config).result
 
 
+@pytest.mark.slow
 def test_it_completes_and_no_tracker_is_asked() -> None:
     fleet = SimFleet(SMALL)
     fleet.spread()
@@ -31,6 +32,7 @@ def test_it_completes_and_no_tracker_is_asked() -> None:
     assert fleet.sent_by_origin_bytes >= SMALL.size_bytes
 
 
+@pytest.mark.slow
 def test_it_takes_hardly_longer_than_with_a_tracker() -> None:
     """Half of so short a time is joining, in which one straggler counts: three seeds together."""
     spent_s = {True: 0.0, False: 0.0}
@@ -43,6 +45,7 @@ def test_it_takes_hardly_longer_than_with_a_tracker() -> None:
     assert spent_s[True] < 1.15 * spent_s[False]
 
 
+@pytest.mark.slow
 def test_when_the_clock_starts_everybody_knows_all_and_is_at_rest() -> None:
     fleet = SimFleet(SMALL)
     fleet.gather()
@@ -60,6 +63,7 @@ def test_when_the_clock_starts_everybody_knows_all_and_is_at_rest() -> None:
     assert seen == [(20, 0, True)] * 20
 
 
+@pytest.mark.slow
 def test_every_machine_gets_the_name() -> None:
     fleet = SimFleet(SMALL)
     fleet.spread()
@@ -69,6 +73,7 @@ def test_every_machine_gets_the_name() -> None:
         assert [name.publication.reference for name in gossip.names()] == [REFERENCE]
 
 
+@pytest.mark.slow
 def test_datagrams_are_lost_and_it_completes_all_the_same() -> None:
     fleet = SimFleet(replace(SMALL, loss=0.2, seed=3))
     fleet.spread()
@@ -85,12 +90,14 @@ def test_datagrams_count_as_control() -> None:
     assert gossiping.control_ratio > quiet.control_ratio
 
 
+@pytest.mark.slow
 def test_late_machines_knew_the_others_and_are_new_to_them() -> None:
     fleet = SCENARIOS["staggered"].fleet(SMALL)
     fleet.spread()
     assert fleet.done == 20
 
 
+@pytest.mark.slow
 def test_a_new_machine_with_one_address_finds_the_artifact() -> None:
     fleet = SimFleet(SMALL, [*(Machine() for _ in range(19)), Machine(cold=True, starts_s=30.0)])
     fleet.gather()
@@ -104,6 +111,7 @@ def test_a_new_machine_with_one_address_finds_the_artifact() -> None:
     assert {fleet.peers[0].address, fleet.peers[1].address} <= known.keys()
 
 
+@pytest.mark.slow
 def test_a_holder_that_died_is_not_the_only_one_asked_for_the_manifest() -> None:
     """The publisher dies the moment two machines have everything: whoever heard of it and had no
     turn yet gets the manifest from one of them."""
@@ -132,6 +140,7 @@ def test_terms_of_gossip_that_cannot_be() -> None:
     admitted(SWARM, "flash", replace(SMALL, nodes=20_000, trackerless=False))
 
 
+@pytest.mark.slow
 def test_beside_a_tracker_they_gossip_if_asked_to() -> None:
     fleet = SimFleet(replace(SMALL, trackerless=False, gossip=True))
     fleet.spread()
@@ -143,6 +152,7 @@ def test_beside_a_tracker_they_gossip_if_asked_to() -> None:
     assert result_of(SMALL).gossip, "without a tracker they always do"
 
 
+@pytest.mark.slow
 def test_beside_a_dying_tracker_gossip_goes_on() -> None:
     scenario = SCENARIOS["hybrid-tracker-dies"]
     fleet = scenario.fleet(scenario.config(replace(SMALL, trackerless=False)))

@@ -35,7 +35,7 @@ MINIMUMS = {
     "rm works on a full disk": 2,
     "the fleet key alone stays out": 42,
 }
-"""About two thirds of what the seeds of `make test-seeds` judge. Each must reach its tenth year."""
+"""About two thirds of what the fixed seeds judge. Each must reach its tenth year."""
 
 if __name__ == "__main__":
     own = argparse.ArgumentParser(add_help=False, allow_abbrev=False)

@@ -69,6 +69,8 @@ def content_of(folder: Path) -> dict[str, bytes]:
     }
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_get_a_model(origin: Origin, tmp_path: Path) -> None:
     for name in ("one", "two"):
         origin.call("get", "HF://org/model@main", "--output", str(tmp_path / name))
@@ -76,6 +78,8 @@ def test_get_a_model(origin: Origin, tmp_path: Path) -> None:
     assert origin.hub.sent_bytes < 1.02 * sum(map(len, FILES.values())), "the hub is read once"
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 def test_a_model_does_not_replace_one_of_the_same_name_silently(origin: Origin) -> None:
     def warnings(owner: str, reference: str, *flags: str) -> str:
         publish(origin.hub, "5" * 40, {"config.json": reference.encode()}, f"{owner}/twin")
@@ -96,6 +100,7 @@ def test_a_program_opens_a_file_of_a_model(origin: Origin, tmp_path: Path) -> No
         assert file.read() == LARGE
 
 
+@pytest.mark.slow
 def test_a_model_as_a_cache_loads_offline(origin: Origin, tmp_path: Path) -> None:
     into = tmp_path / "hub/models--org--model"
     into.parent.mkdir()
@@ -107,6 +112,7 @@ def test_a_model_as_a_cache_loads_offline(origin: Origin, tmp_path: Path) -> Non
     assert os.readlink(large) == f"../../blobs/{hashlib.sha256(LARGE).hexdigest()}"
 
 
+@pytest.mark.slow
 def test_files_that_are_left_out_are_not_read_from_the_hub(origin: Origin, tmp_path: Path) -> None:
     files = {name: random.Random(name).randbytes(9000) for name in ("a.bin", "b.h5", "c/d.json")}
     publish(origin.hub, "8" * 40, files, "org/formats")
@@ -124,6 +130,7 @@ def test_files_that_are_left_out_are_not_read_from_the_hub(origin: Origin, tmp_p
     assert content_of(into) == files
 
 
+@pytest.mark.slow
 def test_a_pattern_that_matches_nothing_at_an_address_is_named(
     origin: Origin, tmp_path: Path
 ) -> None:
@@ -140,6 +147,8 @@ def test_a_pattern_that_matches_nothing_at_an_address_is_named(
         assert "--include '*.jsn' matches nothing in 'typos" in done.err
 
 
+@pytest.mark.slow
+@pytest.mark.story
 def test_push_a_url(origin: Origin, tmp_path: Path) -> None:
     content = random.Random(2).randbytes(20_000_000)  # in several ranges
     origin.hub.files["/some/app.tar"] = content
@@ -155,6 +164,7 @@ def test_push_a_url(origin: Origin, tmp_path: Path) -> None:
     assert origin.hub.sent_bytes == sent_bytes
 
 
+@pytest.mark.slow
 def test_the_name_of_a_file_at_a_link(origin: Origin) -> None:
     origin.hub.files["/download?job=1"] = b"build"
     origin.hub.more["/download?job=1"] = {"Content-Disposition": 'attachment; filename="b-1.tar"'}
@@ -163,6 +173,7 @@ def test_the_name_of_a_file_at_a_link(origin: Origin) -> None:
         assert (origin.node.into / name).read_bytes() == b"build"
 
 
+@pytest.mark.slow
 def test_what_cannot_be_pushed(origin: Origin) -> None:
     origin.hub.files["/file"] = b"content"
     wrong = f"sha256:{'0' * 64}"
@@ -178,12 +189,14 @@ def test_what_cannot_be_pushed(origin: Origin) -> None:
         assert printed in done.final["message"]
 
 
+@pytest.mark.slow
 def test_a_followed_cache_loads_offline(origin: Origin) -> None:
     origin.call("push", "hf://org/model@main", "org-model:1", "--hf-cache", "--wait")
     into = origin.node.into / "models--org--model"
     assert content_of(into / "snapshots" / COMMIT) == FILES
 
 
+@pytest.mark.slow
 def test_files_that_are_here_are_not_read_again(origin: Origin) -> None:
     large, other = (random.Random(seed).randbytes(1_500_000) for seed in (3, 4))
     first = {"a.bin": large, "config.json": b"{}", "empty": b""}
@@ -226,6 +239,7 @@ def is_fetching_early(node: Process, name: str = "early.bin") -> bool:
     return False
 
 
+@pytest.mark.slow
 def test_a_push_spreads_while_it_is_read_and_an_update_sends_what_changed(
     origin: Origin, tmp_path: Path
 ) -> None:
@@ -251,6 +265,8 @@ def test_a_push_spreads_while_it_is_read_and_an_update_sends_what_changed(
     assert not hidden(origin.node.into)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Content")
 @pytest.mark.parametrize("fault", ["digest", "changed"])
 def test_a_reading_of_wrong_bytes_is_deleted_and_installs_nothing(
     origin: Origin, fault: str
@@ -271,6 +287,7 @@ def test_a_reading_of_wrong_bytes_is_deleted_and_installs_nothing(
     assert not (origin.node.into / name).exists()
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_a_model_is_downloaded_while_it_is_read(own_origin: Origin, tmp_path: Path) -> None:
     origin = own_origin
@@ -298,6 +315,8 @@ def test_a_model_is_downloaded_while_it_is_read(own_origin: Origin, tmp_path: Pa
     assert origin.hub.sent_bytes - sent_bytes < 1.02 * len(files["model.bin"])
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 def test_a_push_does_not_join_the_reading_of_an_older_commit(origin: Origin) -> None:
     words = ("push", "hf://org/moving", "moving:1")
     publish(

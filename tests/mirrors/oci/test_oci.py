@@ -29,6 +29,8 @@ from tests.security.certificates.issued import Issuer
 from tests.support.members import Process
 from tests.support.processes import until
 
+pytestmark = pytest.mark.system
+
 UNKNOWN = digest_of(b"unknown")
 
 
@@ -59,6 +61,7 @@ def pull_at_once(nodes: list[Process], app: App, folder: Path) -> None:
         list(pool.map(lambda client, node: pull(client, node, app), clients, nodes))
 
 
+@pytest.mark.slow
 def test_skopeo_copies_from_a_node_what_skopeo_has_pushed(site: Site, skopeo: Skopeo) -> None:
     built, node = site.app(), site.nodes[0]
     ends = (f"docker://{site.registry.at}/{name}" for name in (f"{built.repository}:1", "img:tag"))
@@ -70,6 +73,7 @@ def test_skopeo_copies_from_a_node_what_skopeo_has_pushed(site: Site, skopeo: Sk
     assert site.front.sent == built.manifest.sizes
 
 
+@pytest.mark.slow
 def test_five_nodes_read_each_blob_once_with_one_token(site: Site, tmp_path: Path) -> None:
     app = site.app(image(site.layer(), site.layer(4_000_000), site.layer(1000)))
     pull_at_once(site.nodes, app, tmp_path)
@@ -80,6 +84,7 @@ def test_five_nodes_read_each_blob_once_with_one_token(site: Site, tmp_path: Pat
     assert not site.bypasses()
 
 
+@pytest.mark.slow
 def test_with_a_tracker_too_and_status_lists_the_image(tmp_path: Path) -> None:
     with site_in(tmp_path) as site:
         tracker = site.fleet.tracker("tracker")
@@ -91,8 +96,9 @@ def test_with_a_tracker_too_and_status_lists_the_image(tmp_path: Path) -> None:
         assert f"oci://{app.name}" in site.fleet.call("status", "--at", tracker.at).out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    "kind", [Skopeo, Podman, Cri, pytest.param(Containerd, marks=pytest.mark.long)]
+    "kind", [Skopeo, Podman, Cri, pytest.param(Containerd, marks=pytest.mark.slow)]
 )
 def test_clients_pull_for_their_platform_by_tag_and_by_digest(
     site: Site, tmp_path: Path, kind: type[Runtime]
@@ -109,6 +115,7 @@ def test_clients_pull_for_their_platform_by_tag_and_by_digest(
             assert not site.bypasses()
 
 
+@pytest.mark.slow
 def test_of_a_second_version_only_the_new_layer_is_read(site: Site, skopeo: Skopeo) -> None:
     """Also where it is in another repository."""
     base = (site.layer(), site.layer(1000))
@@ -122,6 +129,7 @@ def test_of_a_second_version_only_the_new_layer_is_read(site: Site, skopeo: Skop
     assert not site.bypasses()
 
 
+@pytest.mark.slow
 def test_a_manifest_has_the_bytes_and_the_type_of_the_registry(site: Site) -> None:
     plain = image(site.layer(1000), types=DOCKER)
     untyped = json.loads(image().data)
@@ -140,6 +148,7 @@ def test_a_manifest_has_the_bytes_and_the_type_of_the_registry(site: Site) -> No
                 assert answer.headers["OCI-Namespace"] == app.registry
 
 
+@pytest.mark.slow
 def test_a_client_that_reads_no_index_gets_an_answer_of_its_own(site: Site) -> None:
     """The registry chooses the image for amd64 then."""
     chosen = image(site.layer(1000), types=DOCKER, architecture="amd64")
@@ -149,6 +158,7 @@ def test_a_client_that_reads_no_index_gets_an_answer_of_its_own(site: Site) -> N
         assert request(node, app.paths[0]).body == app.manifest.data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size_bytes", [0, 1000, 1_500_000])
 def test_blobs_have_sizes_and_ranges_and_no_encoding(site: Site, size_bytes: int) -> None:
     """Nobody has asked for their manifest."""
@@ -192,7 +202,7 @@ def test_what_is_unknown_or_no_pull_is_refused_in_the_form_of_the_specification(
     assert not site.front.requests
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_tag_that_was_unknown_is_found_once_it_is_pushed(site: Site) -> None:
     app = site.app()._replace(tag="2")
     assert request(site.nodes[0], app.paths[0]).status == 404
@@ -201,6 +211,7 @@ def test_a_tag_that_was_unknown_is_found_once_it_is_pushed(site: Site) -> None:
         until(lambda node=node: request(node, app.paths[0]).status == 200, "the new tag", 20.0)
 
 
+@pytest.mark.slow
 def test_tags_are_listed(site: Site, skopeo: Skopeo) -> None:
     app = site.app()
     site.push(app._replace(tag="2"))
@@ -222,6 +233,7 @@ def test_tags_are_listed_in_pages(site: Site) -> None:
     assert pages == [["a", "b"], ["c", "d"]]
 
 
+@pytest.mark.slow
 def test_a_blob_may_have_a_digest_of_sha512(site: Site) -> None:
     class Sha512(Blob):
         @property
@@ -236,6 +248,7 @@ def test_a_blob_may_have_a_digest_of_sha512(site: Site) -> None:
     assert site.front.sent == {blob.digest: len(blob.data)}
 
 
+@pytest.mark.slow
 def test_a_moved_tag_is_followed_after_its_time(site: Site, tmp_path: Path) -> None:
     with site_in(tmp_path) as brief:
         nodes = [brief.node(name, "--oci-tag-ttl", "0.2s") for name in ("one", "two")]
@@ -255,6 +268,8 @@ def test_a_moved_tag_is_followed_after_its_time(site: Site, tmp_path: Path) -> N
         assert request(node, kept.paths[0]).body == kept.manifest.data
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 def test_blobs_are_followed_to_another_host_without_the_token(site: Site, skopeo: Skopeo) -> None:
     app, site.front.is_redirecting = site.app(), True
     for node in site.nodes[:2]:
@@ -263,6 +278,7 @@ def test_blobs_are_followed_to_another_host_without_the_token(site: Site, skopeo
     assert not site.bypasses()
 
 
+@pytest.mark.slow
 def test_an_expired_token_is_replaced(site: Site, skopeo: Skopeo) -> None:
     app = site.app()
     assert request(site.nodes[0], app.paths[0]).status == 200
@@ -272,6 +288,7 @@ def test_an_expired_token_is_replaced(site: Site, skopeo: Skopeo) -> None:
     assert not site.bypasses()
 
 
+@pytest.mark.slow
 def test_one_client_may_make_more_requests_than_a_stranger(site: Site) -> None:
     """Its Authorization is not tried as a token of strew either."""
     path = site.app().paths[-1]
@@ -301,6 +318,8 @@ def test_only_listed_registries_are_read(site: Site, client: Runtime) -> None:
         assert not [one for one in unlisted.requests if one.is_from_strew]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 def test_nothing_is_read_without_the_setting_and_a_registrys_storage_need_not_be_listed(
     tmp_path: Path,
 ) -> None:
@@ -316,6 +335,8 @@ def test_nothing_is_read_without_the_setting_and_a_registrys_storage_need_not_be
         assert site.front.sent
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 def test_the_certificate_of_a_registry_is_verified(tmp_path: Path, skopeo: Skopeo) -> None:
     issuer = Issuer(tmp_path / "ca")
     tls = issuer.files("registry", "127.0.0.1")

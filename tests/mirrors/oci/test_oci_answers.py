@@ -15,6 +15,8 @@ from tests.mirrors.registry import POD, image
 from tests.mirrors.runtime_clients import Cri, PullFailed
 from tests.support.processes import PATIENCE_S, until
 
+pytestmark = pytest.mark.system
+
 SIZE_BYTES, PAUSE_BYTES = 4_000_000, 2_000_000
 OLD, NEW = ({"User-Agent": f"containerd/{version}"} for version in ("1.6.20~ds1", "v2.1.9"))
 
@@ -53,6 +55,7 @@ def ranges_seen(site: Site) -> set[str]:
 # --- ranges ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_ranges_do_not_wait_for_the_whole_layer(site: Site) -> None:
     app, _ = stalled(site)
     spans = {
@@ -65,6 +68,7 @@ def test_ranges_do_not_wait_for_the_whole_layer(site: Site) -> None:
         assert (answer.status, answer.body) == (206, app.layer.data[part])
 
 
+@pytest.mark.slow
 def test_a_range_that_the_registry_stalls_is_completed_by_the_fleet(site: Site) -> None:
     (app, resumed), front, ended = stalled(site), site.front, threading.Event()
     digest = app.layer.digest
@@ -79,6 +83,7 @@ def test_a_range_that_the_registry_stalls_is_completed_by_the_fleet(site: Site) 
     ended.set()
 
 
+@pytest.mark.slow
 def test_the_parallel_ranges_of_a_download_come_from_the_fleet(site: Site) -> None:
     """Else each machine would read the layer from the registry. The second client's range has
     waited for as long when it is relayed."""
@@ -129,6 +134,7 @@ def test_containerd_is_not_sent_to_the_registry_for_what_it_would_repeat(site: S
     assert request(site.nodes[0], app.paths[0], "HEAD", **NEW).status == 404
 
 
+@pytest.mark.slow
 def test_a_pod_is_told_of_a_missing_tag_although_the_node_cannot_read(
     site: Site, tmp_path: Path
 ) -> None:

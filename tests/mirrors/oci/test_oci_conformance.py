@@ -15,11 +15,12 @@ from tests.mirrors.pulls import site_in
 from tests.mirrors.registry import Blob, image, index
 from tests.support.processes import PATIENCE_S
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 DISABLED = ("PUSH", "BLOBS_DELETE", "MANIFESTS_DELETE", "TAGS_DELETE", "REFERRER")
 """The mirror passes requests for referrers on, and docker-registry has none."""
 
 
-@pytest.mark.long
 @pytest.mark.skipif(shutil.which("conformance") is None, reason="conformance is not on PATH")
 def test_the_mirror_conforms_for_pulls(tmp_path: Path) -> None:
     with site_in(tmp_path) as site:

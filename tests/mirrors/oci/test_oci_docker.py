@@ -22,11 +22,12 @@ from tests.security.certificates.issued import Issuer
 from tests.support.members import Members
 from tests.support.programs import SEARCHED, program
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 HOST = "registry-1.docker.io"
 PREPARE = 'ip link set lo up && mount -t tmpfs none /run && mount --bind "$0" /etc/hosts && "$@"'
 
 
-@pytest.mark.long
 def test_images_of_docker_hub_come_from_the_fleet(tmp_path: Path) -> None:
     if os.geteuid() != 0:
         pytest.skip("container runtimes need root")

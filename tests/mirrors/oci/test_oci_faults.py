@@ -28,6 +28,8 @@ from tests.mirrors.web_server import Source
 from tests.support.members import Process
 from tests.support.processes import until
 
+pytestmark = pytest.mark.system
+
 HALF_BYTES = 2_000_000
 
 
@@ -83,6 +85,7 @@ def damage(path: Path) -> None:
 # --- the registry ---------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_layer_that_the_registry_cuts_is_continued(site: Site, client: Runtime) -> None:
     """The cut is late, as a node loses up to 2 MiB that it has buffered."""
     app = site.app(image(site.layer(3 * HALF_BYTES)))
@@ -94,6 +97,8 @@ def test_a_layer_that_the_registry_cuts_is_continued(site: Site, client: Runtime
     assert not site.bypasses()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Content")
 def test_a_wrong_byte_from_the_registry_is_not_kept(
     site: Site, client: Runtime, tmp_path: Path
 ) -> None:
@@ -120,6 +125,7 @@ def test_a_small_wrong_blob_never_arrives_whole(site: Site) -> None:
     assert request(site.nodes[1], app.paths[-1]).body == app.layer.data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("status", [408, 429, 500])
 def test_a_client_is_not_told_to_repeat_its_request(site: Site, status: int) -> None:
     """containerd would do so five times before it goes to the registry."""
@@ -128,6 +134,7 @@ def test_a_client_is_not_told_to_repeat_its_request(site: Site, status: int) -> 
     assert statuses(site.nodes[0], app) <= {404, 503}
 
 
+@pytest.mark.slow
 def test_a_layer_that_one_repository_lacks_comes_from_another(site: Site, tmp_path: Path) -> None:
     app = site.app()
     broken = site.app(app.manifest)
@@ -137,7 +144,7 @@ def test_a_layer_that_one_repository_lacks_comes_from_another(site: Site, tmp_pa
     pull(Skopeo(tmp_path), site.nodes[1], app)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("error_bytes", [-1, 1, 1 << 50])
 def test_a_wrong_size_in_one_manifest_does_not_harm_other_images(
     site: Site, client: Runtime, error_bytes: int
@@ -154,6 +161,7 @@ def test_a_wrong_size_in_one_manifest_does_not_harm_other_images(
         pull(client, node, app)
 
 
+@pytest.mark.slow
 def test_manifests_that_are_wrong_or_too_large_are_refused(own: Site) -> None:
     right = image().data
     padded = right[:-1] + b" " * MANIFEST_BYTES_MAX + b"}"
@@ -177,7 +185,7 @@ def test_manifests_that_are_wrong_or_too_large_are_refused(own: Site) -> None:
         assert source.sent_bytes < MANIFEST_BYTES_MAX
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_skopeo_outlasts_a_rate_limit_as_it_does_without_a_mirror(
     site: Site, tmp_path: Path
 ) -> None:
@@ -187,7 +195,8 @@ def test_skopeo_outlasts_a_rate_limit_as_it_does_without_a_mirror(
     pull(skopeo, site.nodes[0], app)
 
 
-@pytest.mark.parametrize("has_tracker", [pytest.param(True, marks=pytest.mark.long), False])
+@pytest.mark.slow
+@pytest.mark.parametrize("has_tracker", [pytest.param(True, marks=pytest.mark.slow), False])
 def test_images_start_everywhere_while_the_registry_is_away(
     own: Site, tmp_path: Path, has_tracker: bool
 ) -> None:
@@ -218,6 +227,8 @@ def test_images_start_everywhere_while_the_registry_is_away(
         pull(containerd, late, app)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 def test_a_tag_that_was_deleted_or_made_private_does_not_come_back_in_an_outage(own: Site) -> None:
     node, deleted, hidden = own.node("node", "--oci-tag-ttl", "0"), own.app(), own.app()
     tags = [app.paths[0] for app in (deleted, hidden)]
@@ -255,6 +266,7 @@ def test_an_entry_of_an_index_is_passed_through_if_the_fleet_fails(site: Site) -
     assert request(site.nodes[0], path).body == entry.data
 
 
+@pytest.mark.slow
 def test_a_tag_keeps_its_digest_while_the_registry_limits_the_rate(own: Site) -> None:
     node, app = own.node("node", "--oci-tag-ttl", "0"), own.app()
     assert statuses(node, app) == {200}
@@ -263,7 +275,7 @@ def test_a_tag_keeps_its_digest_while_the_registry_limits_the_rate(own: Site) ->
     assert own.front.limited < 1000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_image_starts_while_the_registry_hangs(own: Site, tmp_path: Path) -> None:
     """When `/v2/` is silent too, a node asks that registry nothing for a while."""
     own.front.auth = ""  # else the front would answer that itself
@@ -282,6 +294,7 @@ def test_an_image_starts_while_the_registry_hangs(own: Site, tmp_path: Path) -> 
 # --- nodes ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_without_strew_a_runtime_goes_to_the_registry(site: Site, client: Runtime) -> None:
     app = site.app()
     with socket.socket() as stopped:  # holds a port at which nobody listens
@@ -291,8 +304,9 @@ def test_without_strew_a_runtime_goes_to_the_registry(site: Site, client: Runtim
     assert site.front.sent == app.manifest.sizes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    "number", [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.long)]
+    "number", [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)]
 )
 def test_a_pull_of_containerd_outlasts_its_node(
     own: Site, tmp_path: Path, number: signal.Signals
@@ -309,6 +323,7 @@ def test_a_pull_of_containerd_outlasts_its_node(
     assert own.bypasses()
 
 
+@pytest.mark.slow
 def test_a_layer_is_resumed_after_a_kill_of_its_reader(own: Site, tmp_path: Path) -> None:
     own.fleet.tracker("tracker")
     node, app, resumed = own.node("node"), large(own), threading.Event()
@@ -324,7 +339,7 @@ def test_a_layer_is_resumed_after_a_kill_of_its_reader(own: Site, tmp_path: Path
     assert own.front.sent[app.layer.digest] < 1.2 * HALF_BYTES
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_another_node_takes_over_from_a_dead_reader(own: Site, tmp_path: Path) -> None:
     own.fleet.tracker("tracker")
     reader, other, app, resumed = (
@@ -344,7 +359,7 @@ def test_another_node_takes_over_from_a_dead_reader(own: Site, tmp_path: Path) -
         pulling.result()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_wrong_byte_on_a_peer_reaches_no_client(site: Site, tmp_path: Path) -> None:
     app, (holder, other) = large(site), site.nodes[:2]
     assert statuses(holder, app) == {200}
@@ -353,6 +368,8 @@ def test_a_wrong_byte_on_a_peer_reaches_no_client(site: Site, tmp_path: Path) ->
     assert not site.bypasses()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Content")
 def test_a_wrong_byte_on_the_node_itself_reaches_no_client(site: Site, client: Runtime) -> None:
     app, holder = large(site), site.nodes[0]
     assert statuses(holder, app) == {200}
@@ -364,18 +381,20 @@ def test_a_wrong_byte_on_the_node_itself_reaches_no_client(site: Site, client: R
 # --- room -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_layer_larger_than_the_mirror_comes_from_the_registry(
     site: Site, client: Runtime
 ) -> None:
     pull(client, site.fleet.machines["small"], large(site))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_layers_that_fit_only_one_by_one_all_arrive(site: Site, client: Runtime) -> None:
     app = site.app(image(*(site.layer() for _ in range(4))))
     pull(client, site.fleet.machines["small"], app)
 
 
+@pytest.mark.slow
 def test_a_node_without_room_does_not_hinder_others(site: Site, tmp_path: Path) -> None:
     app, skopeo = large(site), Skopeo(tmp_path)
     assert request(site.fleet.machines["small"], app.paths[-1]).status in (404, 503)
@@ -385,8 +404,7 @@ def test_a_node_without_room_does_not_hinder_others(site: Site, tmp_path: Path) 
     assert len(site.front.seen(app.layer.digest, "GET")) == 1
 
 
-@pytest.mark.long
-@pytest.mark.faults
+@pytest.mark.slow
 def test_pulls_work_at_a_node_whose_disk_is_full(own: Site, tmp_path: Path) -> None:
     disk = SmallDisk(own.fleet.folder / "node.data", 3_000_000)
     node = own.node("node", wrapped=disk.wrapped)

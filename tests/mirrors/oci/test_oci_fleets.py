@@ -14,6 +14,8 @@ from tests.mirrors.runtime_clients import Containerd, Skopeo
 from tests.support.machines import Machine
 from tests.upgrade.conftest import third as third
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 
 def use_with_certificate(containerd: Containerd, app: App, node: Machine, files: TlsFiles) -> None:
     containerd.use(app.registry)
@@ -49,7 +51,6 @@ def test_in_profile_strict_a_runtime_needs_a_certificate(tmp_path: Path) -> None
             assert front.sent == app.manifest.sizes
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("first", ["tracker", "released tracker", "released node"])
 def test_images_are_pulled_in_a_fleet_with_released_processes(
     tmp_path: Path, third: tuple[str, ...], first: str

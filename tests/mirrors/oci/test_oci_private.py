@@ -24,10 +24,12 @@ from tests.mirrors.registry import (
 from tests.mirrors.runtime_clients import Containerd, Cri, PullFailed, Runtime, Skopeo
 from tests.support.members import Process
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 WRONG = Login(POD.user, "guessed")
 
 
-@pytest.fixture(scope="module", params=["Bearer", pytest.param("Basic", marks=pytest.mark.long)])
+@pytest.fixture(scope="module", params=["Bearer", pytest.param("Basic", marks=pytest.mark.slow)])
 def shared(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Site]:
@@ -100,12 +102,13 @@ def test_with_own_programs_get_what_the_nodes_may_read(
     assert not site.bypasses()
 
 
+@pytest.mark.guard("security hole")
 def test_with_own_the_login_of_a_program_is_not_used(site: Site, nodes: dict[str, Process]) -> None:
     assert statuses(nodes["own"], site.app(only=[POD]), POD) == {404}
     assert users(site) == {NODE.user}
 
 
-@pytest.mark.parametrize("kind", [Cri, pytest.param(Containerd, marks=pytest.mark.long)])
+@pytest.mark.parametrize("kind", [Cri, pytest.param(Containerd, marks=pytest.mark.slow)])
 def test_with_challenge_containerd_shows_the_pull_secret(
     site: Site, nodes: dict[str, Process], tmp_path: Path, kind: type[Containerd]
 ) -> None:
@@ -122,7 +125,6 @@ def test_with_challenge_containerd_shows_the_pull_secret(
             assert not containerd.held()
 
 
-@pytest.mark.long
 def test_with_challenge_every_client_gets_what_it_may_read(
     site: Site, nodes: dict[str, Process], client: Runtime
 ) -> None:
@@ -144,6 +146,7 @@ def test_with_challenge_skopeo_shows_a_login_to_a_node_that_is_named(
     assert Skopeo(tmp_path).pull(name, POD, "--src-tls-verify=false") == app.digests
 
 
+@pytest.mark.guard("security hole")
 def test_with_challenge_the_login_of_the_node_is_not_used(
     site: Site, nodes: dict[str, Process]
 ) -> None:
@@ -154,6 +157,7 @@ def test_with_challenge_the_login_of_the_node_is_not_used(
     assert users(site) == {POD.user}
 
 
+@pytest.mark.guard("security hole")
 def test_what_is_held_is_refused_to_callers_without_the_right(site: Site) -> None:
     app = held(site)
     for node, login in outsiders(site):
@@ -173,6 +177,7 @@ def test_what_is_held_is_refused_too_while_the_registry_is_away(site: Site) -> N
         assert statuses(site.fleet.machines["own-2"], app) == {200}
 
 
+@pytest.mark.guard("security hole")
 def test_a_private_digest_is_not_found_through_another_repository(site: Site) -> None:
     private = held(site)
     for other in (site.app(), site.app(only=[STRANGER])):
@@ -181,6 +186,7 @@ def test_a_private_digest_is_not_found_through_another_repository(site: Site) ->
             assert statuses(node, disguised, login) <= {401, 404}, (node.name, login)
 
 
+@pytest.mark.guard("security hole")
 @pytest.mark.parametrize("only", [(), (STRANGER,)], ids=["public", "private"])
 def test_a_manifest_that_names_a_private_layer_does_not_get_it(
     site: Site, only: tuple[Login, ...]
@@ -207,6 +213,7 @@ def test_a_node_logs_in_to_a_registry_with_htpasswd(tmp_path: Path) -> None:
         pull(Skopeo(tmp_path / "skopeo"), node, app)
 
 
+@pytest.mark.guard("Secrets stay private")
 def test_no_secret_is_logged_shown_or_saved(site: Site, nodes: dict[str, Process]) -> None:
     """Neither after pulls that work, nor after those that fail."""
     held(site)

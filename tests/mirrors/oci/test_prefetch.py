@@ -27,6 +27,8 @@ from tests.support.members import Members, Process
 from tests.support.processes import until
 from tests.upgrade.released import SECOND, released
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 
 class Site:
     """A registry, and a fleet that may read from it."""
@@ -162,7 +164,7 @@ def test_a_moved_tag_brings_only_new_layers_and_is_known_while_the_registry_is_a
     ("seed", "flags", "meant"),
     [
         (20, ("--zone", "EU"), {"canary", "eu"}),
-        pytest.param(21, ("--zone", "US/East"), {"us"}, marks=pytest.mark.long),
+        pytest.param(21, ("--zone", "US/East"), {"us"}, marks=pytest.mark.slow),
         (22, ("--wave", "canary"), {"canary"}),
         (23, ("--zone", "US/East", "--wave", "canary"), set()),
     ],
@@ -184,7 +186,6 @@ def test_zone_and_wave_limit_it(
     assert holders == meant
 
 
-@pytest.mark.long
 def test_the_python_api_pushes_to_a_share_of_a_zone(site: Site) -> None:
     app = site.registry.push("share:1", image(layer(24, 1000)))
     address, key = site.address(f"share@{app.digest}"), site.fleet.key
@@ -209,7 +210,6 @@ def test_a_given_name_shows_and_withdraws_it(site: Site) -> None:
     assert not site.names("given") + site.names("/named:")
 
 
-@pytest.mark.long
 def test_it_is_not_done_before_the_last_layer_and_rm_withdraws_it(site: Site) -> None:
     app = site.registry.push("slow:1", image(layer(40), layer(41)))
     going_on = threading.Event()
@@ -245,7 +245,8 @@ def test_a_push_withdraws_old_tags(site: Site, monkeypatch: pytest.MonkeyPatch) 
     assert tags_after(4) == "234"
 
 
-@pytest.mark.parametrize("is_index", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("is_index", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_another_platform_is_the_reason_of_a_failure(site: Site, is_index: bool) -> None:
     other = image(layer(60), architecture="s390x")
     site.registry.push("other:1", index(other) if is_index else other)
@@ -270,6 +271,7 @@ def test_wrong_requests_fail_at_once_and_publish_nothing(site: Site) -> None:
     assert not site.names("wrong")
 
 
+@pytest.mark.guard("security hole")
 def test_a_token_publishes_images_within_its_scope(site: Site, tmp_path: Path) -> None:
     site.registry.push("token:1", image(layer(75, 1000)))
     for scope, code in (("app:*", 6), ("*", 0)):
@@ -278,6 +280,7 @@ def test_a_token_publishes_images_within_its_scope(site: Site, tmp_path: Path) -
         site.push("token:1", "--token", str(tmp_path / "token"), code=code)
 
 
+@pytest.mark.guard("security hole")
 def test_a_name_brings_only_the_image_that_it_names(site: Site) -> None:
     """Else a token or a key for one repository would have machines fetch any other."""
     app = site.registry.push("theirs:1", image(layer(76, 1000)))
@@ -296,7 +299,6 @@ def test_a_name_brings_only_the_image_that_it_names(site: Site) -> None:
     assert not site.front.sent.keys() & app.sizes.keys()
 
 
-@pytest.mark.long
 def test_a_node_with_a_wrong_password_hinders_no_other(empty: Site) -> None:
     app, nodes = empty.registry.push("secret:1", image(layer(77, 1000))), []
     empty.front.private["secret"] = {NODE}
@@ -308,7 +310,6 @@ def test_a_node_with_a_wrong_password_hinders_no_other(empty: Site) -> None:
     assert [request(node, path).status for node in nodes] == [404, 200]
 
 
-@pytest.mark.long
 def test_each_failure_has_its_reason(empty: Site) -> None:
     app = empty.registry.push("secret:1", image(layer(80)))
     empty.front.private["secret"] = {NODE}
@@ -370,7 +371,6 @@ def test_without_a_tracker_a_machine_needs_nobody_afterwards(empty: Site) -> Non
     assert empty.front.sent == app.sizes
 
 
-@pytest.mark.long
 def test_a_machine_that_does_not_trust_the_publisher_fetches_nothing(empty: Site) -> None:
     empty.registry.push("app:1", image(layer(110, 1000)))
     empty.serve()
@@ -381,7 +381,6 @@ def test_a_machine_that_does_not_trust_the_publisher_fetches_nothing(empty: Site
     assert not empty.front.sent
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("victim", ["reader", "tracker"])
 def test_a_prefetch_outlasts_a_killed_process(empty: Site, victim: str) -> None:
     app = empty.registry.push("app:1", image(layer(130, 4_000_000)))
@@ -400,7 +399,6 @@ def test_a_prefetch_outlasts_a_killed_process(empty: Site, victim: str) -> None:
     until(lambda: empty.states("app:1") == done, "both machines", 60)
 
 
-@pytest.mark.long
 def test_released_processes_install_nothing(empty: Site, tmp_path: Path) -> None:
     empty.registry.push("app:1", image(layer(120, 1000)))
     second = released(tmp_path / "second", SECOND)
@@ -418,7 +416,6 @@ def test_released_processes_install_nothing(empty: Site, tmp_path: Path) -> None
     assert [path.name for path in old.into.iterdir()] == ["file"]
 
 
-@pytest.mark.long
 def test_in_profile_strict_a_token_is_limited_to_its_repository(tmp_path: Path) -> None:
     (tmp_path / "fleet").mkdir()
     with Registry(tmp_path / "registry") as registry, Front(registry, auth="Bearer") as front:

@@ -16,6 +16,8 @@ from strew.protocol.prefetches import FETCHED_FOR_S, Group, group_of
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
 
+pytestmark = pytest.mark.system
+
 APP = parse_image("ghcr.io/org/app:1")
 ODD_GROUP = Group("r.1/" + "*" * 60, "w" * 59)
 

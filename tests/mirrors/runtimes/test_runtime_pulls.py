@@ -163,7 +163,9 @@ def strict_flags(folder: Path) -> tuple[str, ...]:
     )
 
 
-@pytest.mark.parametrize("profile", ["lab", pytest.param("strict", marks=pytest.mark.long)])
+@pytest.mark.slow
+@pytest.mark.system
+@pytest.mark.parametrize("profile", ["lab", pytest.param("strict", marks=pytest.mark.slow)])
 def test_runtimes_pull_through_the_node_and_without_it(
     tmp_path: Path, front: Front, profile: str
 ) -> None:
@@ -191,6 +193,8 @@ def test_runtimes_pull_through_the_node_and_without_it(
         host.pull_by_skopeo(f"{front.at}/app:4")
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_podman_still_finds_a_registry_by_port_443(tmp_path: Path) -> None:
     """Nothing listens there, in a network of its own: it is enough that podman tries."""
     with machine(tmp_path, "--net") as host:
@@ -200,7 +204,7 @@ def test_podman_still_finds_a_registry_by_port_443(tmp_path: Path) -> None:
             host.pull_by_skopeo("localhost:443/app:1")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_doctor_finds_the_second_folder_of_config_path(tmp_path: Path, front: Front) -> None:
     with machine(tmp_path) as host:
         table = '[plugins."io.containerd.grpc.v1.cri".registry]\n'
@@ -215,6 +219,8 @@ def test_doctor_finds_the_second_folder_of_config_path(tmp_path: Path, front: Fr
         assert "ok: CRI pulled a test image through" in host.doctor()["containerd"]
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_doctor_sees_a_pull_that_went_past_the_node(tmp_path: Path, front: Front) -> None:
     with machine(tmp_path) as host:
         host.fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url)
@@ -235,7 +241,7 @@ def test_doctor_sees_a_pull_that_went_past_the_node(tmp_path: Path, front: Front
         until(lambda: not os.listdir(blobs), "containerd to delete the image")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_doctor_sees_that_the_kubelet_would_bypass_the_node(tmp_path: Path, front: Front) -> None:
     """containerd has started before it got `config_path`. ctr would not notice that."""
     with machine(tmp_path) as host:
@@ -247,7 +253,7 @@ def test_doctor_sees_that_the_kubelet_would_bypass_the_node(tmp_path: Path, fron
         assert f'"{front.at}/strew-doctor/check@sha256:' in found
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_doctor_keeps_an_image_that_the_kubelet_had(tmp_path: Path, front: Front) -> None:
     with machine(tmp_path) as host:
         host.fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url)
@@ -258,7 +264,7 @@ def test_doctor_keeps_an_image_that_the_kubelet_had(tmp_path: Path, front: Front
         assert name.encode() in host.run("ctr", "--namespace", "k8s.io", "images", "list")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_doctor_pulls_by_ctr_where_cri_is_off(tmp_path: Path, front: Front) -> None:
     with machine(tmp_path) as host:
         config = CONTAINERD.replace("plugins = [", 'plugins = ["io.containerd.grpc.v1.cri", ')
@@ -270,7 +276,7 @@ def test_doctor_pulls_by_ctr_where_cri_is_off(tmp_path: Path, front: Front) -> N
         assert not host.run("ctr", "namespaces", "list", "--quiet").split()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_doctor_pulls_by_podman_where_skopeo_is_missing(tmp_path: Path, front: Front) -> None:
     with machine(tmp_path) as host:
         host.fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url)
@@ -281,7 +287,7 @@ def test_doctor_pulls_by_podman_where_skopeo_is_missing(tmp_path: Path, front: F
         assert not list(host.root.glob("var/storage/*-images/*/"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_docker_pulls_through_the_node_after_a_reload(tmp_path: Path) -> None:
     dockerd = program("dockerd")
     settings = '{"bridge": "none", "iptables": false, "data-root": "/run/d",\n'
@@ -315,6 +321,8 @@ def findings(fleet: Members, monkeypatch: pytest.MonkeyPatch, **flags: str) -> s
     return "\n".join(f"{finding.level}: {finding.detail}" for finding in found)
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_doctor_says_which_half_is_missing(
     fleet: Members, front: Front, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -351,6 +359,8 @@ def test_doctor_says_which_half_is_missing(
     )
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_a_mirror_that_shares_nothing_says_so(
     fleet: Members, front: Front, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -377,6 +387,8 @@ def test_a_mirror_that_shares_nothing_says_so(
         assert f'strew_image_requests_total{{result="{result}"}} 1.0' in metrics
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_a_node_that_would_refuse_the_runtime_is_not_installed(fleet: Members) -> None:
     """It has only an address that is not on loopback, in a network of its own."""
     if os.geteuid() != 0:
@@ -411,6 +423,8 @@ def test_another_program_at_the_port_is_not_made_the_mirror(
     assert done.code == 9 and cause in done.final["message"]
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_a_skipped_repository_is_left_to_its_registry(fleet: Members, front: Front) -> None:
     skipped = ("--oci-skip", f"{front.at}/app:0.2")
     node = fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url, *skipped)

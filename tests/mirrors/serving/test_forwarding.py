@@ -34,6 +34,8 @@ def node(tmp_path_factory: pytest.TempPathFactory, hub: Source) -> Iterator[Proc
         yield fleet.member("node", "--mirror", "hf", "--hf-upstream", hub.url(""))
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_the_real_client_logs_in(node: Process, tmp_path: Path) -> None:
     env = {"HF_ENDPOINT": f"http://{node.at}/hf", "HF_HUB_DISABLE_UPDATE_CHECK": "1"}
     env["HF_HUB_DISABLE_TELEMETRY"] = "1"

@@ -35,6 +35,8 @@ from tests.mirrors.sources.test_buckets import KEYS, az, endpoint, gs
 from tests.mirrors.sources.test_cloud_settings import own_environment
 from tests.mirrors.sources.test_resuming import node_in
 
+pytestmark = pytest.mark.system
+
 __all__ = ["az", "endpoint", "gs", "own_environment"]
 
 LARGE = random.Random(1).randbytes(400_000)
@@ -201,6 +203,7 @@ class Fault:
         return self.broken(answer) if self.has_begun else answer
 
 
+@pytest.mark.slow
 @each_store
 async def test_each_request_fails_in_turn(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
     """The folder has an empty object of its own name, and its list has several pages."""
@@ -417,6 +420,7 @@ async def test_an_empty_object_becomes_a_file_with_a_warning(bucket: Bucket) -> 
     assert "so it becomes an empty file" in warning
 
 
+@pytest.mark.slow
 @each_store
 async def test_the_next_push_reads_only_unfinished_and_changed_objects(
     bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -435,6 +439,8 @@ async def test_the_next_push_reads_only_unfinished_and_changed_objects(
     assert read.keys() == set("abcd") and read["a"] == read["c"] == (128 << 10) // SAMPLED_ONE_IN
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 async def test_an_object_that_changes_during_a_push_costs_no_other_one(
     bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

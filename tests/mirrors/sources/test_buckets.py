@@ -136,6 +136,8 @@ def az() -> Iterator[tuple[Any, dict[str, str]]]:
             server.kill()
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_a_prefix_becomes_a_folder(endpoint: str, tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         keys = {
@@ -163,6 +165,8 @@ def test_a_prefix_becomes_a_folder(endpoint: str, tmp_path: Path) -> None:
         assert "not there" in str(push("s3://nothing/x", "x:3")["message"])
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("scheme", ["gs", "az"])
 def test_the_command_of_the_timer_follows_a_bucket(
     scheme: str, request: pytest.FixtureRequest, tmp_path: Path

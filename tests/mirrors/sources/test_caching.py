@@ -446,6 +446,8 @@ def run_client(name: str, home: Path, *words: str, **env: str) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize(
     "command",
     [
@@ -470,6 +472,7 @@ def test_installers_get_their_files_from_the_fleet(
     assert ask(nodes[0], source, path=page).body == source.files[page], "for other programs"
 
 
+@pytest.mark.system
 def test_uv_resolves_without_a_download(
     nodes: list[Process], source: Source, tmp_path: Path
 ) -> None:

@@ -325,6 +325,7 @@ async def test_credentials_that_never_come_are_reported(
 # --- Google and Azure ----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_the_default_credentials_of_google(store: Store, tmp_path: Path) -> None:
     os.environ["CLOUDSDK_API_ENDPOINT_OVERRIDES_STORAGE"] = f"{store.url}/storage/v1/"
     with pytest.raises(StrewError, match="no credentials"):
@@ -400,6 +401,7 @@ def identity_at(kind: str, url: str, folder: Path) -> dict[str, str]:
     }[kind]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("kind", ["secret", "workload", "managed", "machine"])
 async def test_a_token_is_asked_for_as_another_client_does(
     kind: str, store: Store, tmp_path: Path
@@ -462,6 +464,7 @@ def test_a_bucket_is_allowed_by_its_name(scheme: str, host: str) -> None:
     assert refused.value.hint.endswith(f" models.{host}")
 
 
+@pytest.mark.guard("security hole")
 @pytest.mark.parametrize(
     ("scheme", "host"),
     [

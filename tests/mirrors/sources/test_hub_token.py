@@ -92,6 +92,7 @@ def test_an_invalid_endpoint_is_not_replaced_by_the_public_hub(
     assert "password" not in str(refused.value)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 def test_share_reads_from_the_endpoint_with_its_token(hub: Source, tmp_path: Path) -> None:
     env = environment(tmp_path, HF_ENDPOINT=hub.url(""), HF_TOKEN="own")
@@ -104,6 +105,8 @@ def test_share_reads_from_the_endpoint_with_its_token(hub: Source, tmp_path: Pat
     assert not [event for event in sharer.events if event["type"] == "warning"]
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Secrets stay private")
 @pytest.mark.virtual
 def test_a_tracker_with_another_hub_sends_it_no_token_and_commands_say_so(
     hub: Source, tmp_path: Path

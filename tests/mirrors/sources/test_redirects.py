@@ -52,6 +52,8 @@ async def upstream() -> AsyncIterator[Upstream]:
     await upstream.close()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("false success")
 def test_push_and_mirror_follow_a_redirect_that_has_moved(server: Source, tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         tracker = fleet.tracker("serve", "--mirror", "url", "--mirror-upstream", "127.0.0.1")

@@ -86,6 +86,7 @@ class File:
             server.running -= 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sizes", "best_s"), [(LARGE, 7.9), (SMALL, 3.2), (MIXED, sum(MIXED) / 1e8)]
 )
@@ -130,6 +131,7 @@ async def test_a_source_that_refuses_all_is_given_up_in_time():
     assert time.monotonic() - began_s < 45
 
 
+@pytest.mark.slow
 async def test_a_slow_disk_does_not_fill_the_memory_of_64_requests():
     server = Server(each_rate=85e6)
     await server.read([2200_000_000], used_rate=50e6)

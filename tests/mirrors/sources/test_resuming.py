@@ -78,6 +78,7 @@ def source() -> Iterator[Source]:
 # --- real processes ------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_push_says_why_it_waits_and_the_next_one_goes_on_after_a_kill(
     source: Source, tmp_path: Path
 ) -> None:
@@ -104,7 +105,7 @@ def test_a_push_says_why_it_waits_and_the_next_one_goes_on_after_a_kill(
         until(lambda: not hidden_in(at.data), "the deletion of the remnant")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_get_says_why_it_waits_for_a_hub(source: Source, tmp_path: Path) -> None:
     publish(source, "1" * 40, {"w.bin": DATA}, "org/model")
     source.refusing = refusing(500, "/w.bin")
@@ -119,6 +120,8 @@ def test_get_says_why_it_waits_for_a_hub(source: Source, tmp_path: Path) -> None
     assert source.sent_bytes < MARK * SIZE_BYTES
 
 
+@pytest.mark.slow
+@pytest.mark.system
 def test_curl_goes_on_at_a_node_that_was_not_the_reader_after_a_stop(
     source: Source, tmp_path: Path
 ) -> None:
@@ -218,6 +221,7 @@ async def node(
         yield node
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("offset", [0, CUT_BYTES])
 async def test_a_patient_push_outlasts_an_outage(node: Node, source: Source, offset: int) -> None:
     def end_outage(report: ImportReport) -> None:
@@ -229,6 +233,8 @@ async def test_a_patient_push_outlasts_an_outage(node: Node, source: Source, off
     assert source.sent_bytes <= SIZE_BYTES + SAMPLES_MAX * SAMPLE_BYTES_MAX
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 12")
 async def test_a_patient_push_notices_other_bytes_after_an_outage(
     node: Node, source: Source
 ) -> None:
@@ -243,6 +249,8 @@ async def test_a_patient_push_notices_other_bytes_after_an_outage(
     assert await node.published(source.url("/w.bin")) == OTHER
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 12")
 @pytest.mark.parametrize(
     ("is_mirror", "offset", "modified"),
     [
@@ -283,6 +291,8 @@ async def test_a_file_that_was_replaced_with_the_same_etag_is_read_anew(
     assert "from its first byte again" in capsys.readouterr().out
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 12")
 async def test_kept_bytes_that_differed_are_not_joined_with_their_replacement(
     node: Node, source: Source
 ) -> None:
@@ -302,6 +312,7 @@ def test_samples_are_a_small_share_with_the_end(size_bytes: int) -> None:
     assert 0 < sum(end - first for first, end in places) <= size_bytes / 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("status", "code"), [(500, "unavailable"), (403, "denied")])
 async def test_the_next_push_goes_on(node: Node, source: Source, status: int, code: str) -> None:
     source.refusing = lambda _, first: (
@@ -314,6 +325,7 @@ async def test_the_next_push_goes_on(node: Node, source: Source, status: int, co
     assert source.sent_bytes < MARK * SIZE_BYTES
 
 
+@pytest.mark.slow
 async def test_a_remnant_goes_when_its_room_is_needed(node: Node, source: Source) -> None:
     source.refusing = refusing(500)
     assert (await node.push(source.url("/w.bin"))).stage == "failed"
@@ -325,6 +337,7 @@ async def test_a_remnant_goes_when_its_room_is_needed(node: Node, source: Source
     await node.until_clean()
 
 
+@pytest.mark.slow
 async def test_a_cancelled_push_is_resumed(
     node: Node, source: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -340,6 +353,7 @@ async def test_a_cancelled_push_is_resumed(
     assert source.sent_bytes < MARK * SIZE_BYTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "logged"),
     [("content", ""), ("no ranges", "it has no ranges"), ("ranges refused", "with one request")],
@@ -379,6 +393,7 @@ async def test_bytes_of_no_use_are_deleted(
     assert ("begins at the first byte" in capsys.readouterr().out) == (why == "no validator")
 
 
+@pytest.mark.slow
 async def test_a_mirror_begins_again_if_ranges_are_refused(node: Node, source: Source) -> None:
     location = await node.running.sources.urls.location(URL(source.url("/w.bin")), 0.0, {})
     source.cuts, source.refusing = [CUT_BYTES], refusing(500, offset=1)
@@ -397,6 +412,7 @@ async def test_an_earlier_file_gets_its_turns_before_one_that_began_sooner() -> 
     assert earlier < next_of_earlier < later
 
 
+@pytest.mark.slow
 async def test_only_the_wrong_file_of_a_model_is_read_again(node: Node, source: Source) -> None:
     files = {"a.bin": DATA, "b.bin": content(3, 4_000_000)}
     publish(source, "1" * 40, files, "org/model")

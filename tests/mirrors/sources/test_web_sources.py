@@ -103,6 +103,8 @@ async def test_a_file_that_changes_is_still_refused(
         await read(urls, server.url("/file"))
 
 
+@pytest.mark.slow
+@pytest.mark.guard("invariant 12")
 def test_bytes_of_another_etag_are_not_kept_for_the_first(server: Source, tmp_path: Path) -> None:
     first, other = (OLD, {"ETag": '"1"'}), (OLD[:-1] + b"!", {"ETag": '"2"'})
     with Members(tmp_path) as fleet:
@@ -115,6 +117,7 @@ def test_bytes_of_another_etag_are_not_kept_for_the_first(server: Source, tmp_pa
     assert len(artifacts) == 2
 
 
+@pytest.mark.slow
 def test_a_push_says_that_it_has_read_with_one_request(server: Source, tmp_path: Path) -> None:
     balance(server, (OLD, {"ETag": '"1"'}), (OLD, {"ETag": '"2"'}))
     with Members(tmp_path) as fleet:
@@ -181,6 +184,7 @@ async def test_a_failed_connection_has_the_reason_of_the_system(server: Source, 
 # --- logins ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "text",
     [
@@ -253,6 +257,7 @@ async def test_after_a_redirect_a_host_gets_only_its_own_login(
     assert {headers.get("Authorization") for *_, headers in other.requests} == {sent}
 
 
+@pytest.mark.guard("false success")
 @pytest.mark.parametrize("is_redirected", [True, False])
 async def test_a_login_form_is_not_the_file(
     server: Source, urls: Urls, is_redirected: bool
@@ -306,6 +311,8 @@ async def test_a_file_that_cannot_be_read_is_named(server: Source, urls: Urls, n
     assert reason in refused.value.for_command().hint
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Secrets stay private")
 def test_only_a_push_has_the_login(server: Source, netrc: Path, tmp_path: Path) -> None:
     server.guarded, url = {"/": (LOGIN,)}, server.url("/file")
     with Members(tmp_path) as fleet:

@@ -73,6 +73,7 @@ def test_the_same_message_looks_different_each_time_and_from_each_process() -> N
     assert len(bodies) == 4
 
 
+@pytest.mark.guard("UDP")
 def test_the_message_cannot_be_read_in_the_datagram() -> None:
     assert b"secret" not in DatagramCipher(KEY).encrypt(LABEL, b"secret" * 20)
 

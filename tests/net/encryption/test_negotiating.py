@@ -113,6 +113,7 @@ async def test_a_plain_link_is_replaced_when_one_side_begins_to_encrypt() -> Non
         await until(lambda: any(link.is_secured for link in low.port.links.values()))
 
 
+@pytest.mark.guard("No downgrade")
 @pytest.mark.parametrize("change", [bytes, as_released])
 async def test_nobody_on_the_way_makes_a_link_or_a_request_plain(
     change: Callable[[bytes], bytes],

@@ -127,6 +127,7 @@ async def test_a_certificate_that_names_nobody_is_refused(high: Station, issuer:
     await trusting.port.close()
 
 
+@pytest.mark.guard("A machine cannot pass as another")
 async def test_a_peer_may_only_call_itself_what_its_certificate_says(
     high: Station, issuer: Issuer
 ) -> None:

@@ -85,6 +85,7 @@ async def test_slices_arrive_however_both_sides_cut_the_stream(seed, monkeypatch
     assert (reader.sink.broken, reader.sink.lost) == ([99], [])
 
 
+@pytest.mark.guard("Chunks")
 async def test_any_changed_byte_ends_the_connection_before_its_slice_is_used(any_library):
     wire = encrypted(slice_of(1, b"payload"))
     for place in range(len(wire)):
@@ -130,6 +131,7 @@ async def test_a_chunk_of_one_piece_needs_no_context_at_either_end(
     assert contexts.call_count == (0 if slice_cipher.AT_ONCE else 2)
 
 
+@pytest.mark.guard("Chunks")
 @pytest.mark.parametrize(
     ("dialler", "listener", "is_readable"),
     [

@@ -203,6 +203,7 @@ async def test_a_half_filled_buffer_goes_back_when_the_connection_ends() -> None
     assert "reset" in reader.sink.lost[0]
 
 
+@pytest.mark.guard("invariant 11")
 async def test_buffers_are_bounded_and_few_are_kept() -> None:
     pool = BufferPool()
     taken = [pool.take() for _ in range(BUFFERS_MAX)]

@@ -23,6 +23,8 @@ from strew.net.sockets.listening import stream_sockets
 from strew.tasks import Tasks
 from tests.net.ends import LOW, Station, loop_turns, until
 
+pytestmark = pytest.mark.slow
+
 VISITORS = 40
 
 Case = Callable[[pytest.MonkeyPatch], Coroutine[None, None, None]]

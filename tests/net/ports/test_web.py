@@ -88,6 +88,7 @@ def head(size_bytes: int) -> bytes:
     return start + b"x" * (size_bytes - len(start) - len(end)) + end
 
 
+@pytest.mark.guard("invariant 11")
 @pytest.mark.virtual
 async def test_a_head_that_is_not_whole_in_time_is_refused() -> None:
     async with served() as server:
@@ -239,6 +240,7 @@ async def test_half_read_answers_give_their_memory_back(monkeypatch: pytest.Monk
         await until(lambda: tracemalloc.get_traced_memory()[0] < len(ANSWER) // 2)
 
 
+@pytest.mark.slow
 async def test_a_slow_reader_is_served_to_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
     """For longer than an answer that nobody reads would be kept."""
     monkeypatch.setattr(web, "UNREAD_WITHIN_S", 0.5)

@@ -99,6 +99,7 @@ async def get(port: int, path: str, shown: str | RequestKey) -> tuple[int, bytes
             return answer.status, await answer.read()
 
 
+@pytest.mark.slow
 def test_a_node_serves_a_new_token_while_the_tracker_is_away(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         tracker = fleet.tracker("serve")
@@ -117,6 +118,8 @@ def test_a_node_serves_a_new_token_while_the_tracker_is_away(tmp_path: Path) -> 
         assert stat.S_IMODE((node.data / READERS_FILE).stat().st_mode) == 0o600
 
 
+@pytest.mark.slow
+@pytest.mark.guard("A read token at a node only downloads")
 def test_it_allows_only_downloads_and_discloses_no_other_name(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         tracker = fleet.tracker("serve")
@@ -142,6 +145,8 @@ def test_it_allows_only_downloads_and_discloses_no_other_name(tmp_path: Path) ->
                 assert is_hidden or not (b"secret" in body or hidden.encode() in body), body
 
 
+@pytest.mark.slow
+@pytest.mark.guard("A read token at a node only downloads")
 def test_no_other_token_works_at_a_node(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         tracker = fleet.tracker("serve")
@@ -158,6 +163,8 @@ def test_no_other_token_works_at_a_node(tmp_path: Path) -> None:
             assert asyncio.run(get(node.port, "/api/v1/names", wrong))[0] == 401
 
 
+@pytest.mark.slow
+@pytest.mark.guard("A read token at a node only downloads")
 def test_a_node_learns_nothing_that_works_at_a_tracker_or_with_a_new_fleet_key(
     tmp_path: Path,
 ) -> None:
@@ -182,6 +189,7 @@ def test_a_node_learns_nothing_that_works_at_a_tracker_or_with_a_new_fleet_key(
         assert asyncio.run(get(node.port, "/api/v1/names", learned))[0] == 401
 
 
+@pytest.mark.guard("A read token at a node only downloads")
 def test_the_list_cannot_be_read_on_the_network(tmp_path: Path) -> None:
     async def raw_list(fleet: Members, at: str) -> bytes:
         key = RequestKey.from_fleet_key(fleet.key, Role.NODE)
@@ -199,6 +207,8 @@ def test_the_list_cannot_be_read_on_the_network(tmp_path: Path) -> None:
         assert id_of(token).encode() not in asyncio.run(raw_list(fleet, tracker.at))
 
 
+@pytest.mark.slow
+@pytest.mark.guard("A read token at a node only downloads")
 def test_a_token_ends_at_nodes_and_at_one_that_was_away(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         tracker = fleet.tracker("serve")
@@ -226,6 +236,7 @@ def test_a_token_ends_at_nodes_and_at_one_that_was_away(tmp_path: Path) -> None:
             ask(node, brief, NodeClient.names)
 
 
+@pytest.mark.slow
 def test_nodes_ask_only_after_a_change(tmp_path: Path) -> None:
     def requests() -> float:
         counter = 'strew_tracker_requests_total{code="200",op="readers"} '
@@ -245,6 +256,8 @@ def test_nodes_ask_only_after_a_change(tmp_path: Path) -> None:
         assert requests() == 1
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("kind", KINDS)
 def test_with_several_trackers(kind: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
@@ -262,6 +275,8 @@ def test_with_several_trackers(kind: str, request: pytest.FixtureRequest, tmp_pa
         assert works(node, first) and not works(node, second)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("A read token at a node only downloads")
 def test_certificates_limit_tokens_at_nodes(tmp_path: Path) -> None:
     folder = tmp_path / "fleet"
     folder.mkdir()

@@ -114,6 +114,8 @@ def paths(limited: Limited) -> Iterator[tuple[str, str, bool]]:
             yield row.op, path, False
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 @pytest.mark.parametrize("process", ["serve", "node"])
 def test_no_route_tells_of_another_name(limited: Limited, process: str) -> None:
     for op, path, is_hidden in paths(limited):
@@ -127,6 +129,7 @@ def test_no_route_tells_of_another_name(limited: Limited, process: str) -> None:
             assert hidden.encode() not in answer.body, (op, answer.body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("process", ["serve", "node"])
 def test_what_it_can_read_is_whole(limited: Limited, process: str) -> None:
     assert [row["reference"] for row in limited.json(process, "names")] == ["app:1", "app:both"]
@@ -145,6 +148,8 @@ def test_what_it_can_read_is_whole(limited: Limited, process: str) -> None:
     assert limited.ask(process, f"/api/v1/artifacts/{limited.ids['app:1']}/manifest").body == whole
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 def test_it_opens_the_files_of_its_names_and_no_token_without_a_scope_does(
     limited: Limited,
 ) -> None:
@@ -156,6 +161,8 @@ def test_it_opens_the_files_of_its_names_and_no_token_without_a_scope_does(
     assert limited.ask("serve", file, limited.fleet.key.viewer_token()).status == 403
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 def test_events_are_only_those_of_its_names(limited: Limited) -> None:
     headers = {"Authorization": f"Bearer {limited.token['serve']}"}
     url = f"http://{limited.fleet.at}/api/v1/events?kinds=publication,swarm"
@@ -170,6 +177,8 @@ def test_events_are_only_those_of_its_names(limited: Limited) -> None:
         assert SECRET.encode() not in seen
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 def test_it_can_change_nothing(limited: Limited) -> None:
     for row in ROUTES:
         if not isinstance(row.admits, Pass) and row.method == "POST":
@@ -177,6 +186,8 @@ def test_it_can_change_nothing(limited: Limited) -> None:
             assert limited.ask("serve", path, data=b"{}").status == 403, row.op
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 def test_a_hidden_artifact_and_an_unknown_one_are_refused_alike(limited: Limited) -> None:
     def detail(artifact: str) -> str:
         answer = limited.ask("serve", f"/api/v1/artifacts/{artifact}")

@@ -247,6 +247,8 @@ def refusal(row: Route, credential: Credential, *, signed_only: bool = False) ->
     return 403 if row.scoped and not credential.names else None
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Access is denied by default")
 @pytest.mark.parametrize(
     ("is_tracker", "profile", "settings"),
     [
@@ -257,7 +259,7 @@ def refusal(row: Route, credential: Credential, *, signed_only: bool = False) ->
         pytest.param(False, "lab", {}, id="node-lab"),
         pytest.param(False, "strict", {}, id="node-strict"),
         *(  # a node has the same gate
-            pytest.param(False, "lab", {key: True}, id=f"node-{key}", marks=pytest.mark.long)
+            pytest.param(False, "lab", {key: True}, id=f"node-{key}", marks=pytest.mark.slow)
             for key in ("publish_token", "signed_requests")
         ),
     ],
@@ -290,6 +292,8 @@ async def test_every_route_admits_whom_its_row_names_and_nobody_else(
                 assert refused_with == expected, (method, row.op, kind.name, status)
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 async def test_a_certificate_limits_what_any_token_reads(tmp_path: Path) -> None:
     """What has no name counts as the caller's own: it may be about to be published."""
     token = KEY.node_token()
@@ -328,12 +332,14 @@ async def test_the_token_of_an_artifacts_files_opens_nothing_else(tmp_path: Path
             assert (await server.status(row, token) not in REFUSED) is is_open, row.op
 
 
+@pytest.mark.guard("Web pages cannot use a browser's access")
 async def test_a_foreign_host_is_refused_at_every_route(tmp_path: Path) -> None:
     async with process(tmp_path, is_tracker=True) as server:
         for row in server.rows():
             assert await server.status(row, KEY.node_token(), Host="evil.example") == 421, row.op
 
 
+@pytest.mark.guard("Web pages cannot use a browser's access")
 @pytest.mark.parametrize(
     "kind", ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; boundary=x"]
 )
@@ -354,6 +360,7 @@ async def test_no_route_takes_what_a_page_can_make_a_browser_send(
                 assert await server.status(row, token, **headers) == 415, row.op
 
 
+@pytest.mark.guard("Web pages cannot use a browser's access")
 async def test_a_cors_preflight_is_refused(tmp_path: Path) -> None:
     async with process(tmp_path, is_tracker=True) as server:
         ask = {"Origin": "https://evil.example", "Access-Control-Request-Method": "PUT"}
@@ -379,6 +386,7 @@ def test_the_table_names_a_rule_for_every_route() -> None:
             assert row.admits in (NODE, PUBLISH, ADMIN, Pass.JOIN, Pass.OPEN, Pass.MIRROR)
 
 
+@pytest.mark.guard("invariant 8")
 async def test_a_handler_without_a_row_cannot_be_mounted(tmp_path: Path) -> None:
     from prometheus_client import CollectorRegistry
 
@@ -403,6 +411,8 @@ async def test_an_upload_without_a_name_is_accepted(tmp_path: Path) -> None:
             assert answer.status not in REFUSED
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Malformed input")
 async def test_nobody_has_a_body_unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Kilobytes that unpack to millions would cost a stranger nothing, and the fleet a core."""
     unpacked = []

@@ -159,6 +159,7 @@ def test_an_invalid_scope_or_lifetime_is_refused(random_bytes: Callable[[], byte
     assert tokens.records() == []
 
 
+@pytest.mark.slow
 def test_ended_ones_are_forgotten_after_a_week_and_make_room(
     random_bytes: Callable[[], bytes],
 ) -> None:
@@ -184,6 +185,7 @@ def test_a_clock_that_is_ahead_costs_no_token(random_bytes: Callable[[], bytes])
     assert isinstance(other.check(text, NOW + 60), Grant)
 
 
+@pytest.mark.slow
 def test_only_valid_tokens_count_for_the_limit(random_bytes: Callable[[], bytes]) -> None:
     tokens = Tokens()
     made = [tokens.make("read", NOW, random_bytes(), life_s=60.0)[0] for _ in range(TOKENS_MAX)]

@@ -43,6 +43,7 @@ def test_every_datagram_has_a_row() -> None:
         assert DATAGRAMS[kind] is Proof.ENCRYPTED, "gossip never comes in the open"
 
 
+@pytest.mark.guard("Access is denied by default")
 def test_what_has_no_row_is_not_taken() -> None:
     class Invented(Datagram, frozen=True):
         pass
@@ -74,6 +75,7 @@ def test_a_nodes_port_keeps_to_the_table(monkeypatch: pytest.MonkeyPatch) -> Non
             kind.decode(data)
 
 
+@pytest.mark.guard("invariant 8")
 async def test_a_message_without_a_row_does_not_pass_a_link(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

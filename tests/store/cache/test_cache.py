@@ -84,6 +84,7 @@ def test_a_key_goes_with_its_artifact(store: DiskStore) -> None:
     assert store.cache.look_up("a") is None
 
 
+@pytest.mark.slow
 def test_the_least_recently_used_are_deleted(store: DiskStore, manifest: Manifest) -> None:
     store.begin(manifest, None, cached=True)
     artifacts = add(store, 150)
@@ -176,6 +177,7 @@ def test_few_stay_in_memory(store: DiskStore, monkeypatch: pytest.MonkeyPatch) -
     assert (len(store._catalogue.copies), len(store._catalogue._locks)) == (4, 0)
 
 
+@pytest.mark.slow
 def test_their_number_slows_down_no_query(
     store: DiskStore, origin: MemoryStore, manifest: Manifest, into: Path
 ) -> None:

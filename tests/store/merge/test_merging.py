@@ -146,6 +146,7 @@ def version(source: Path, *paths: str) -> Path:
     return write(source, {path: path for path in paths})
 
 
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize("mine", [{}, {"log": "mine", "b": "edited"}])
 def test_a_name_deletes_the_unedited_files_of_its_earlier_versions(source, target, mine) -> None:
     merge(version(source, "a", "b", "c"), target, name_digest="model")
@@ -157,6 +158,7 @@ def test_a_name_deletes_the_unedited_files_of_its_earlier_versions(source, targe
     assert (done.merged.deleted_files, done.notes) == (2 if mine else 3, "")
 
 
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize("other", ["", "other"])
 def test_a_name_deletes_nothing_that_came_in_another_way(source, target, other: str) -> None:
     merge(version(source, "left", "same"), target, name_digest=other)
@@ -181,6 +183,7 @@ def test_a_name_updates_the_folder_of_a_released_version(source, target, record,
     assert "".join(texts(target.parent / ".before-strew").values()) == aside
 
 
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize(
     ("first", "killed", "aside"), [("model", "model", ""), ("model", "", "12"), ("", "model", "12")]
 )
@@ -340,6 +343,7 @@ def test_a_folder_in_the_way_is_refused_before_any_change(source: Path, target: 
     assert texts(target) == texts(source) and kept(target) == {"a/inner": "mine", "sub": "a file"}
 
 
+@pytest.mark.guard("invariant 4")
 def test_no_link_below_the_target_is_followed(source: Path, target: Path, tmp_path: Path) -> None:
     outside = write(tmp_path / "outside", {"b": "theirs"})
     write(target, {})
@@ -433,6 +437,7 @@ def read_bytes(monkeypatch: pytest.MonkeyPatch, target: Path):
     return since
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_found", [False, True])
 def test_unchanged_files_are_not_read_again(source, target, read_bytes, is_found) -> None:
     shards(source, count=8)
@@ -500,6 +505,8 @@ class Killed(BaseException):
     pass
 
 
+@pytest.mark.slow
+@pytest.mark.guard("Atomic installation")
 @pytest.mark.usefixtures("no_other_processes")
 def test_a_merge_that_is_killed_at_any_call_loses_nothing(tmp_path: Path, monkeypatch) -> None:
     left = [0]

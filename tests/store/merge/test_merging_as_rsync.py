@@ -13,7 +13,7 @@ from strew.errors import UsageError
 from strew.store.ingest.scanning import KeptAttributes, scan
 from tests.store.merges import merge, picture, texts, write
 
-pytestmark = pytest.mark.usefixtures("no_flushes", "no_other_processes")
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("no_flushes", "no_other_processes")]
 
 NAMES = ("a", "b", "c.log", ".env", "d e", "é")
 SIZES = (0, 1, 1, 20, 20, 70_000, 300_000)
@@ -55,6 +55,8 @@ def files(found: dict[str, tuple]) -> dict[str, tuple]:
     return {path: what[:2] for path, what in found.items() if what[0] != "folder"}
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize("seed", range(16))
 @pytest.mark.parametrize("deletes", ["none", "all"])
 def test_the_target_ends_as_with_rsync(tmp_path: Path, seed: int, deletes: str) -> None:
@@ -89,6 +91,8 @@ def test_the_target_ends_as_with_rsync(tmp_path: Path, seed: int, deletes: str) 
             assert picture(source, times=True).items() <= picture(ours, times=True).items()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize("seed", range(32))
 def test_only_what_rsync_overwrites_is_lost(tmp_path: Path, seed: int) -> None:
     """Several sources and the user take turns at one folder. Without --delete, all that rsync
@@ -127,6 +131,7 @@ def test_only_what_rsync_overwrites_is_lost(tmp_path: Path, seed: int) -> None:
         installed |= wanted
 
 
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize(
     ("pattern", "is_refused"),
     [
@@ -153,6 +158,7 @@ def test_delete_destroys_nothing_that_rsync_excludes(tmp_path: Path, pattern, is
         assert texts(ours) == texts(theirs)
 
 
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize("leads_to", ["epoch1", "missing"])
 def test_a_file_replaces_the_link_at_its_target(tmp_path: Path, leads_to: str) -> None:
     source = write(tmp_path / "m", {"epoch1": "only copy", "best": "new"})
@@ -165,6 +171,7 @@ def test_a_file_replaces_the_link_at_its_target(tmp_path: Path, leads_to: str) -
     assert picture(ours) == picture(theirs)
 
 
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize("include", [None, "*.bin"])
 @pytest.mark.parametrize("leads_to", ["../unmounted", "data", "a.bin/below"])
 def test_a_link_that_cannot_be_followed_is_an_error(tmp_path: Path, leads_to, include) -> None:

@@ -15,7 +15,7 @@ from tests.store.merges import merge, picture, texts, write
 from tests.store.test_other_disks import refuse
 from tests.support.users import OTHER, OWNER, ROOT_ONLY, as_user, entered_by_all
 
-pytestmark = ROOT_ONLY
+pytestmark = [pytest.mark.system, ROOT_ONLY]
 
 
 @pytest.fixture

@@ -21,6 +21,7 @@ from tests.store.makers import (
 from tests.support.memory_store import MemoryStore
 
 
+@pytest.mark.slow
 def test_two_percent_changed_leaves_at_most_five_to_fetch(
     store: DiskStore, origin: MemoryStore, tmp_path: Path, into: Path
 ) -> None:
@@ -76,6 +77,7 @@ def test_equal_chunks_come_from_one(
     assert store.reuse(manifest.id, lambda index: None) == 16 * longest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("from_index", [True, False])
 def test_the_work_grows_with_the_number_of_equal_chunks_and_not_faster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, from_index: bool

@@ -326,6 +326,8 @@ def test_no_file_of_others_is_written_to_after_a_restart(
     assert {path.read_bytes() for path in (into / "mine").rglob("*") if path.is_file()} == {b"mine"}
 
 
+@pytest.mark.slow
+@pytest.mark.guard("kill points")
 @pytest.mark.parametrize("instant", [0.1, 0.4, 0.7, *range(-12, 0)])
 def test_a_kill_at_any_instant(tmp_path: Path, tree: Path, instant: float) -> None:
     old = tmp_path / "old"

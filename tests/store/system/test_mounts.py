@@ -126,6 +126,8 @@ def test_one_file_says_of_all_versions_that_a_new_disk_is_meant(
     store.close()
 
 
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
 def test_an_old_version_stays_whole_as_long_as_somebody_works_in_it(
     origin: MemoryStore, tmp_path: Path, into: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

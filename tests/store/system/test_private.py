@@ -27,6 +27,7 @@ def open_to_others(folder: Path) -> list[str]:
     ]
 
 
+@pytest.mark.guard("Secrets stay private")
 @pytest.mark.parametrize("umask", [0, 0o022, 0o077])
 def test_others_read_and_write_nothing_in_a_folder_they_may_enter(folder: Path, umask: int) -> None:
     with masked(umask):
@@ -47,6 +48,7 @@ def test_what_an_earlier_version_left_open_is_closed_and_what_is_foreign_stays(
     assert open_to_others(folder) == ["ca.pem"]
 
 
+@pytest.mark.system
 @ROOT_ONLY
 @pytest.mark.parametrize("umask", [0o022, 0o077])
 def test_what_root_leaves_belongs_to_the_folders_owner(folder: Path, umask: int) -> None:
@@ -59,6 +61,7 @@ def test_what_root_leaves_belongs_to_the_folders_owner(folder: Path, umask: int)
     assert as_user(OWNER, lambda: DiskStore(folder).close()) == 0
 
 
+@pytest.mark.system
 @ROOT_ONLY
 def test_in_a_folder_of_roots_the_lock_says_who_runs_there(folder: Path) -> None:
     folder.chmod(0o777)
@@ -69,6 +72,7 @@ def test_in_a_folder_of_roots_the_lock_says_who_runs_there(folder: Path) -> None
     assert as_user(OTHER, (folder / "names.json").read_bytes) != 0
 
 
+@pytest.mark.system
 @ROOT_ONLY
 def test_who_cannot_give_a_file_to_the_process_is_refused(folder: Path) -> None:
     os.chown(folder, OWNER, OWNER)
@@ -84,6 +88,7 @@ def test_who_cannot_give_a_file_to_the_process_is_refused(folder: Path) -> None:
     assert as_user(OTHER, write) == 0
 
 
+@pytest.mark.system
 @ROOT_ONLY
 def test_a_folder_of_roots_that_all_may_write_to_is_anybodys(folder: Path) -> None:
     """Such as /tmp."""
@@ -97,6 +102,7 @@ def test_a_folder_of_roots_that_all_may_write_to_is_anybodys(folder: Path) -> No
     assert open_to_others(folder) == []
 
 
+@pytest.mark.system
 @ROOT_ONLY
 def test_root_gives_away_no_file_that_has_another_name(folder: Path, tmp_path: Path) -> None:
     """Whoever owns the folder may have put it there to get at it."""
@@ -108,6 +114,7 @@ def test_root_gives_away_no_file_that_has_another_name(folder: Path, tmp_path: P
     assert secret.stat().st_uid == 0
 
 
+@pytest.mark.system
 @ROOT_ONLY
 def test_another_user_than_before_hears_what_to_do(folder: Path) -> None:
     os.chown(folder, OWNER, OWNER)

@@ -70,6 +70,7 @@ def test_what_this_process_sends_is_not_in_use(version: Path) -> None:
         assert not usage.is_used(str(version))
 
 
+@pytest.mark.system
 @ROOT_ONLY
 def test_a_mount_uses_a_version_wherever_it_is(version: Path, tmp_path: Path) -> None:
     """As a container does, which has its own mounts."""
@@ -92,6 +93,7 @@ def test_one_look_answers_for_the_versions_on_one_mount(version: Path) -> None:
     assert usage.common_folder(elsewhere, [other]) == elsewhere
 
 
+@pytest.mark.system
 @ROOT_ONLY
 def test_a_user_without_rights_sees_open_files_and_mounts_of_others(version: Path) -> None:
     """But not the working directory of another user's process."""

@@ -36,6 +36,7 @@ def test_long_names_are_cut_between_letters(letter: str, start: int) -> None:
     assert hidden.is_aside(aside, name) and not hidden.is_aside(name, name)
 
 
+@pytest.mark.slow
 def test_what_a_released_version_called_a_mark_is_found(
     origin: MemoryStore, tmp_path: Path, into: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -52,6 +52,7 @@ def test_another_version_replaces_a_download_whose_store_is_lost(
     assert sorted(os.listdir(into)) == [".strew-app-notes", "app"]
 
 
+@pytest.mark.slow
 def test_a_running_node_deletes_the_old_version_that_a_command_had_to_leave(
     tmp_path: Path, origin: MemoryStore, into: Path
 ) -> None:

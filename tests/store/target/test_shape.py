@@ -32,6 +32,7 @@ def test_modes_are_as_published_whatever_the_umask(
     assert portrait(into / "tree") == portrait(source)
 
 
+@pytest.mark.system
 @pytest.mark.skipif(os.geteuid() != 0, reason="giving files to another group takes root")
 def test_a_folder_that_gives_its_group_gives_it_all_the_way_down(
     store: DiskStore, origin: MemoryStore, tmp_path: Path, into: Path

@@ -243,6 +243,7 @@ def test_a_disk_without_modes_and_flushes_of_folders_works_with_a_note(
     ]
 
 
+@pytest.mark.slow
 def test_a_folder_of_an_image_is_moved_entry_by_entry(
     into: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

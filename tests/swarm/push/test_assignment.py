@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from strew.protocol.messages import ChunksFound
 from strew.swarm.layout import FANOUT
 from strew.swarm.push.assignment import (
@@ -211,6 +213,7 @@ def test_a_late_owner_gets_chunks_again_after_a_while() -> None:
     assert "b" in {owner for owner, _ in assigned(lines)}
 
 
+@pytest.mark.slow
 def test_a_new_plan_does_not_make_a_late_owner_fit() -> None:
     board, lines = planned("abc", chunks=5000)
     lines = play_on(board, lines, 2.0, silent="c")

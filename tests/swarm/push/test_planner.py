@@ -97,6 +97,7 @@ def test_each_plan_has_a_new_version() -> None:
     assert maker.make(1).version == 2
 
 
+@pytest.mark.slow
 def test_a_huge_fleet_has_fewer_stripes_until_it_has_half_the_size() -> None:
     maker = maker_of(a=HUGE_MIN - 1, b=HUGE_MIN // 2)
     fanouts = [maker.make(1).fanout]

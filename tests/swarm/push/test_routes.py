@@ -121,6 +121,7 @@ def reached(sends: Sequence[tuple[str, str]]) -> Counter[str]:
 # --- every machine gets every chunk once ----------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_every_machine_gets_every_chunk_once_in_one_group_of_any_size() -> None:
     for size in range(1, 151):
         fleet_plan = crowd(size)
@@ -140,6 +141,7 @@ def test_every_machine_gets_every_chunk_once_in_large_fleets(sizes: tuple[int, .
 groups = st.tuples(st.lists(st.integers(GROUP_MIN, 45), max_size=6), st.integers(1, 45))
 
 
+@pytest.mark.slow
 @example(([2, 2, 2, 26], 1), 1, 4)  # the last machine is alone, and other groups are behind it
 @given(groups, st.integers(0, len(LENGTHS) - 1), st.sampled_from(FANOUTS))
 def test_every_machine_gets_every_chunk_once_in_several_groups(
@@ -187,6 +189,7 @@ def holed(sizes: Sequence[int], holes: Collection[int]) -> Plan:
     return plan(*groups)
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.sampled_from([8, 24, 25, 40, 61, 100]), min_size=1, max_size=6),
     st.sets(st.integers(0, 99), max_size=25),
@@ -342,6 +345,7 @@ def test_one_lost_machine_does_not_stop_the_plan(sizes: list[int]) -> None:
         assert set(plan_counts(receivers, gone)) >= set(all_members(fleet_plan)) - {gone}
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.sampled_from([8, 24, 30, 100]), min_size=1, max_size=5),
     st.sets(st.integers(0, 99), max_size=25),

@@ -161,6 +161,7 @@ def test_a_run_goes_down_a_tree_as_one() -> None:
     assert len(lines) >= 7 and all(" << 4-6 " in line for line in lines)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machines", [29, 40, 47])
 def test_a_run_reaches_the_machines_that_its_chunks_would_reach(machines: int) -> None:
     """So a released node in the same tree, which gets single chunks, sends none twice."""

@@ -166,6 +166,16 @@ def test_no_report_empties_the_plan() -> None:
     assert len(in_plan(board)) >= (1 - LEFT_OUT_RATIO) * len(CROWD)
 
 
+@pytest.mark.guard("invariant 9")
+@pytest.mark.parametrize("report", [Unfit, Gone])
+def test_no_machine_is_banned_even_if_all_others_report_it(report) -> None:
+    board = origin_of(*CROWD)
+    for witness in CROWD[1:]:
+        board.receives(witness, report(KEY, ["a0"]))
+    board.wait(2 * PLAN_PERIOD_S)
+    assert not board.drops and "a0" in board.swarm.neighbours
+
+
 def test_in_a_star_no_machine_is_left_out() -> None:
     """There an owner that is too slow is unfit for a while, and harms nobody behind it."""
     board = origin_of(*CROWD[:STAR_MAX])

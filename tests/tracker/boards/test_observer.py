@@ -243,6 +243,7 @@ async def test_telemetry_that_comes_too_often_is_answered_and_not_used(
     assert row.have_chunks == 0
 
 
+@pytest.mark.slow
 async def test_a_large_fleet_is_asked_for_less_telemetry(on: Served) -> None:
     observer = on.tracker.observer
     await published(on, 2)
@@ -358,6 +359,7 @@ async def test_boards_are_bounded_and_the_one_not_looked_at_goes(
     assert [part.artifact for part in page.swarms] == [board.artifact for board in boards[:0:-1]]
 
 
+@pytest.mark.slow
 async def test_a_silent_machine_is_probed_though_no_client_watches(
     on: Served, clock: Clock
 ) -> None:

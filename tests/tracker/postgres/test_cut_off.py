@@ -60,6 +60,8 @@ async def answers(client: NodeClient) -> bool:
     return True
 
 
+@pytest.mark.slow
+@pytest.mark.system
 async def test_nodes_and_pushes_go_to_the_trackers_that_have_the_database(
     postgres: Server, cable: Cable, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -99,6 +101,8 @@ async def test_nodes_and_pushes_go_to_the_trackers_that_have_the_database(
         await one.client.announce(announce(6, whole()))
 
 
+@pytest.mark.slow
+@pytest.mark.system
 async def test_while_no_tracker_has_the_database_all_keep_their_nodes(
     postgres: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

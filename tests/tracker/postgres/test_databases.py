@@ -22,6 +22,8 @@ from tests.tracker.shared import until as soon
 from strew.tracker.postgres import sync as sync_module  # isort: skip
 from strew.tracker.postgres.database import Database  # isort: skip
 
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
 
 def answers(url: str) -> bool:
     """Whether a tracker could use it."""
@@ -137,6 +139,7 @@ def encrypted(tmp_path: Path) -> Iterator[tuple[Server, Path]]:
         yield own, trusted
 
 
+@pytest.mark.guard("security hole")
 def test_the_certificate_of_the_server_is_checked(encrypted: tuple[Server, Path]) -> None:
     own, trusted = encrypted
     url = own.url().replace("@/", f"@localhost:{own.port}/").partition("?")[0]

@@ -74,6 +74,8 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     quick(monkeypatch)
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("kind", OUTAGES)
 async def test_trackers_answer_during_an_outage_and_take_names_after_it(
     kind: str, own: Server, tmp_path: Path
@@ -114,6 +116,9 @@ async def test_trackers_answer_during_an_outage_and_take_names_after_it(
         ] * 2
 
 
+@pytest.mark.slow
+@pytest.mark.system
+@pytest.mark.guard("lost data")
 async def test_a_replica_that_was_behind_gets_what_was_acknowledged(
     own: Server, tmp_path: Path
 ) -> None:
@@ -137,6 +142,8 @@ async def test_a_replica_that_was_behind_gets_what_was_acknowledged(
             await until(lambda peer=peer: not isinstance(peer.vault.check(token), Grant))
 
 
+@pytest.mark.slow
+@pytest.mark.system
 async def test_a_tracker_that_froze_in_a_transaction_does_not_hold_up_the_others(
     own: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -168,6 +175,8 @@ async def test_a_tracker_that_froze_in_a_transaction_does_not_hold_up_the_others
     other.close()
 
 
+@pytest.mark.slow
+@pytest.mark.system
 async def test_one_thread_at_most_waits_for_a_silent_server(
     own: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -219,6 +228,8 @@ def test_a_server_may_answer_while_another_thread_looks_how_long_it_was_silent(
     holder.join()
 
 
+@pytest.mark.slow
+@pytest.mark.system
 async def test_of_several_hosts_the_one_that_takes_changes_is_used(
     own: Server, tmp_path: Path
 ) -> None:

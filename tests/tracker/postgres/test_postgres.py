@@ -14,6 +14,8 @@ from strew.tracker.state.state import Overtaken
 from tests.discovery.announce.makers import artifact_id, facts, publication
 from tests.support.postgres import PASSWORD, Server, server
 
+pytestmark = pytest.mark.system
+
 database = pytest.importorskip("strew.tracker.postgres.database", exc_type=ConfigurationError)
 postgres_state = pytest.importorskip("strew.tracker.postgres.state", exc_type=ConfigurationError)
 
@@ -102,6 +104,7 @@ def test_trackers_that_start_together_make_the_tables_once(trackers: Trackers) -
         assert state.last_version() == 1
 
 
+@pytest.mark.slow
 def test_without_the_database_a_tracker_answers_and_takes_no_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -41,12 +41,15 @@ from strew.tracker.postgres import shared_files  # isort: skip
 # isort: skip
 from strew.tracker.postgres.shared_files import SharedAudit, SharedRecordings, SharedVault
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     quick(monkeypatch)
 
 
+@pytest.mark.slow
 async def test_nodes_of_one_tracker_hear_what_is_published_at_another(
     database_url: str, tmp_path: Path
 ) -> None:
@@ -73,6 +76,7 @@ async def test_nodes_of_one_tracker_hear_what_is_published_at_another(
         await events.aclose()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrong_s", [-300.0, 300.0])
 async def test_a_tracker_with_a_wrong_clock_does_not_confuse_the_others(
     wrong_s: float, database_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -99,6 +103,7 @@ async def test_a_tracker_with_a_wrong_clock_does_not_confuse_the_others(
         assert name.published_s == pytest.approx(time.time(), abs=60.0)
 
 
+@pytest.mark.slow
 async def test_each_tracker_knows_who_follows_and_what_becomes_of_it(
     database_url: str, tmp_path: Path
 ) -> None:
@@ -121,6 +126,7 @@ async def test_each_tracker_knows_who_follows_and_what_becomes_of_it(
         await until(lambda: a.tracker.state.node(peer_id(2)) is None)
 
 
+@pytest.mark.slow
 async def test_each_tracker_knows_what_pods_use_also_while_their_machine_is_away(
     database_url: str, tmp_path: Path
 ) -> None:
@@ -136,6 +142,7 @@ async def test_each_tracker_knows_what_pods_use_also_while_their_machine_is_away
         assert [node.deployment for node in await a.client.away()] == [used]
 
 
+@pytest.mark.slow
 async def test_what_a_tracker_writes_late_takes_no_node_from_another(
     database_url: str, tmp_path: Path
 ) -> None:
@@ -162,6 +169,7 @@ async def test_what_a_tracker_writes_late_takes_no_node_from_another(
     database.close()
 
 
+@pytest.mark.slow
 async def test_names_that_are_given_at_two_trackers_at_once_are_all_there_once(
     database_url: str, tmp_path: Path
 ) -> None:
@@ -185,6 +193,7 @@ async def test_names_that_are_given_at_two_trackers_at_once_are_all_there_once(
             )
 
 
+@pytest.mark.slow
 async def test_sites_are_found_from_the_nodes_of_all_trackers(
     database_url: str, tmp_path: Path
 ) -> None:
@@ -202,6 +211,7 @@ async def test_sites_are_found_from_the_nodes_of_all_trackers(
         assert [sites[peer_id(number)] for number in (1, 2, 3)] == ["eu/fra", "eu/fra", "us"]
 
 
+@pytest.mark.slow
 async def test_nodes_beside_a_tracker_are_known_by_the_address_of_its_machine(
     database_url: str, tmp_path: Path
 ) -> None:
@@ -217,6 +227,7 @@ async def test_nodes_beside_a_tracker_are_known_by_the_address_of_its_machine(
                 await asyncio.sleep(0.01)
 
 
+@pytest.mark.slow
 async def test_a_node_moves_to_another_tracker_when_its_own_dies(
     database_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -234,6 +245,8 @@ async def test_a_node_moves_to_another_tracker_when_its_own_dies(
         assert b.tracker.state.node_count() == here  # those of the dead one take no place here
 
 
+@pytest.mark.slow
+@pytest.mark.guard("security hole")
 async def test_a_token_is_valid_at_all_trackers_and_a_join_token_once(
     database_url: str, tmp_path: Path
 ) -> None:
@@ -252,6 +265,7 @@ async def test_a_token_is_valid_at_all_trackers_and_a_join_token_once(
         assert sorted(used) == [False, False, False, True]
 
 
+@pytest.mark.slow
 async def test_while_the_database_is_away_all_is_read_and_a_push_says_why_it_waits(
     tmp_path: Path,
 ) -> None:
@@ -273,6 +287,7 @@ async def test_while_the_database_is_away_all_is_read_and_a_push_says_why_it_wai
             await until(lambda: a.tracker.state.publication("app:v2"))
 
 
+@pytest.mark.slow
 async def test_a_database_that_lost_its_tables_gets_them_and_the_names_again(
     postgres: Server, database_url: str, tmp_path: Path
 ) -> None:

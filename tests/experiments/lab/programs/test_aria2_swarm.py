@@ -2,11 +2,13 @@
 
 from pathlib import Path
 
+import pytest
+
 from strew_experiments.lab.programs.aria2_swarm import Aria2
 from tests.experiments.lab.programs.small import SMALL, run, run_late
 from tests.experiments.lab.root import needs_root
 
-pytestmark = needs_root
+pytestmark = [pytest.mark.slow, pytest.mark.system, needs_root]
 
 
 async def test_all_get_the_file(temporary: Path) -> None:

@@ -10,7 +10,7 @@ from strew_experiments.lab.programs.chain import Chain
 from tests.experiments.lab.programs.small import LATE, SMALL, run
 from tests.experiments.lab.root import needs_root
 
-pytestmark = needs_root
+pytestmark = [pytest.mark.slow, pytest.mark.system, needs_root]
 
 
 @pytest.mark.parametrize("nodes", [1, 3])

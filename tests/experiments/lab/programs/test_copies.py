@@ -28,7 +28,7 @@ from strew_experiments.lab.programs.sharing import Sharing
 from tests.experiments.lab.programs.small import SMALL, run
 from tests.experiments.lab.root import needs_nat, needs_root
 
-pytestmark = [needs_root, pytest.mark.long]
+pytestmark = [needs_root, pytest.mark.slow]
 
 
 @pytest.mark.parametrize("contender", [StrewCp(), Rsync(), Clush()], ids=lambda each: each.name)

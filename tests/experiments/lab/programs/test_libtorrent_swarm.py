@@ -16,12 +16,16 @@ from tests.experiments.lab.programs.small import SMALL, run, run_late
 from tests.experiments.lab.root import needs_root
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 async def test_all_get_the_file(temporary: Path) -> None:
     result = await run(Libtorrent(), SMALL, temporary)
     assert result.chunks == SMALL.size_bytes // UNSHAPED_PIECE_BYTES
 
 
+@pytest.mark.slow
+@pytest.mark.system
 @needs_root
 async def test_a_late_machine(temporary: Path) -> None:
     await run_late(Libtorrent(), temporary)

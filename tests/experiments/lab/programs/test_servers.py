@@ -10,7 +10,7 @@ from strew_experiments.lab.programs.servers import Nginx, Server, StrewServer
 from tests.experiments.lab.programs.small import SMALL, run, run_late
 from tests.experiments.lab.root import needs_root
 
-pytestmark = needs_root
+pytestmark = [pytest.mark.slow, pytest.mark.system, needs_root]
 
 
 @pytest.mark.parametrize("server", [Nginx(), StrewServer()], ids=lambda server: server.name)

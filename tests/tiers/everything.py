@@ -1,0 +1,144 @@
+"""Runs the stages of `make test-all`, or their share of some packages.
+
+Progress is kept in build/test-all until all stages have passed. So after an interruption or a
+failure, the same command runs only what is left, unless `src` has changed.
+"""
+
+import argparse
+import hashlib
+import os
+import random
+import shutil
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+
+from tests.tiers.stage import run_stage
+
+Stage = tuple[str, list[str]]
+"""A name and a command."""
+
+ALONE = ("tests/cluster", "tests/experiments/lab")
+"""These tests need the whole machine, so they run one at a time."""
+
+OTHER_PYTHONS = {
+    # The tests that use each library.
+    ("oldest libraries", "build/minimum/bin/python"): (
+        "tests/agent/observe/test_metrics.py",
+        "tests/agent/observe/test_tracing.py",
+        "tests/cli/test_main.py",
+        "tests/cli/top/test_fullscreen.py",
+        "tests/content",
+        "tests/csi/test_messages.py",
+        "tests/end_to_end/access/test_strict.py",
+        "tests/protocol",
+        "tests/security",
+        "tests/settings",
+    ),
+    # The tests of what runs in several threads at once.
+    ("free-threaded Python", "build/pythons/free-threaded/bin/python"): (
+        "tests/agent/links/test_arrivals.py",
+        "tests/agent/links/test_on_threads.py",
+        "tests/agent/links/test_storing.py",
+        "tests/conformance/test_chunk_store.py",
+        "tests/net/links/test_peer.py",
+        "tests/net/payload/test_payload_loops.py",
+    ),
+}
+
+FAMILIES = {
+    # In 196 and 913 the disk of a node with `keep` fills. In 781 a repair cannot end.
+    "tests.fleets": ("13-162,196,781,913", 50),
+    "tests.fleets.releasing": ("1-21", 6),
+    "tests.fleets.lasting": ("1-12", 4),
+}
+"""For each family: the fixed seeds that must reach its minimums, and the number of fresh seeds."""
+
+
+def _overlap(these: Iterable[str], those: Sequence[str]) -> list[str]:
+    """Return the files and folders that lie in both lists."""
+    return [
+        max(one, other, key=len)
+        for one in these
+        for other in those
+        if Path(one).is_relative_to(other) or Path(other).is_relative_to(one)
+    ]
+
+
+def stages(paths: Sequence[str], progress: Path, workers: int, fresh_seed: int) -> Iterator[Stage]:
+    def pytest(name: str, python: str, *words: str) -> Stage:
+        return name, [python, "-m", "pytest", "-q", f"--resume={progress / name}", *words]
+
+    alone = _overlap(ALONE, paths)
+    if together := [path for path in paths if path not in alone]:
+        ignored = (f"--ignore={path}" for path in alone)
+        yield pytest(
+            "tests", sys.executable, f"-n{workers}", "--dist=worksteal", *ignored, *together
+        )
+    if alone:
+        yield pytest("tests that run alone", sys.executable, *alone)
+    for (name, python), tests in OTHER_PYTHONS.items():
+        if chosen := _overlap(tests, paths):
+            yield pytest(name, python, *chosen)
+    if "tests/fleets" not in _overlap(["tests/fleets"], paths):
+        return
+    yield "a week", [sys.executable, "-m", "tests.fleets", "--seeds=0", "--week=suspended"]
+    for family, (fixed, count) in FAMILIES.items():
+        command = [sys.executable, "-m", family, f"--jobs={len(os.sched_getaffinity(0))}"]
+        fresh = f"{fresh_seed}-{fresh_seed + count - 1}"
+        yield f"fixed seeds of {family}", [*command, f"--seeds={fixed}", "--minimums"]
+        yield f"seeds {fresh} of {family}", [*command, f"--seeds={fresh}"]
+
+
+def progress_folder(paths: Sequence[str]) -> Path:
+    """Return the folder for a run of these tests with today's source."""
+    digest = hashlib.sha256(repr(sorted(paths)).encode())
+    for path in [Path("constraints.txt"), *sorted(Path("src").rglob("*"))]:
+        if path.is_file() and path.suffix != ".pyc":
+            digest.update(bytes(path) + path.read_bytes())
+    return Path("build/test-all", digest.hexdigest()[:12])
+
+
+def run_remaining(planned: Iterable[Stage], progress: Path) -> list[str]:
+    """Run the stages that have not passed yet, and return the names of those that fail."""
+    failed = []
+    for name, command in planned:
+        if (done := progress / f"{name}.done").exists():
+            print(f"== {name}: done earlier", flush=True)
+        elif run_stage(name, command):
+            done.touch()
+        else:
+            failed.append(name)
+    if not failed:
+        shutil.rmtree(progress)
+    return failed
+
+
+def _tests_of(package: str) -> str:
+    path = Path("tests", package.removeprefix("tests/"))
+    if not path.exists():
+        raise argparse.ArgumentTypeError(f"{path} does not exist; name a folder such as store")
+    return str(path)
+
+
+def main() -> str | None:
+    parser = argparse.ArgumentParser("python -m tests.tiers.everything", description=__doc__)
+    parser.add_argument("--workers", type=int, default=3)
+    parser.add_argument("paths", metavar="PACKAGE", nargs="*", type=_tests_of, default=["tests"])
+    given = parser.parse_args()
+    progress = progress_folder(given.paths)
+    if (seed := progress / "seed").exists():
+        print(f"resuming an earlier run; delete {progress} to start again", flush=True)
+    else:
+        progress.mkdir(parents=True, exist_ok=True)
+        seed.write_text(str(random.randrange(10**4, 10**6)))
+    planned = stages(given.paths, progress, given.workers, int(seed.read_text()))
+    try:
+        failed = run_remaining(planned, progress)
+    except KeyboardInterrupt:
+        return "interrupted; the same command resumes the run"
+    return f"failed: {', '.join(failed)}; the same command runs what is left" if failed else None
+
+
+if __name__ == "__main__":
+    sys.exit(main())
