@@ -129,7 +129,12 @@ class _Waves:
     async def run(self, began_s: float) -> int:
         """Do the work of `run_activate`, which was called at `began_s` on the loop's clock."""
         request, name, out = self._request, self._name, self._out
-        readiness, pointing = await self._until_ready(began_s), self._rollout.pointing
+        self._rollout.include_series(await waiting.retrying(self._process.names))
+        try:
+            readiness, pointing = await self._until_ready(began_s), self._rollout.pointing
+        except UsageError:  # a wave may be empty because its machines are left out
+            self._rollout.warn_of_unknown(out)
+            raise
         waves = readiness.waves(request.waves)
         facts: dict[str, Any] = {"reference": str(name), "artifact": self._artifact}
         reports: list[dict[str, Any]] = []
@@ -413,7 +418,7 @@ class _Waves:
 
 def _summary(name: Name, wave: Wave, members: int, progress: WaveProgress, *, is_only: bool) -> str:
     if not members and not progress.total:
-        return f"{name} is the current version; no machine follows it with --layout releases"
+        return f"{name} is the current version; no machine with --layout releases has reported it"
     where = "" if is_only else f"wave {wave.rule.text}: "
     total = max(progress.total, members)
     return f"{where}{name} is active on {progress.done} of {total} machines"

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
+from strew.api.formats.values import NodeReport
 from strew.client.connection import Deadline, connected
 from strew.client.fleet import waiting
 from strew.client.fleet.away import away_from, finish
@@ -18,7 +19,12 @@ from strew.client.release.pointers import pointers_in
 from strew.client.release.pointing import Pointing
 from strew.client.release.rollback_choice import Rollback, RollbackChoice, choose_rollback
 from strew.client.release.rollout import Rollout
-from strew.client.release.wave_progress import WaveProgress, hook_results, overtaken_error
+from strew.client.release.wave_progress import (
+    WaveProgress,
+    hook_results,
+    overtaken_error,
+    releases_of,
+)
 from strew.client.release.waves import keeps_versions
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
@@ -36,6 +42,10 @@ from strew.protocol.name_index import rank
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, is_pointer, version_in
 from strew.settings.settings import Settings
+
+_PUSH_FOR_THEM = (
+    "push a good version under a tag that they follow; the other machines may get it too"
+)
 
 
 class RolledBack(NamedTuple):
@@ -154,13 +164,12 @@ async def roll_back(
             return None
         names = await waiting.retrying(process.names)
         rollout = Rollout(process, settings, name, ArtifactId(choice.target.artifact))
+        rollout.include_series(names)
         limit.reached = rollout.reached
         nodes = {node.id: node for node in await rollout.machines()}
         has_failed = hook_results(nodes.values(), name, choice.target.artifact)[0] > 0
         try:
-            record = await _point(
-                rollout.pointing, request, state, choice, names, out, again=has_failed
-            )
+            record = await _point(rollout, request, state, choice, names, out, again=has_failed)
             break
         except InputChangedError:
             await asyncio.sleep(CHANGED_PAUSE_S)
@@ -202,7 +211,7 @@ def _tell_of_choice(name: str, left: str, choice: RollbackChoice, out: Listener)
 
 
 async def _point(
-    pointing: Pointing,
+    rollout: Rollout,
     request: Rollback,
     state: NameState,
     choice: RollbackChoice,
@@ -213,6 +222,7 @@ async def _point(
 ) -> Publication:
     """Have the names lead to the target; for `again` see Pointing.activate. Returns the record that
     activates it. Raises InputChangedError if the `state` was replaced meanwhile."""
+    pointing = rollout.pointing
     process, name, history = pointing.client, request.name, state.history
     known, has_failed = pointers_in(names, name), request.failed is not None
     if choice.has_begun:
@@ -228,8 +238,14 @@ async def _point(
         return current
     if current is None:
         await _check_followers(
-            process, name, history, ArtifactId(choice.target.artifact), names, out
+            rollout, name, history, ArtifactId(choice.target.artifact), names, out
         )
+    else:
+        running = await waiting.retrying(lambda: process.nodes(deployments=True))
+        tried = [
+            n for n in running if any(choice.left.is_of(r.artifact) for r in releases_of(n, name))
+        ]
+        _warn_of_staying(rollout, name, tried, out)
     if state.number is not None:
         await pointing.save_leaving(choice.left.artifact, out, failed=has_failed)
     leaving = history.leaving(choice.left.artifact, failed=has_failed)
@@ -253,8 +269,17 @@ async def _require_files(process: NodeClient, name: str, choice: Activation) -> 
         ) from None
 
 
+def _warn_of_staying(rollout: Rollout, name: str, nodes: list[NodeReport], out: Listener) -> None:
+    """Name those of the machines that a rollback does not reach."""
+    if staying := [node for node in nodes if not rollout.reaches(node)]:
+        out.warn(
+            f"these machines do not follow {name}:{CURRENT}: {waiting.listed(staying)}; they keep "
+            f"their version ({_PUSH_FOR_THEM})"
+        )
+
+
 async def _check_followers(
-    process: NodeClient,
+    rollout: Rollout,
     name: str,
     history: History,
     artifact: ArtifactId,
@@ -263,7 +288,7 @@ async def _check_followers(
 ) -> None:
     """Warn of machines on which a rollback to an artifact replaces nothing. Raises
     ConfigurationError if the NAME was only ever pushed, and a rollback would reach no machine."""
-    current, active = f"{name}:{CURRENT}", history.active
+    process, current, active = rollout.client, f"{name}:{CURRENT}", history.active
     left = [r for r in names if active is not None and active.is_of(r.artifact)]
     left = [record for record in left if name_of(record.reference) == name]
     is_follower = follower_of(record.reference for record in left)
@@ -277,15 +302,12 @@ async def _check_followers(
             f"no machine follows {current}, so a rollback would change nothing",
             hint=f"start nodes with --follow '{name}:*', or push the earlier version again",
         )
-    if unreached:
-        message = f"these machines do not follow {current}"
-        hint = f"have them follow '{name}:*', or: strew push {artifact} {left[0].reference}"
-        if len(unreached) == len(nodes) and all(record.reference != current for record in left):
-            raise ConfigurationError(f"{message}: {waiting.listed(unreached)}", hint=hint)
-        targets = (record.reference for record in names if record.artifact == artifact)
-        gets_target = follower_of(target for target in targets if name_of(target) == name)
-        if staying := [n for n in unreached if not (keeps_versions(n) and gets_target(n.follows))]:
-            out.warn(f"{message}: {waiting.listed(staying)}; they keep their version ({hint})")
+    if nodes and len(unreached) == len(nodes) and all(r.reference != current for r in left):
+        raise ConfigurationError(
+            f"these machines do not follow {current}: {waiting.listed(unreached)}",
+            hint=_PUSH_FOR_THEM,
+        )
+    _warn_of_staying(rollout, name, unreached, out)
     flat = [node for node in nodes if follows(node.follows, current) and not keeps_versions(node)]
     file = next((record.name for record in names if record.artifact == artifact), None)
     if flat and file not in (None, left[0].name):

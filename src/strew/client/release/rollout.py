@@ -22,11 +22,11 @@ from strew.client.output.listener import Listener
 from strew.client.output.text import first_few
 from strew.client.release.history import returning_text
 from strew.client.release.pointing import Pointing
-from strew.client.release.wave_progress import WAIT_FOR_ALL, Tolerance, WaveProgress
+from strew.client.release.wave_progress import WAIT_FOR_ALL, Tolerance, WaveProgress, releases_of
 from strew.client.release.waves import is_in_wave, keeps_versions
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
-from strew.discovery.announce.patterns import follower_of, follows
+from strew.discovery.announce.patterns import follower_of, follows, name_of
 from strew.errors import ConfigurationError, DeniedError, NotFoundError
 from strew.limits.backoff import Backoff
 from strew.protocol.messages import PeerId
@@ -56,7 +56,9 @@ class Rollout:
         self._progress: WaveProgress | None = None
         """The progress of the last wait."""
         self._unknown: list[NodeReport] = []
-        """The followers whose layout was unknown at the last call of `machines`."""
+        """The followers that the last call of `machines` has left out."""
+        self._gets_pointer = follower_of([f"{name}:{CURRENT}"])
+        self._gets_version = follower_of(())
         self._retirements = Retirements()
 
     @property
@@ -68,6 +70,27 @@ class Rollout:
         """The machines that the waits have found to be forgotten. They are in no count."""
         return self._retirements.forgotten
 
+    def include_series(self, names: Iterable[Publication]) -> None:
+        """Include the machines that follow the version by one of these names, as with app:1.*."""
+        own = (r.reference for r in names if r.artifact == self._artifact)
+        self._gets_version = follower_of(
+            version for version in own if name_of(version) == self._name and not is_pointer(version)
+        )
+
+    def reaches(self, node: NodeReport) -> bool:
+        """Whether the activation is meant for a machine."""
+        patterns = node.follows
+        return self._gets_pointer(patterns) or (
+            keeps_versions(node) and self._gets_version(patterns)
+        )
+
+    def _is_counted(self, node: NodeReport) -> bool:
+        """Whether a machine will report the activation. Release 0.2.0 activates no series, so the
+        follower of one counts only if it reports an active version."""
+        if self._gets_pointer(node.follows):
+            return node.deployment is not None
+        return self.reaches(node) and bool(releases_of(node, self._name))
+
     async def machines(self) -> list[NodeReport]:
         """All machines that activate versions of this NAME, and report it."""
         nodes = await waiting.retrying(lambda: self.client.nodes(deployments=True))
@@ -77,25 +100,25 @@ class Rollout:
 
     def followers_among(self, nodes: Iterable[NodeReport]) -> list[NodeReport]:
         """Like `machines`, for a caller that has the list of all nodes."""
-        is_follower = follower_of([f"{self._name}:{CURRENT}"])
-        nodes = [node for node in nodes if is_follower(node.follows)]
-        self._unknown = [node for node in nodes if node.deployment is None]
-        return [node for node in nodes if node.deployment is not None]
+        nodes = [node for node in nodes if self.reaches(node)]
+        self._unknown = [node for node in nodes if not self._is_counted(node)]
+        return [node for node in nodes if self._is_counted(node)]
 
     def warn_of_unknown(self, out: Listener) -> None:
         """Name the followers that `machines` has left out the last time."""
-        if self._unknown:
-            out.warn(
-                f"not waited for: {waiting.listed(self._unknown)} ({UNKNOWN_LAYOUT}; "
-                "check there what is active)"
-            )
+        series = f"they follow only some tags of {self._name}, and report no active version yet"
+        for is_series, why in ((False, UNKNOWN_LAYOUT), (True, series)):
+            if nodes := [node for node in self._unknown if keeps_versions(node) == is_series]:
+                out.warn(
+                    f"not waited for: {waiting.listed(nodes)} ({why}; check there what is active)"
+                )
 
     def _warn_of_previous(self, out: Listener) -> None:
         """Name the followers that take `previous` for the newest version until `current` comes.
         Only release 0.1.0 announces to a tracker without its layout."""
         previous = f"{self._name}:{PREVIOUS}"
         followers = (node for node in self._unknown if follows(node.follows, previous))
-        if old := [node for node in followers if node.lease_s > 0]:
+        if old := [node for node in followers if node.lease_s > 0 and not node.deployment]:
             out.warn(
                 f"nodes of release 0.1.0 may install {previous} for a moment: "
                 f"{waiting.listed(old)} (upgrade them, or start them with "
@@ -153,9 +176,9 @@ class Rollout:
         return progress
 
     def _answering(self, reports: Iterable[NodeReport]) -> list[NodeReport]:
-        """The followers whose layout was unknown, and that have reported it since."""
+        """The followers that were left out, and that count by now."""
         unknown = {node.id: node for node in self._unknown}
-        found = [node for node in reports if node.deployment and unknown.pop(node.id, None)]
+        found = [node for node in reports if self._is_counted(node) and unknown.pop(node.id, None)]
         self._unknown = list(unknown.values())
         return found
 
@@ -176,9 +199,16 @@ class Rollout:
         return ()
 
     async def _reports(self) -> list[NodeReport]:
+        """All machines. WaveProgress knows only the pointer, so those that follow the version are
+        given as followers of the pointer."""
         reports = await self.client.nodes(deployments=True)
         await self.pointing.keep_names()
-        return reports
+        return [
+            msgspec.structs.replace(node, follows=(f"{self._name}:{CURRENT}",))
+            if not self._gets_pointer(node.follows) and self._is_counted(node)
+            else node
+            for node in reports
+        ]
 
 
 def pauses_for(reports: Collection[object]) -> Backoff:

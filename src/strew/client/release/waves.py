@@ -82,7 +82,7 @@ class WaveRule(NamedTuple):
             ]
             if not chosen:
                 raise UsageError(
-                    f"no running machine has the label wave={self.label}",
+                    f"no running machine of this rollout has the label wave={self.label}",
                     hint=f"start some with --label wave={self.label}",
                 )
             return f"{CURRENT}.{self.label}", chosen
