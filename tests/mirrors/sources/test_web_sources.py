@@ -291,6 +291,29 @@ async def test_a_page_that_was_asked_for_may_redirect(
     assert (await read(urls, server.url(path)))[0] == b"<p>"
 
 
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize(("path", "media_type"), [("/file", ""), ("/download/?id=3", "text/html")])
+async def test_the_first_bytes_tell_a_form_from_a_file(
+    server: Source, urls: Urls, path: str, media_type: str
+) -> None:
+    server.headers = {"Content-Type": media_type} if media_type else {}
+    server.files |= {"/login.html": b"\n<!DOCTYPE html><form>", "/stored": OLD}
+    server.redirects[path] = "/login.html"
+    with pytest.raises(DeniedError, match="login form"):
+        await read(urls, server.url(path))
+    server.redirects[path] = "/stored"
+    for _ in range(2):  # the second request is conditional
+        assert (await read(urls, server.url(path)))[0] == OLD
+
+
+async def test_a_refusal_names_the_host_that_wants_a_login(server: Source, urls: Urls) -> None:
+    with Source({"/stored": OLD}, host="127.0.0.2") as other:
+        other.guarded = {"/": ()}
+        server.redirects["/file"] = f"http://127.0.0.2:{other.port}/stored"
+        with pytest.raises(SourceRefused, match=r"127\.0\.0\.2 answered 401"):
+            await read(urls, server.url("/file"))
+
+
 async def test_a_wrong_login_does_not_get_the_form(server: Source, urls: Urls, netrc: Path) -> None:
     def admit(asked: BaseHTTPRequestHandler) -> None:
         asked.path = "/guarded" if "Authorization" in asked.headers else "/form"

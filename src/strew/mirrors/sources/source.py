@@ -247,6 +247,31 @@ class Source:
         version = self._expected.digest[:VERSION_CHARS] or self._known.version
         return replace(answer.description, version=version, size_bytes=self.size_bytes)
 
+    async def beginning(self, length_bytes: int) -> bytes:
+        """The first bytes of the answer to `describe`, as far as they arrive. A later reading gets
+        them too, and the error if the answer has broken off."""
+        answer, taken = self._unread, b""
+        if answer is None:
+            return taken
+        body = answer.body
+        failure: UnavailableError | None = None
+        try:
+            while len(taken) < length_bytes and (piece := await anext(body, b"")):
+                taken += piece
+        except UnavailableError as error:
+            failure = error
+
+        async def again() -> AsyncIterator[bytes]:
+            if taken:
+                yield taken
+            if failure is not None:
+                raise failure
+            async for later in body:
+                yield later
+
+        self._unread = msgspec.structs.replace(answer, body=again())
+        return taken[:length_bytes]
+
     async def read(
         self,
         offset: int = 0,

@@ -43,7 +43,13 @@ LAST_RANGE_S = 300.0
 begun must end within this time, less the difference between the clocks."""
 
 _HTML = re.compile(r"text/html|application/xhtml\+xml", re.IGNORECASE)
-_PATH_OF_PAGE = re.compile(r"(/|\.[sx]?html?)$", re.IGNORECASE)
+_PATH_OF_PAGE = re.compile(r"\.[sx]?html?$", re.IGNORECASE)
+_START_OF_PAGE = re.compile(
+    rb"(\xef\xbb\xbf)?(?>\s|<!--.*?-->|<\?xml.*?>)*+<(!doctype html|html|head|body|form)[\s>]",
+    re.IGNORECASE | re.DOTALL,
+)
+_BINARY = re.compile(rb"[\x00-\x08\x0e-\x1a\x1c-\x1f]")
+_SNIFFED_BYTES = 4096
 
 
 class Urls:
@@ -93,9 +99,10 @@ class Urls:
         location = Location(logins, url, expected=Expected(sha256=sha256))
         source = location.source(one_request=one_request)
         try:
-            found = await _described(source, self._published.get(address), logins)
-            if not sha256:
-                await _refuse_login_form(url, found, logins)
+            earlier = self._published.get(address)
+            found = await _described(source, earlier, logins)
+            if not sha256 and found is not earlier:
+                await _refuse_login_form(url, source, found, logins)
             self._published[address] = found
             expected = Expected(found.size_bytes, sha256 or found.sha256)
             released = f"{found.size_bytes} {found.etag} {found.modified} {expected.sha256}"
@@ -131,19 +138,31 @@ async def _described(
         raise
 
 
-async def _refuse_login_form(url: URL, found: Description, logins: WithLogins) -> None:
+async def _refuse_login_form(
+    url: URL, source: Source, found: Description, logins: WithLogins
+) -> None:
     """Raise DeniedError if a redirect or a login has led to a web page, and the URL does not name
     one. Many servers answer a missing or wrong login with their form and status 200."""
     last = logins.last_url
     login = await logins.login_at(last)
-    is_html = _HTML.match(found.headers.get(hdrs.CONTENT_TYPE, ""))
     is_download = found.headers.get(hdrs.CONTENT_DISPOSITION, "").lower().startswith("attachment")
-    names_page = _PATH_OF_PAGE.search(url.path) or last.path == f"{url.path}/"
-    if is_html and (found.resource or login.header) and not (is_download or names_page):
+    is_index = not url.query_string and (url.path.endswith("/") or last.path == f"{url.path}/")
+    is_wanted = is_download or is_index or _PATH_OF_PAGE.search(url.path)
+    if (found.resource or login.header) and not is_wanted and await _is_page(source, found):
         raise DeniedError(
             f"{last.host} sent a web page instead of the file, probably a login form",
             hint=f"{login.hint}; if the page is what you want, push it with --digest",
         )
+
+
+async def _is_page(source: Source, found: Description) -> bool:
+    """Whether a content is HTML. Some servers name no type, and some call everything HTML."""
+    if not (media_type := found.headers.get(hdrs.CONTENT_TYPE)):
+        return bool(_START_OF_PAGE.match(await source.beginning(_SNIFFED_BYTES)))
+    if not _HTML.match(media_type):
+        return False
+    is_compressed = found.headers.get(hdrs.CONTENT_ENCODING, "identity") != "identity"
+    return is_compressed or not _BINARY.search(await source.beginning(_SNIFFED_BYTES))
 
 
 def file_name(url: URL, description: Description) -> str:

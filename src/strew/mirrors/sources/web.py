@@ -253,7 +253,8 @@ class _Web:
     async def _refusal(self, response: aiohttp.ClientResponse) -> SourceRefused:
         """The error for an answer without the content. It lacks the reply if that is too long, too
         slow, or not valid for any request of a program."""
-        refusal = refusal_in(response, self.name)
+        wants_login = response.status in (401, 403)  # a redirect may have led to another host
+        refusal = refusal_in(response, (response.url.host or "") if wants_login else self.name)
         if self._keeps_replies and 200 < response.status < 600 and response.status not in _PARTIAL:
             with suppress(StrewError, TimeoutError):
                 async with asyncio.timeout(REPLY_WITHIN_S):
