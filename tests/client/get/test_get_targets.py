@@ -31,6 +31,23 @@ def test_delete_spares_what_the_sharer_has_left_out(tmp_path: Path) -> None:
     assert texts(source) == files and texts(here) == {"sub/notes": "text"}
 
 
+@pytest.mark.guard("lost data")
+@pytest.mark.slow
+def test_a_ticket_replaces_none_of_its_own_files(tmp_path: Path) -> None:
+    files = {"a": "1", "sub/a": "2", "m/a": "3", "free/b": "4"}
+    source, env = write(tmp_path / "top/m", files), environment(tmp_path / "home")
+    sharer = Running("share", "m", "--listen", "127.0.0.1", env=env, cwd=source.parent)
+    try:
+        get = ("get", sharer.event("shared")["ticket"], "-o")
+        for output in ("m/sub", "."):
+            done = run(*get, output, env=env, cwd=source.parent)
+            assert done.code == 2 and "which this ticket shares" in done.err
+        assert run(*get, "m/free", "--dry-run", env=env, cwd=source.parent).code == 0
+    finally:
+        sharer.stop()
+    assert texts(source) == files
+
+
 @pytest.mark.parametrize("flag", ["--output", "--from"])
 def test_an_empty_value_is_not_the_default(tmp_path: Path, flag: str) -> None:
     done = call("get", "app:1", "--delete", flag, "", env=environment(tmp_path), cwd=tmp_path)

@@ -93,8 +93,9 @@ async def find_shared(
     fleet, manifest = await running.enter_async_context(joined(ticket, settings))
     method = TicketMethod.of(fleet, manifest, settings)
     target = target_for(request, manifest)
-    if request.rules.deletes == "all" and manifest.is_tree:
-        await _require_apart(target, method)
+    deletes = request.rules.deletes == "all"
+    if target and manifest.is_tree and (deletes or await in_thread(os.path.exists, target)):
+        await _require_apart(target, method, request)
     if target is not None and await _is_source(target, method):
         return structs.replace(method, source_at_target=await in_thread(os.path.realpath, target))
     return method
@@ -127,18 +128,29 @@ async def _is_source(target: Path, method: TicketMethod) -> bool:
     return True
 
 
-async def _require_apart(target: Path | None, method: TicketMethod) -> None:
-    """Raises UsageError if --delete would reach into the folder that a ticket shares from this
-    machine. The sharer may have left files out, and its patterns are not known here."""
+async def _require_apart(target: Path, method: TicketMethod, request: Get) -> None:
+    """Raises UsageError if a download would replace files that a ticket shares from this machine,
+    or if --delete would reach into their folder. The sharer may have left files out, and its
+    patterns are not known here."""
     shared = await _shared_folder(method)
-    if target is None or shared is None:
-        return
     real = await in_thread(os.path.realpath, target)
-    if is_below(real, shared) or is_below(shared, real):
+    if shared is None or not (is_below(real, shared) or is_below(shared, real)):
+        return
+    if request.rules.deletes == "all":
         raise UsageError(
             f"--delete at {real!r} would delete files of {shared!r}, which this ticket shares",
             hint="choose another folder, or leave --delete out",
         )
+    entries, is_selected = method.manifest.entries, request.selection.matcher()
+    kinds = {os.path.join(shared, entry.path): entry.kind for entry in entries} | {shared: "dir"}
+    for entry in entries if real != shared else ():
+        path, is_folder = os.path.join(real, entry.path), entry.kind == "dir"
+        is_taken = path in kinds and not (is_folder and kinds[path] == "dir")
+        if is_taken and is_selected(entry.path, is_folder):
+            raise UsageError(
+                f"the download would replace {path!r}, which this ticket shares",
+                hint="choose another folder",
+            )
 
 
 async def _shared_folder(method: TicketMethod) -> str | None:
