@@ -8,6 +8,8 @@ A pattern that matches a folder matches all that is in it. Patterns may come fro
 so a path is compared name by name with all of them at once, and nothing is tried twice.
 """
 
+import re
+import shlex
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import NamedTuple, Self
@@ -22,6 +24,8 @@ PATTERNS_MAX = 256
 all."""
 
 Patterns = str | Iterable[str] | None
+
+_FIRST_NAME = re.compile(r"^(/|\*\*/|\./)*[^/]*(/\.(?=/|$)|/)*")
 
 
 class _Progress(NamedTuple):
@@ -178,26 +182,39 @@ class AmbiguousExclusions:
 
     def __init__(self, selection: Selection, name: str) -> None:
         self._name = name
+        self._is_unprotected = Selection(exclude=selection.exclude).matcher()
         self._matchers = {
-            text: Selection((text if text.startswith("/") else f"**/{text}",)).matcher()
+            text: Selection((_as_in_rsync(text),)).matcher()
             for given in selection.exclude
             for text in alternatives(given)
-            if "/" in text.strip("/") and not text.startswith(("./", "**"))
+            if not text.startswith("./")
         }
 
     def check(self, path: str, *, is_folder: bool) -> None:
-        """Raises UsageError if a pattern may be meant to protect this path from --delete."""
+        """Raises UsageError if a pattern may be meant to protect this path from --delete. The hint
+        adds a pattern, so that the given one goes on guarding its other paths."""
         for pattern, matches in self._matchers.items():
-            if matches(f"{self._name}/{path}", is_folder):
-                inside = pattern.lstrip("/")
-                first, _, rest = inside.partition("/")
-                wider = f"./{rest}" if first == self._name else f"**/{inside}"
+            if matches(f"{self._name}/{path}", is_folder) and self._is_unprotected(path, is_folder):
+                # the match begins inside the folder, or with its name, or is that name alone
+                below_name = _FIRST_NAME.sub("./", pattern).replace("./***", "./")
+                wider = next(
+                    text
+                    for text in (_as_in_rsync(pattern), below_name, "./*")
+                    if text != "./" and Selection((text,)).matcher()(path, is_folder)
+                )
+                same = ("./" if "/" in pattern.rstrip("/") else "./**/") + pattern.lstrip("/")
                 raise UsageError(
                     f"--delete would destroy {quoted(path)}, which --exclude {quoted(pattern)} "
                     "protects in rsync but not in strew",
-                    hint=f"paths begin inside the folder: write a pattern such as {quoted(wider)} "
-                    f"to protect it, or {quoted('./' + inside)} to go on",
+                    hint=f"paths begin inside the folder: add --exclude {shlex.quote(wider)} to "
+                    f"protect it, or change the pattern to {shlex.quote(same)} to go on",
                 )
+
+
+def _as_in_rsync(pattern: str) -> str:
+    """The pattern at any depth, unless it begins with a slash."""
+    is_alike = "/" not in pattern.rstrip("/") or pattern.startswith(("/", "**"))
+    return pattern if is_alike else f"**/{pattern}"
 
 
 def _remedy(flag: str, pattern: str, name: str) -> str:

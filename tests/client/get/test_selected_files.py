@@ -88,6 +88,24 @@ def test_a_get_keeps_what_it_leaves_out_and_the_files_of_the_user(
 
 
 @pytest.mark.slow
+@pytest.mark.guard("lost data")
+def test_the_content_decides_what_a_name_deletes(model: Published, tmp_path: Path) -> None:
+    into = tmp_path / "model"
+    make_file(tmp_path / "next/new", 10, 0)
+    model.call("push", str(tmp_path / "next"), "model:next")
+    model.call("get", "model:1", "-o", str(into))
+    time_ns = (into / "config.json").stat().st_mtime_ns
+    (into / "config.json").write_bytes(bytes(100))
+    os.utime(into / "config.json", ns=(time_ns, time_ns))
+    into.touch()
+    (into / "onnx/model.onnx").chmod(0o600)
+    model.call("get", "model:next", "-o", str(into))
+    kept = files_in(tmp_path / ".before-strew/1/model")
+    assert kept["config.json"] == bytes(100) and "onnx/model.onnx" not in kept
+    assert os.listdir(into) == ["new"]
+
+
+@pytest.mark.slow
 def test_with_a_token_only_selected_chunks_travel(
     model: Published, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

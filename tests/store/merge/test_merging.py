@@ -159,6 +159,23 @@ def test_a_name_deletes_the_unedited_files_of_its_earlier_versions(source, targe
 
 
 @pytest.mark.guard("lost data")
+@pytest.mark.parametrize("keeps_manifest", [False, True])
+@pytest.mark.parametrize("new", ["b", "a/b"])
+def test_a_name_keeps_an_edit_with_the_old_time(source, target, keeps_manifest, new) -> None:
+    merge(version(source, "a"), target, name_digest="model", keeps_manifest=keeps_manifest)
+    file = target / "a"
+    times = (file.stat().st_mtime_ns,) * 2
+    file.write_text("X")
+    os.utime(file, ns=times)
+    while file.stat().st_ctime_ns <= target.stat().st_ctime_ns:  # the disk's clock is coarse
+        os.utime(file, ns=times)
+    if keeps_manifest:
+        write(target, {"log": "mine"})
+    merge(version(source, new), target, name_digest="model")
+    assert kept(target) == {"a": "X"}
+
+
+@pytest.mark.guard("lost data")
 @pytest.mark.parametrize("other", ["", "other"])
 def test_a_name_deletes_nothing_that_came_in_another_way(source, target, other: str) -> None:
     merge(version(source, "left", "same"), target, name_digest=other)
@@ -195,6 +212,7 @@ def test_a_kill_gives_no_file_to_another_name(source, target, monkeypatch, first
     with monkeypatch.context() as patch, pytest.raises(Killed):
         patch.setattr(merging.Merging, "settle", kill)
         merge(version(source, "1", "2"), target, name_digest=killed)
+    target.touch()  # a file with a later ctime is kept aside after a kill, whatever its name
     merge(version(source, "3"), target, name_digest="model")
     assert set(kept(target)) == set(aside) and set(texts(target)) == {"3", "log"}
 

@@ -1,14 +1,16 @@
 """Generated trees, merged by strew and by `rsync -a`. The manual lists the differences."""
 
+import itertools
 import os
 import random
+import shlex
 import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from strew.content.selection import Selection
+from strew.content.selection import AmbiguousExclusions, Selection
 from strew.errors import UsageError
 from strew.store.ingest.scanning import KeptAttributes, scan
 from tests.store.merges import merge, picture, texts, write
@@ -156,6 +158,32 @@ def test_delete_destroys_nothing_that_rsync_excludes(tmp_path: Path, pattern, is
     else:
         merge(source, ours, **flags)
         assert texts(ours) == texts(theirs)
+
+
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
+def test_the_advice_protects_all_that_rsync_excludes(tmp_path: Path) -> None:
+    paths = ["/".join(names) for names in itertools.product(("m", "out", "[x"), repeat=3)]
+    source, rng = write(tmp_path / "m", dict.fromkeys(paths, "")), random.Random(0)
+    generated = (
+        rng.choice(("", "", "/", "**/"))
+        + "/".join(rng.choices(("m", "out", "*", "?", "**", "**m", r"\[x"), k=rng.randint(1, 3)))
+        + rng.choice(("", "", "/", "/***"))
+        for _ in range(50)
+    )
+    for pattern in ("*/out", "**/m/out", "**/*/out", "m", "m/***", *generated):
+        listed = subprocess.check_output(["rsync", "-r", f"--exclude={pattern}", source], text=True)
+        selection = Selection.of(None, pattern)
+        for path in paths:
+            if f" m/{path}\n" in listed or not selection.matcher()(path, False):
+                continue
+            with pytest.raises(UsageError) as refused:
+                AmbiguousExclusions(selection, "m").check(path, is_folder=False)
+            words = shlex.split(refused.value.hint)
+            wider, same = (Selection.of(None, word) for word in words if "/" in word)
+            assert not wider.matcher()(path, False), pattern
+            assert all(same.matcher()(p, False) == selection.matcher()(p, False) for p in paths)
+            AmbiguousExclusions(same, "m").check(path, is_folder=False)
 
 
 @pytest.mark.guard("lost data")

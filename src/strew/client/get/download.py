@@ -17,6 +17,7 @@ from strew.client.get.download_folder import TargetLock, download_folder, target
 from strew.client.get.method import POLL_S, DownloadMethod, Received
 from strew.client.loading import without_collection
 from strew.client.output.listener import Listener, TransferState
+from strew.client.versions.records import marked_manifest
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import InUseError, StrewError
@@ -27,6 +28,7 @@ from strew.tasks import Tasks, in_thread, stoppable, uninterrupted
 if TYPE_CHECKING:
     from strew.agent.artifacts.transfer import Transfer
     from strew.store.disk import DiskStore
+    from strew.store.merge.survey import Survey
     from strew.store.merge.target_paths import TargetPaths
 
 
@@ -101,6 +103,13 @@ async def locked(job: Job, out: Listener) -> AsyncIterator[LockedJob]:
             yield LockedJob(job, lock, folder if lock.is_ours else None, background)
 
 
+async def find_installed(job: Job, survey: Survey) -> None:
+    """Give a survey the manifest with which files are compared before a name deletes them."""
+    if job.rules.name_digest and survey.installed is None and survey.manifest.is_tree:
+        data = job.method.access.settings.data
+        survey.installed = await in_thread(marked_manifest, data, survey.mark)
+
+
 @asynccontextmanager
 async def download_locked(ready: LockedJob, out: Listener) -> AsyncIterator[Downloaded]:
     """Like `download`, for a job that has its lock."""
@@ -131,6 +140,7 @@ async def download_locked(ready: LockedJob, out: Listener) -> AsyncIterator[Down
             base = None
             if isinstance(store, MergingStore) and not manifest.is_provisional:
                 survey = await stoppable(partial(store.compare, manifest))
+                await find_installed(job, survey)
                 base = await predecessor_of(survey, method.access)
             async with method.start(store, out) as engine:
                 if base is not None:

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 
 from strew.client.chunks.reader import NO_PEER_S
-from strew.client.get.download import Downloaded, Job, target_of
+from strew.client.get.download import Downloaded, Job, find_installed, target_of
 from strew.content.digest import digest_of
 from strew.errors import IntegrityError, StrewError
 from strew.store.merge import messages
@@ -28,6 +28,7 @@ async def dry_run(job: Job) -> Downloaded:
     with closing(FilePool()) as pool, as_disk_errors("read", target.root):
         survey = await in_thread(lambda: Survey(target, manifest, target.read_mark(), pool))
         await stoppable(lambda step: survey.run(reads_all=job.rules.reads_all, step=step))
+        await find_installed(job, survey)
         fetched_bytes, notes = await _decide(job, survey)
         return await in_thread(_result, survey, job, fetched_bytes, notes)
 

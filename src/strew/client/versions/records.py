@@ -103,6 +103,15 @@ def remembered_manifest(data: Path | None, artifact: ArtifactId) -> bytes | None
     return None
 
 
+def marked_manifest(data: Path | None, mark: Mark) -> Manifest | None:
+    """The manifest of the artifact that a mark names, wherever its files are now."""
+    artifact = ArtifactId(mark.record.artifact)
+    for folder in _folders_of(data, artifact):
+        if (raw := _manifest_in(folder, artifact)) is not None:
+            return Manifest.parse(raw)
+    return None
+
+
 def remembered_whole(data: Path | None, excerpt: ArtifactId) -> bytes | None:
     """The manifest from which an excerpt was last taken."""
     for folder in _folders_of(data, excerpt):

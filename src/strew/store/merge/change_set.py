@@ -84,6 +84,8 @@ class ChangeSet:
         """Whether the target folder itself gets the published permissions and time. False for a
         folder that only gets the files, such as the user's home."""
         self._judged: set[tuple[int, int, int]] = set()
+        self._superseded: set[str] = set()
+        """The unedited files and links that came by the same name, and leave."""
         self._is_alone = True
         """Whether all at the target is strew's, and either goes or is in the artifact."""
         self._exclusions = AmbiguousExclusions(rules.selection, manifest.root.path)
@@ -117,8 +119,7 @@ class ChangeSet:
 
     def may_delete(self, path: str) -> bool:
         """Whether a file or link that leaves is deleted, instead of being kept aside."""
-        is_superseded = self._deletes == "own" and self._mark.came_by(self.rules.name_digest, path)
-        return is_superseded or self._deletes == "all"
+        return path in self._superseded or self._deletes == "all"
 
     def has_judged(self, status: os.stat_result) -> bool:
         """Whether a file that is to be replaced or removed is still as it was."""
@@ -230,7 +231,10 @@ class ChangeSet:
                 f"{self._shown(entry.path)!r} is a folder with other files, where a file should go",
                 hint="move it away, or have it kept aside with --replace",
             )
-        may_go = stat.S_IFMT(status.st_mode) == _FORMATS[entry.kind] or self.may_delete(entry.path)
+        is_same_kind = stat.S_IFMT(status.st_mode) == _FORMATS[entry.kind]
+        if is_own and not is_same_kind:
+            self._note_if_superseded(entry.path, status)
+        may_go = is_same_kind or self.may_delete(entry.path)
         is_lost = content != ContentMatch.SAME and (
             not (is_own and may_go) or survey.hides_edit(entry.path)
         )
@@ -239,6 +243,11 @@ class ChangeSet:
         return (
             "replace and keep" if is_folder or (is_lost and self._deletes != "all") else "replace"
         )
+
+    def _note_if_superseded(self, path: str, status: os.stat_result) -> None:
+        is_earlier = self._deletes == "own" and self._mark.came_by(self.rules.name_digest, path)
+        if is_earlier and (stat.S_ISLNK(status.st_mode) or self.survey.is_unedited(path, status)):
+            self._superseded.add(path)
 
     def _note_if_opened(self, entry: Entry, path: str, status: os.stat_result) -> None:
         is_wider = entry.mode & ~status.st_mode & (stat.S_IRWXG | stat.S_IRWXO)
@@ -337,6 +346,7 @@ class ChangeSet:
         if match.is_selected and (self._deletes == "all" or (is_own and self._deletes == "own")):
             self._is_alone &= is_own
             self._judged.add(signature_of(status))
+            self._note_if_superseded(path, status)
             return True
         self._is_alone = False
         self.spared_files += is_own and match.is_selected and self._deletes != self.rules.deletes

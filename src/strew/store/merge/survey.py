@@ -54,12 +54,15 @@ class Survey:
         self.placement = Placement(pool, place.anchor, manifest.is_tree)
         self.placement_before = Placement(pool, place.anchor, manifest.is_tree)
         """The files of the target, by the entries of `former`."""
-        self._damaged: dict[int, bool] = {}
-        """The chunks of `former` that were hashed."""
+        self._is_intact: dict[int, bool | None] = {}
+        """The chunks of `installed` that were looked at; None for those that cannot be hashed."""
         self.contents = bytearray(len(manifest.entries))
         self.signatures = array("Q", bytes(8 * SIGNATURE_WORDS * len(manifest.entries)))
         self.chunks = Bitfield(manifest.chunk_count)
         self.former = manifest if mark.record.artifact == manifest.id else _recorded(mark, manifest)
+        self.installed = self.former
+        """The manifest of the mark's artifact. A caller may set it if the mark lacks it."""
+        self._root_changed_ns = os.lstat(place.root).st_ctime_ns if kind_at(place.root) else 0
         self._has_modes = keeps_modes(place.root)
         self._is_fixed = bytearray(len(manifest.entries))
         """1 for each file that has other permissions or times, which may not be changed."""
@@ -100,24 +103,41 @@ class Survey:
     def hides_edit(self, path: str) -> bool:
         """Whether a file that fits the mark may have been edited all the same. If times were
         published, another build can have the same length and time, so the file is read."""
-        former = self.former
-        if former is None or not (self.mark.needs_inodes and former.is_tree):
-            return False
+        is_read = self.former is not None and self.mark.needs_inodes
+        return is_read and self._has_installed_content(path) is False
+
+    def is_unedited(self, path: str, status: os.stat_result) -> bool:
+        """Whether a file that fits the mark has no edit whose time was set back. If its content
+        cannot tell, its ctime must be no later than that of the target."""
+        is_same = self._has_installed_content(path)
+        return status.st_ctime_ns <= self._root_changed_ns if is_same is None else is_same
+
+    def _has_installed_content(self, path: str) -> bool | None:
+        """Whether a file has its chunks of `installed`; None if these do not tell."""
+        former = self.installed
+        if former is None or not former.is_tree:
+            return None
         try:
             index = former.find(path)
         except KeyError:
-            return False
-        chunks = former.chunks_of_file(index) if former.entries[index].kind == "file" else ()
+            return None
+        entry = former.entries[index]
+        if entry.kind != "file":
+            return None
+        chunks = former.chunks_of_file(index)
         try:
-            unseen = [chunk for chunk in chunks if chunk not in self._damaged]
-            self._damaged.update(dict.fromkeys(unseen, False))
+            unseen = [chunk for chunk in chunks if chunk not in self._is_intact]
+            self._is_intact.update(dict.fromkeys(unseen))
             wanted = [chunk for chunk in unseen if self._fits_mark(former, chunk)]
-            self._damaged.update(
-                (c, not good) for c, good in compare(self.placement_before, former, wanted)
+            self._is_intact.update(
+                (c, bool(good)) for c, good in compare(self.placement_before, former, wanted)
             )
         finally:
             self.placement_before.close_files()
-        return any(self._damaged.get(chunk) for chunk in chunks)
+        found = {self._is_intact[chunk] for chunk in chunks}
+        if False in found:
+            return False
+        return None if None in found or entry.data_bytes < entry.size_bytes else True
 
     def _fits_mark(self, former: Manifest, chunk: int) -> bool:
         """Whether all files of a chunk of the former version fit the mark. If one does not, a wrong
