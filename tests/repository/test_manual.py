@@ -135,7 +135,7 @@ def flags_of(app: App) -> Iterator[str]:
 
 
 FLAGS = {*flags_of(STREW), "--help", "--version"}
-VARIABLES = {setting.variable for setting in KEYS.values()} | {
+VARIABLES = {"STREW_COMPILE", *(setting.variable for setting in KEYS.values())} | {
     variable
     for path in (ROOT / "hatch_build.py", *(ROOT / "src").rglob("*.py"))
     for variable in re.findall(r'"(STREW_[A-Z_]+)"', path.read_text())
