@@ -429,9 +429,12 @@ def test_an_image_has_its_time_without_traffic_and_keeps_it_over_a_restart() -> 
         assert transfer.rows[0].done_s(PUBLISHED_S) == 600.0
 
 
-def test_a_machine_whose_command_failed_does_not_have_it_after_it_has_left() -> None:
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("reported", ["failed", "fetching", "paused"])
+def test_a_machine_that_left_with_all_chunks_is_not_done_unless_it_said_so(reported) -> None:
+    """Its hook has failed or has not ended, or its files are not in place."""
     transfer = board()
-    transfer.add_announce(replace(machine(1, "failed"), have_chunks=CHUNKS), PUBLISHED_S)
+    transfer.add_announce(replace(machine(1, reported), have_chunks=CHUNKS), PUBLISHED_S)
     transfer.mark_left(peer(1), PUBLISHED_S + 1.0)
     assert [state for _, state in transfer.counted(PUBLISHED_S + 60.0)] == ["failed"]
 
