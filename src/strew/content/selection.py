@@ -187,7 +187,7 @@ class AmbiguousExclusions:
             text: Selection((_as_in_rsync(text),)).matcher()
             for given in selection.exclude
             for text in alternatives(given)
-            if not text.startswith("./")
+            if "/" in text.strip("/") and not text.startswith("./")
         }
 
     def check(self, path: str, *, is_folder: bool) -> None:
@@ -202,7 +202,7 @@ class AmbiguousExclusions:
                     for text in (_as_in_rsync(pattern), below_name, "./*")
                     if text != "./" and Selection((text,)).matcher()(path, is_folder)
                 )
-                same = ("./" if "/" in pattern.rstrip("/") else "./**/") + pattern.lstrip("/")
+                same = "./" + pattern.lstrip("/")
                 raise UsageError(
                     f"--delete would destroy {quoted(path)}, which --exclude {quoted(pattern)} "
                     "protects in rsync but not in strew",
@@ -213,8 +213,7 @@ class AmbiguousExclusions:
 
 def _as_in_rsync(pattern: str) -> str:
     """The pattern at any depth, unless it begins with a slash."""
-    is_alike = "/" not in pattern.rstrip("/") or pattern.startswith(("/", "**"))
-    return pattern if is_alike else f"**/{pattern}"
+    return pattern if pattern.startswith(("/", "**")) else f"**/{pattern}"
 
 
 def _remedy(flag: str, pattern: str, name: str) -> str:

@@ -177,6 +177,10 @@ def test_the_advice_protects_all_that_rsync_excludes(tmp_path: Path) -> None:
         for path in paths:
             if f" m/{path}\n" in listed or not selection.matcher()(path, False):
                 continue
+            if "/" not in pattern.strip("/"):  # it matches the folder, so rsync copies nothing
+                assert not listed
+                AmbiguousExclusions(selection, "m").check(path, is_folder=False)
+                continue
             with pytest.raises(UsageError) as refused:
                 AmbiguousExclusions(selection, "m").check(path, is_folder=False)
             words = shlex.split(refused.value.hint)
