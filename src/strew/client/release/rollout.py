@@ -178,7 +178,8 @@ class Rollout:
     def _answering(self, reports: Iterable[NodeReport]) -> list[NodeReport]:
         """The followers that were left out, and that count by now."""
         unknown = {node.id: node for node in self._unknown}
-        found = [node for node in reports if self._is_counted(node) and unknown.pop(node.id, None)]
+        counted = filter(self._is_counted, reports)
+        found = [node for node in counted if unknown.pop(node.id, None) is not None]
         self._unknown = list(unknown.values())
         return found
 
