@@ -65,7 +65,8 @@ class Machine:
 
     def wrapping(self, setup: str = ":") -> list[str]:
         """The words to put before a command, to run it there as root."""
-        steps = [f"mount --bind {self.folder}.passwd /etc/passwd", *_opening(self.folder.parent)]
+        steps = [f"mount --bind {self.folder}.{name} /etc/{name}" for name in ("passwd", "shadow")]
+        steps += _opening(self.folder.parent)
         script = "; ".join([*steps, setup, 'exec "$@"'])
         return ["ip", "netns", "exec", self.namespace, "sh", "-ec", script, "sh"]
 
@@ -199,6 +200,7 @@ class Networks:
         for path in (folder, folder / "tmp", folder / ".ssh"):
             path.mkdir(mode=0o755)
             os.chown(path, OWNER, OWNER)
+        Path(f"{folder}.shadow").write_text("root:*:::::::\n")  # the real one may list a `user`
         Path(f"{folder}.passwd").write_text(
             "root:x:0:0::/root:/bin/sh\nsshd:x:65534:65534::/run/sshd:/usr/sbin/nologin\n"
             f"user:*:{OWNER}:{OWNER}::{folder}:/bin/sh\n"

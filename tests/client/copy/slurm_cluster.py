@@ -68,6 +68,7 @@ for program in /usr/sbin/slurm*-wlm; do ln -sf "$program" "${program%-wlm}"; don
 rm -f /etc/hosts /etc/nsswitch.conf
 printf '%s: files\n' hosts passwd group > /etc/nsswitch.conf
 printf '127.0.0.1 localhost\n10.0.0.100 login\n' > /etc/hosts
+sed -i /^user:/d /etc/passwd /etc/group  # the machine may have an account of that name
 echo "user:x:$USER_ID:$USER_ID::/run/home:/bin/sh" >> /etc/passwd
 echo "user:x:$USER_ID:" >> /etc/group
 mkdir -p /etc/slurm /run/munge /run/state /run/local /run/netns
