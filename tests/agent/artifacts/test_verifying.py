@@ -1,5 +1,6 @@
 """A push of files that its origin has already mends the copy there."""
 
+import asyncio
 import random
 from pathlib import Path
 from unittest import mock
@@ -8,6 +9,7 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
+from strew.agent.artifacts.runner import Artifacts
 from strew.agent.process import Process
 from strew.agent.requests import transfers
 from strew.client.push.local_input import ingested
@@ -49,7 +51,17 @@ async def test_an_intact_copy_needs_no_upload(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_only_the_damaged_chunk_is_uploaded(tmp_path: Path) -> None:
+@pytest.mark.virtual
+@pytest.mark.parametrize("step_s", [0, 1])
+async def test_only_the_damaged_chunk_is_uploaded(tmp_path: Path, monkeypatch, step_s) -> None:
+    """A slow origin opens its swarm anew for the notice of the push, and must keep its counts."""
+    work = Artifacts._work
+
+    async def slow_work(*arguments):
+        await asyncio.sleep(step_s)
+        return await work(*arguments)
+
+    monkeypatch.setattr(Artifacts, "_work", slow_work)
     path, out = write(tmp_path / "1/app", DATA), mock.Mock()
     async with serving(tmp_path / "serve") as origin:
         await pushed(origin, path)

@@ -542,12 +542,13 @@ class Artifacts:
     def _open(self, owned: Owned, terms: Terms) -> None:
         assert owned.manifest is not None
         is_download = owned.life.state in IN_SWARM
-        if is_download:
+        is_for_transfer = is_download or terms.chunks is Chunks.NONE
+        if is_for_transfer:
             self._carry(owned)
-        counters = owned.carried if is_download or terms.chunks is Chunks.NONE else {}
+        counters = owned.carried if is_for_transfer else {}
         self._swarms.open(owned.manifest, self._chunks(owned, terms), terms, counters)
         transfer = self.running.get(owned.artifact)
-        if transfer is not None and (is_download or terms.chunks is Chunks.NONE):
+        if transfer is not None and is_for_transfer:
             self._swarms.name_peers(owned.artifact, transfer.peers)
         if is_download:
             self._on_joined(owned)
