@@ -33,6 +33,7 @@ def test_on_a_disk_that_preallocates_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.system
 def test_on_ext4(tmp_path: Path) -> None:
     make_image(tmp_path / "image", DISK_BYTES + 8 * MIB)
     with mounted(tmp_path / "image", tmp_path / "disk"):

@@ -94,6 +94,8 @@ def write_program(path: Path, text: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.system
+@pytest.mark.guard("`strew cp` runs only the code that it has sent")
 def test_each_part_is_sent_once(networks: Networks, sender: Machine) -> None:
     """The hosts fetch it by bash, by Python and by nc. The sender is behind NAT."""
     lacks = (NO_PYTHON, ":", hiding("/bin/bash"), f"{NO_PYTHON}; {hiding('/bin/bash')}")
