@@ -464,7 +464,8 @@ async def _measured(
     ratio = result.ratio_to_line
     times = "" if ratio is None else f", {ratio:.3f} F/B"
     last = format_duration(result.seconds_last)
-    out.note(f"{entry.name}, round {number}: last after {last}{times}")
+    full = "; the cores were full" if result.cores_full else ""
+    out.note(f"{entry.name}, round {number}: last after {last}{times}{full}")
     return result
 
 

@@ -220,10 +220,7 @@ async def until_tracker_knows(
     session: aiohttp.ClientSession, tracker: NodeClient, key: FleetKey, members: int
 ) -> None:
     """Wait until the tracker knows this many members, and each has opened its event stream."""
-    while True:
-        known = await tracker.nodes()
-        if len(known) >= members and await _streams(session, tracker, key) >= members:
-            return
+    while await _streams(session, tracker, key) < members or len(await tracker.nodes()) < members:
         await asyncio.sleep(LOOK_EVERY_S * members)
 
 

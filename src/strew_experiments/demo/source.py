@@ -17,8 +17,8 @@ from strew.tasks import Step, stoppable, unstopped
 SEED = 2008
 """Fixed, so that runs with the same size distribute the same file."""
 
-NODES_MAX = 200
-"""Each is a process with about 75 MiB, and an address in a subnet of the laboratory."""
+NODES_MAX = 250
+"""Each is a process with about 75 MiB."""
 
 SIZE_MIN_BYTES = MIB
 """With smaller files a run measures only the start of a transfer."""

@@ -15,6 +15,9 @@ from strew_experiments.lab.ways import PUBLISHED, Way
 SIZE_MAX_BYTES = 16 * GIB
 """All copies are in the memory of one machine, or on its disk."""
 
+NODES_WITH_SITES_MAX = 200
+"""With sites, the numbers of all hosts and routers must fit in the last byte of an address."""
+
 RATE_MIN_BYTES_PER_S = 125_000
 """1 Mbit/s. On slower links a single frame distorts the times."""
 
@@ -93,6 +96,8 @@ class LabConfig(msgspec.Struct, frozen=True, kw_only=True):
     def check(self) -> None:
         """UsageError if the configuration is not possible."""
         check_limits(self.nodes, self.size_bytes, SIZE_MAX_BYTES)
+        if self.sites is not None and self.nodes > NODES_WITH_SITES_MAX:
+            raise UsageError(f"{self.nodes} nodes: --sites allows at most {NODES_WITH_SITES_MAX}")
         if self.slow is not None and self.rate_bytes_per_s is None:
             raise UsageError("--slow needs a --rate")
         slow_rate = None if self.slow is None else self.slow.rate_bytes_per_s

@@ -47,6 +47,13 @@ class FinishedTransfer:
     recording: Recording | None = None
     """Where the time went, with `config.recorded` and a contender that records it."""
 
+    def count_from(self, started_s: float) -> None:
+        """Correct the start of the clock, and the times of the machines that count from it."""
+        for times in (self.done_s, self.joined_s):
+            for number in times:
+                times[number] += self.started_s - started_s
+        self.started_s = started_s
+
 
 class Contender(Protocol):
     """One way to distribute a file. It keeps no state between runs."""

@@ -23,13 +23,14 @@ import os
 import shutil
 import signal
 import socket
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
-from strew.tasks import stoppable
+from strew.store.system.cores import available_cores
+from strew.tasks import stoppable, together
 from strew_experiments.lab import namespaces, routers
 from strew_experiments.lab.config import (
     ETHERNET_BYTES,
@@ -39,8 +40,11 @@ from strew_experiments.lab.config import (
     LabConfig,
     goodput,
 )
+from strew_experiments.lab.cores import Load
 from strew_experiments.lab.memory import warmed
 from strew_experiments.lab.processes import Account
+
+Value = TypeVar("Value")
 
 PREFIX = "strewlab"
 """Start of the names of namespaces and control groups; the lab's process id follows."""
@@ -70,6 +74,10 @@ SITE_QUEUE_S = 0.1
 """Queue of a site's link in each direction, in seconds of its rate."""
 
 FIREWALL_SETTINGS = Path("/proc/sys/net/bridge")
+
+TURNS_PER_CORE = 4
+"""Hosts that start at a time. Higher: all become ready at once, and their first requests time out
+on the origin's link; lower: cores are idle while a process waits."""
 
 KILLED_WITHIN_S = 5.0
 LOOK_EVERY_S = 0.01
@@ -103,6 +111,15 @@ class Crossed(NamedTuple):
 
     entered_bytes: int
     left_bytes: int
+
+
+class Totals(NamedTuple):
+    """The counters of a bench when its clock stopped. Bytes include framing."""
+
+    cpu_s: float
+    load: Load
+    origin_sent_bytes: int
+    origin_received_bytes: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +160,7 @@ class Bench:
         """Set when the contender's payload may flow."""
         self.is_marked = False
         """Whether the contender's clock has started."""
+        self._totals: Totals | None = None
         self._processes: list[asyncio.subprocess.Process] = []
 
     def _host(self, number: int) -> Host:
@@ -242,6 +260,13 @@ class Bench:
             self.count_traffic()
         self._account.mark()
         self.is_marked = True
+
+    def stop_clock(self) -> Totals:
+        """Return the counters as they were at the first call. A contender calls this before it asks
+        its processes for results, which costs them CPU time and traffic."""
+        if self._totals is None:
+            self._totals = Totals(self.cpu_s(), self._account.load(), *self._since(self.origin))
+        return self._totals
 
     def sent_bytes(self, host: Host) -> int:
         """What a host's interface sent, framing included."""
@@ -394,6 +419,17 @@ async def open_bench(config: LabConfig, folder: Path) -> AsyncIterator[Bench]:
         yield bench
     finally:
         await bench.close()
+
+
+async def in_turns(work: Callable[[Host], Awaitable[Value]], hosts: Iterable[Host]) -> list[Value]:
+    """Do some work for each host, for only a few at a time. Returns the results in order."""
+    turns = asyncio.Semaphore(TURNS_PER_CORE * available_cores())
+
+    async def in_turn(host: Host) -> Value:
+        async with turns:
+            return await work(host)
+
+    return await together(in_turn(host) for host in hosts)
 
 
 async def end_processes_in(names: Sequence[str]) -> None:

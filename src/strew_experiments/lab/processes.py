@@ -9,6 +9,7 @@ uses after its last sample is not counted.
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
@@ -16,9 +17,14 @@ from strew.errors import ConfigurationError
 from strew.tasks import Tasks
 from strew_experiments.demo.measure import cpu_s, rss_peak_bytes
 from strew_experiments.lab import namespaces
+from strew_experiments.lab.cores import Load, Ticks, load_of, read_ticks
 
 LOOK_EVERY_S = 1.0
-"""Sampling interval. Each sample reads a file for each process."""
+"""Sampling interval."""
+
+PLACES_PER_LOOK = 10
+"""A sample of the processes reads a file for each. With a control group it only serves to find the
+memory of those that end early, so it waits one more interval for this many namespaces."""
 
 EMPTY_WITHIN_S = 2.0
 """Timeout for the removal of a group, which is only possible once its last process is gone."""
@@ -39,6 +45,7 @@ class Account:
         self._marked_s = 0.0
         self._spent_s: dict[int, float] = {}
         self._peak_bytes: dict[str, int] = {}
+        self._ticks: list[Ticks] = []
         self._tasks = Tasks()
 
     @property
@@ -67,13 +74,21 @@ class Account:
         await self._tasks.aclose()
 
     async def _watch(self) -> None:
-        while True:
+        every = 1 if self._folder is None else 1 + len(self._places) // PLACES_PER_LOOK
+        for look in itertools.count(1):
             await asyncio.sleep(LOOK_EVERY_S)
-            self._sample()
+            self._ticks.append(read_ticks())
+            if look % every == 0:
+                self._sample()
 
     def mark(self) -> None:
         """Count from here."""
         self._marked_s = self._total_s()
+        self._ticks = [read_ticks()]
+
+    def load(self) -> Load:
+        """Return the load of the whole machine since the mark."""
+        return load_of([*self._ticks, read_ticks()])
 
     def cpu_s(self) -> float:
         """User and system time of all processes, ended ones included."""

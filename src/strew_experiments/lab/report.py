@@ -69,6 +69,11 @@ def _duplicates(runs: Runs) -> str:
     return percent(median(found) if found else None)
 
 
+def _cores(runs: Runs) -> str:
+    busy = f"{100 * median(run.cores_busy_ratio for run in runs):.0f} %"
+    return f"{busy} full" if any(run.cores_full for run in runs) else busy
+
+
 _COLUMNS: Columns[Runs] = {
     "contender": lambda runs: runs[0].strategy,
     "first": lambda runs: _time(run.seconds_first for run in runs),
@@ -78,8 +83,10 @@ _COLUMNS: Columns[Runs] = {
     "last/bound": lambda runs: _ratio(run.ratio_to_bound for run in runs),
     "origin sent": lambda runs: f"{median(run.origin_sent_ratio for run in runs):.3f} F",
     "card": lambda runs: f"{median(run.origin_link_ratio for run in runs):.3f} F",
+    "card in": lambda runs: _median((run.origin_link_received_ratio for run in runs), "{:.3f} F"),
     "duplicates": _duplicates,
     "CPU s/GiB": lambda runs: f"{median(run.cpu_s_per_gib for run in runs):.2f}",
+    "cores": _cores,
     "memory": lambda runs: format_size(max(run.rss_peak_bytes for run in runs)),
     "verified": lambda runs: f"{min(run.verified for run in runs)} of {runs[0].nodes}",
 }
@@ -209,7 +216,8 @@ def against(result: LabResult) -> list[str]:
         f"{format_rate_both(round(result.goodput_bytes_per_s))} of goodput",
         f"bound  the least time of any schedule{chunks}: {format_duration(bound_s)}",
         f"last   from the {result.clock} until the last machine has the file under its final name",
-        "card   all traffic that the origin sent, framing and control included",
+        "card   all traffic that the origin sent, framing and control included; card in: received",
+        "cores  how busy this machine was; full: its processors limited a run, and not the links",
         *(
             ["source the publisher, or a server whose link lets one client read the file in F/B"]
             if result.source_sent_ratio is not None

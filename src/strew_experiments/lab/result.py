@@ -13,6 +13,7 @@ from strew_experiments.demo.measure import Counts, Result, result_of
 from strew_experiments.lab.bystanders import Observations
 from strew_experiments.lab.config import LabConfig, goodput, payload_bytes
 from strew_experiments.lab.contender import FinishedTransfer
+from strew_experiments.lab.cores import Load
 from strew_experiments.lab.network import Crossed
 from strew_experiments.lab.site_results import (
     BetweenSites,
@@ -35,6 +36,11 @@ class LabResult(Result, frozen=True, kw_only=True):
     round: int
     goodput_bytes_per_s: float | None
     origin_link_ratio: float
+    origin_link_received_ratio: float
+    """All traffic in the other direction of the origin's link, over the size of the file."""
+    cores_busy_ratio: float
+    cores_full: bool
+    """Whether the cores of the lab's machine have limited the run (cores.py)."""
     seconds_each: tuple[float, ...]
     classes: tuple[ClassResult, ...]
     report: Report | None = None
@@ -61,6 +67,8 @@ class Spent(msgspec.Struct, frozen=True, kw_only=True):
     cpu_s: float
     rss_peak_bytes: int
     origin_link_bytes: int
+    origin_link_received_bytes: int = 0
+    load: Load = msgspec.field(default_factory=Load)
     crossed: Sequence[Crossed] = ()
     """The traffic of each site."""
     seen: Observations = msgspec.field(default_factory=Observations)
@@ -105,6 +113,9 @@ def lab_result(
         round=number,
         goodput_bytes_per_s=config.line_bytes_per_s,
         origin_link_ratio=spent.origin_link_bytes / config.size_bytes,
+        origin_link_received_ratio=spent.origin_link_received_bytes / config.size_bytes,
+        cores_busy_ratio=spent.load.busy_ratio,
+        cores_full=spent.load.is_full,
         seconds_each=tuple(seconds),
         classes=tuple(_classes(config, transfer)),
         report=_report(transfer.recording, bound_s),

@@ -22,6 +22,7 @@ from strew_experiments.lab.image import layers_in
 from strew_experiments.lab.leftovers import WHAT, sweep
 from strew_experiments.lab.network import Bench, open_bench
 from strew_experiments.lab.programs.chain import Chain
+from strew_experiments.lab.programs.libtorrent_swarm import Libtorrent
 from strew_experiments.lab.programs.race import missing_program
 from strew_experiments.lab.result import LabResult, Spent, lab_result
 from strew_experiments.lab.routers import NAT_TOOL, check_congestion_control
@@ -44,6 +45,10 @@ UNSHAPED_WITHIN_S = 600.0
 
 SLACK = 1.5
 """Timeout of a transfer, as a multiple of the time that a single server would need."""
+
+FORWARDED_COPIES_MAX = 10
+"""Machines that forward the file get no more time than a single server needs for this many. A large
+fleet that is stuck would otherwise run for hours."""
 
 SITES_SLACK = 8.0
 """A further factor with sites. A contender may leave a far link idle, or yield to other traffic."""
@@ -133,9 +138,12 @@ async def measured(
                 async with sampling, observed(bench) as seen:
                     transfer = await _transfer(contender, bench, source)
                 # counted before the copies are verified
+                totals = bench.stop_clock()
                 spent = Spent(
-                    cpu_s=bench.cpu_s(),
-                    origin_link_bytes=bench.sent_bytes(bench.origin),
+                    cpu_s=totals.cpu_s,
+                    load=totals.load,
+                    origin_link_bytes=totals.origin_sent_bytes,
+                    origin_link_received_bytes=totals.origin_received_bytes,
                     rss_peak_bytes=bench.rss_peak_bytes(),
                     crossed=bench.crossed(),
                     seen=seen,
@@ -154,7 +162,8 @@ def _parts(copy: Path) -> list[Path]:
 
 
 async def _transfer(contender: Contender, bench: Bench, source: SourceFile) -> FinishedTransfer:
-    limit_s = _limit_s(bench.config)
+    forwards = isinstance(contender, Strew | Chain | Libtorrent) and bench.config.way.is_push
+    limit_s = _limit_s(bench.config, forwards=forwards)
     try:
         async with asyncio.timeout(limit_s) as scope:
             return await contender.run(bench, source.path, source.size_bytes)
@@ -167,7 +176,7 @@ async def _transfer(contender: Contender, bench: Bench, source: SourceFile) -> F
         ) from None
 
 
-def _limit_s(config: LabConfig) -> float:
+def _limit_s(config: LabConfig, *, forwards: bool) -> float:
     """Timeout of a run, with its start."""
     start_s = START_WITHIN_S + START_EACH_S * config.nodes
     start_s += (config.nodes + 1) * config.size_bytes / PREPARED_BYTES_PER_S
@@ -181,7 +190,8 @@ def _limit_s(config: LabConfig) -> float:
     slowest = min(links, default=None)
     if slowest is None:
         return start_s + UNSHAPED_WITHIN_S
-    hops = config.nodes + (config.way != PUBLISHED)  # the file may go to the origin first
+    copies = min(config.nodes, FORWARDED_COPIES_MAX) if forwards else config.nodes
+    hops = copies + (config.way != PUBLISHED)  # the file may go to the origin first
     return start_s + SLACK * hops * config.size_bytes / slowest
 
 

@@ -17,6 +17,7 @@ from typing import Literal
 import aiohttp
 
 from strew.api.client.client import NodeClient
+from strew.client.fleet.waiting import retrying
 from strew.content.digest import ArtifactId
 from strew.content.image import as_path
 from strew.content.reference import Address
@@ -38,7 +39,7 @@ from strew_experiments.demo.measure import counter_sum
 from strew_experiments.lab.builds import RUNNING, Build
 from strew_experiments.lab.config import payload_bytes
 from strew_experiments.lab.contender import FinishedTransfer, FirstByte
-from strew_experiments.lab.network import Bench, Host
+from strew_experiments.lab.network import Bench, Host, in_turns
 from strew_experiments.lab.programs.race import succeeded
 from strew_experiments.lab.source_server import SourceServer, serving
 from strew_experiments.lab.ways import IMAGE, PUBLISHED, STORE
@@ -142,12 +143,19 @@ class _Fleet:
         if way != PUBLISHED:
             bench.mark()
         transfer = FinishedTransfer(started_s=_now(), chunks=0)
-        push = await self._pushed(transfer) if way.is_push else None
+        push = await self._pushed() if way.is_push else None
+        # the question loads the origin, so it waits for the end unless something is due before
+        has_schedule = bench.config.late or bench.config.kill or self._tracker_dies
+        if has_schedule:
+            await self._ask_for_start(push, transfer)
         async with Tasks() as tasks:
             tasks.start(self._kill(transfer.started_s))
             tasks.start(self._kill_tracker(tracker, transfer.started_s, size_bytes))
             arrivals = [self._arrival(host, push, transfer) for host in bench.machines]
             await together([*arrivals, self._kill_reader(transfer)])
+        bench.stop_clock()
+        if not has_schedule:
+            await self._ask_for_start(push, transfer)
         if push is not None:
             await self._count(push, transfer)
         if self._source is not None:
@@ -161,7 +169,7 @@ class _Fleet:
         if self._way == PUBLISHED:
             await self._store_at_origin()
         early = [host for host in self._bench.machines if not host.late_s]
-        await together(self._started(host) for host in early)
+        await in_turns(self._started, early)
         hosts = [self._bench.origin, *early]
         clients = [self._client(host) for host in hosts]
         if self._is_served:
@@ -205,7 +213,7 @@ class _Fleet:
                     until_node_has_links(self._client(host), links(host.number)) for host in hosts
                 )
 
-    async def _pushed(self, transfer: FinishedTransfer) -> Child:
+    async def _pushed(self) -> Child:
         """Start the push. If the clock starts with the publication, wait for that."""
         host = self._publisher
         words = [*self._command(host, self._way.command)[1:], *self._bench.config.push_flags]
@@ -215,9 +223,14 @@ class _Fleet:
                 publishing = tasks.submit(_artifact(push))
                 await self._until_origin_sends(publishing)
                 self._bench.mark()
-                artifact = await publishing
-            transfer.started_s = await published_s(self._client(self._bench.origin), artifact)
+                await publishing
         return push
+
+    async def _ask_for_start(self, push: Child | None, transfer: FinishedTransfer) -> None:
+        """If the clock starts with the publication, ask the origin when that was."""
+        if push is not None and self._way == PUBLISHED:
+            origin = self._client(self._bench.origin)
+            transfer.count_from(await published_s(origin, await _artifact(push)))
 
     async def _until_origin_sends(self, publishing: asyncio.Future[ArtifactId]) -> None:
         """Wait until the first chunks leave the origin, at most until the push reports the name.
@@ -409,8 +422,8 @@ class _Fleet:
         """Ask all nodes for their counters of what was pushed."""
         artifact = await _artifact(push)
         transfer.chunks = (await push.event("published")).fields["chunks"]
-        clients = [self._client(host) for host in self._bench.hosts]
-        origin, *nodes = await together(client.node() for client in clients)
+        hosts = self._bench.hosts
+        origin, *nodes = await in_turns(lambda host: retrying(self._client(host).node), hosts)
         if self._source is None:  # what is read from a source also spreads under other ids
             transfer.origin_sent_bytes = counter_sum("sent_bytes", [artifact], [origin])
             transfer.duplicate_bytes = counter_sum("duplicate_bytes", [artifact], nodes)
@@ -422,7 +435,7 @@ class _Fleet:
                 link_bytes, publisher.rate_bytes_per_s
             ) - counter_sum("sent_bytes", [artifact], own_node)
         if self._bench.config.recorded and self._is_served:
-            transfer.recording = await self._recording(clients[0], artifact)
+            transfer.recording = await self._recording(self._client(hosts[0]), artifact)
 
     def _address(self, host: Host) -> Address:
         is_tracker = self._is_served and not host.number

@@ -146,7 +146,7 @@ def test_a_fleet_that_stays_can_be_looked_at_and_ends_on_a_signal(tmp_path: Path
 @pytest.mark.parametrize(
     ("words", "complaint"),
     [
-        (["--nodes", "0"], "0 nodes: must be from 1 to 200"),
+        (["--nodes", "0"], "0 nodes: must be from 1 to 250"),
         (["--size", "12"], "a file of 12 bytes: must be from 1M to 64G"),
         (["--size", "1X"], "--size: '1X': 'X' is not a unit of a size"),
         (["--rate", "0"], "--rate: '0': must be at least 1K"),

@@ -183,7 +183,7 @@ def as_nobody(*words: str, folder: Path) -> Done:
 @pytest.mark.parametrize(
     ("words", "complaint"),
     [
-        (["--nodes", "0"], "0 nodes: must be from 1 to 200"),
+        (["--nodes", "0"], "0 nodes: must be from 1 to 250"),
         (["--size", "1X"], "--size: '1X': 'X' is not a unit of a size"),
         (["--rate", "0"], "--rate: '0': must be at least 1K"),
         (["--rate", "8Mbit", "--unshaped"], "--unshaped and --rate exclude each other"),

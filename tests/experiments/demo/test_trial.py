@@ -88,7 +88,7 @@ def _process_of(name: str, below: Path) -> int:
     ("config", "words"),
     [
         (DemoConfig(nodes=0), "0 nodes"),
-        (DemoConfig(nodes=201), "201 nodes"),
+        (DemoConfig(nodes=251), "251 nodes"),
         (DemoConfig(size_bytes=MIB - 1), "1048575 bytes"),
         (DemoConfig(size_bytes=65 * GIB), "from 1M to 64G"),
         (DemoConfig(servers=0), "0 servers"),

@@ -11,7 +11,7 @@ from strew_experiments.lab.config import Kill, LabConfig, Late, Slow, goodput
     ("config", "words"),
     [
         (LabConfig(nodes=0), "0 nodes"),
-        (LabConfig(nodes=201), "201 nodes"),
+        (LabConfig(nodes=251), "251 nodes"),
         (LabConfig(size_bytes=MIB - 1), "1048575 bytes"),
         (LabConfig(size_bytes=17 * GIB), "from 1M to 16G"),
         (LabConfig(rate_bytes_per_s=1000), "a rate of 1000 bytes/s"),

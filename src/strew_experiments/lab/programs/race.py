@@ -20,7 +20,7 @@ from strew.errors import PartialError
 from strew.tasks import together
 from strew_experiments.demo.child import WORDS_MAX_CHARS
 from strew_experiments.lab.contender import FinishedTransfer
-from strew_experiments.lab.network import Bench, Host
+from strew_experiments.lab.network import Bench, Host, in_turns
 
 LOOK_EVERY_S = 0.02
 
@@ -93,7 +93,7 @@ async def race(
     """
     loop = asyncio.get_running_loop()
     early = [host for host in bench.machines if not host.late_s]
-    ready_clients = await together(ready(host) for host in early)
+    ready_clients = await in_turns(ready, early)
     clients = {host.number: client for host, client in zip(early, ready_clients, strict=True)}
     await bench.warm()
     bench.mark()
