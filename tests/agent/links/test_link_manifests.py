@@ -140,3 +140,18 @@ def test_a_name_from_a_link_is_fetched_once_if_followed_and_trusted(follows, is_
         actions += play.do(MessageReceived(LOWER, NewName(0, NAME))) + play.wait(6.0)
     assert sum(isinstance(action, Obtain) for action in actions) == fetches
     assert (play.node.gossip.named("app:1") is not None) == is_trusted
+
+
+@pytest.mark.parametrize(("links", "is_sent"), [(10, True), (11, False)])
+async def test_a_node_with_few_links_takes_a_larger_manifest(links, is_sent):
+    raw = RAW[:50_000]
+    manifest = SimpleNamespace(raw=raw, id=artifact_id_of(raw))
+    asker = asker_of(b"", manifest)
+    asker.peer, asker.is_far = 0, False
+    node = SimpleNamespace(
+        joined_early=lambda key: [0],
+        is_hidden=lambda peer: False,
+        sites=SimpleNamespace(peers=lambda far: [0]),
+    )
+    asker.peers = LinkManifests(SimpleNamespace(node=node), dict.fromkeys(range(links), asker), {})
+    assert (await asker.peers.from_inviter(manifest.id, only_hidden=False) == raw) == is_sent

@@ -35,6 +35,10 @@ Trackers spread the requests for larger ones."""
 NEAR_BYTES_MAX = 16 << 10
 """Like SHORTCUT_BYTES_MAX, but within a site, where one machine may have invited forty."""
 
+FEW_LINKS, FEW_LINKS_FACTOR = 10, 4
+"""A node with at most this many links takes a manifest that is this many times as large. Its
+inviter probably has as few to answer."""
+
 PACKING_PER_LINK_MAX = 8
 """The requests of one peer that may wait for packing. Further ones get the plain manifest."""
 
@@ -78,7 +82,8 @@ class LinkManifests:
                 near = set(node.sites.peers(far=False))  # the first releases would not answer
                 links = [link for link in links if link.peer in near]
             if links and not only_hidden:
-                wanted_max = 0 if links[0].is_far else NEAR_BYTES_MAX
+                factor = FEW_LINKS_FACTOR if len(self._links) <= FEW_LINKS else 1
+                wanted_max = 0 if links[0].is_far else factor * NEAR_BYTES_MAX
                 async with asyncio.timeout(SHORTCUT_WITHIN_S):
                     return await self.manifest(
                         links[0], artifact, SHORTCUT_BYTES_MAX, base, wanted_max
@@ -112,8 +117,8 @@ class LinkManifests:
             if len(raw) >= part.total or len(part.data) < PART_BYTES:  # only the last is short
                 break
             part = await self._part(link, ManifestWanted(swarm, len(raw)))
-        whole = await in_thread(unpacked, bytes(raw), base)
-        if await in_thread(artifact_id_of, whole) != artifact:
+        whole, found = await in_thread(_unpack_and_hash, bytes(raw), base)
+        if found != artifact:
             raise IntegrityError(f"{link.host} sent a wrong manifest for {artifact}")
         return whole
 
@@ -174,6 +179,11 @@ class LinkManifests:
         if (manifest := self._manifests.get(swarm_key_of(artifact))) is None:
             raise NotFoundError(f"the swarm of {artifact} is not open")
         return manifest.raw
+
+
+def _unpack_and_hash(raw: bytes, base: Manifest | None) -> tuple[bytes, ArtifactId]:
+    whole = unpacked(raw, base)
+    return whole, artifact_id_of(whole)
 
 
 def _part_of(whole: bytes, wanted: ManifestWanted) -> ManifestPart:

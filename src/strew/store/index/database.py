@@ -10,6 +10,7 @@ import os
 import sqlite3
 import threading
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
 from pathlib import Path
 
 import msgspec
@@ -37,6 +38,10 @@ _CACHE_KIB = 1024
 
 _FIND_AT_ONCE = 500
 """Digests per query; old versions of SQLite allow 999 variables."""
+
+_ADD_AT_ONCE = 100
+"""Chunks per statement. Lower: the thread waits for the interpreter's lock more often, as it does
+after each statement; higher: the statement takes longer to compile."""
 
 _OLDEST_AT_ONCE = 64
 """Cached artifacts per query. Mostly few are deleted at a time."""
@@ -471,11 +476,17 @@ class Index:
             if (found := self._db.execute(_NUMBER, (manifest.id,)).fetchone()) is None:
                 return
             (number,) = found
-            prefixes = map(prefix_of, manifest.digests())
-            self._db.executemany(
-                "INSERT OR IGNORE INTO chunks VALUES (?,?,?)",
-                ((prefix, number, index) for index, prefix in enumerate(prefixes)),
-            )
+            rows = enumerate(map(prefix_of, manifest.digests()))
+            while batch := list(islice(rows, _ADD_AT_ONCE)):
+                marks = ",".join(["(?1,?,?)"] * len(batch))
+                self._db.execute(
+                    f"INSERT OR IGNORE INTO chunks (number, chunk, prefix) VALUES {marks}",
+                    [number, *chain.from_iterable(batch)],
+                )
+
+    def has_chunks(self) -> bool:
+        """Whether `find` knows any chunk."""
+        return bool(self._run("SELECT 1 FROM chunks LIMIT 1"))
 
     def find(self, prefixes: Sequence[int]) -> Iterable[tuple[int, ArtifactId, int]]:
         """(prefix, artifact, chunk index) of matching chunks: those of complete artifacts first,

@@ -87,7 +87,7 @@ class LocalFilling:
     def __init__(self, copy: LocalCopy, on_chunk: OnChunk) -> None:
         self._copy = copy
         self._manifest = copy.manifest
-        self._missing = _DigestTable(self._manifest, copy.have.missing())
+        self._table: _DigestTable | None = None
         self._filled: set[int] = set()
         """Prefixes of which no chunk is missing: a disk image may have thousands of equal chunks,
         and so may its source."""
@@ -97,8 +97,17 @@ class LocalFilling:
         """After `from_index`: the bytes that are missing both here and in each incomplete
         artifact."""
 
+    @property
+    def _missing(self) -> "_DigestTable":
+        """The missing chunks. A machine that has nothing to reuse never builds this table."""
+        if self._table is None:
+            self._table = _DigestTable(self._manifest, self._copy.have.missing())
+        return self._table
+
     def from_index(self, index: Index, open_copy: OpenCopy, borrower: Borrower | None) -> None:
         """Copy chunks of other artifacts, also of this one at another place."""
+        if not index.has_chunks():
+            return
         for _ in range(SOURCES_TRIED_MAX):
             sources = self._find_sources(index, open_copy)
             self._copy_all(sources, borrower)
