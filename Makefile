@@ -252,6 +252,7 @@ build/figures/venv/.stamp: $(VENV)/.run-stamp hatch_build.py \
 		--disable-pip-version-check -c constraints.txt '.[lab]'
 	@touch $@
 
+# FIGURES_ARGS='fleets startup' measures only these sections of the page.
 # FIGURES_ARGS=--trial runs each measurement in a tiny form, and writes nothing.
 figures: build/figures/venv/.stamp lab-tools
 	@$(SUDO) env -u PYTHONPATH build/figures/venv/bin/python -m bench.manual $(FIGURES_ARGS)

@@ -12,7 +12,7 @@ import strew
 from bench.manual.measurements import MEASUREMENTS, Results
 from bench.manual.record import Conditions, Record, conditions_of
 from bench.manual.running import ROOT, FiguresError, Samples, run_module
-from bench.manual.tables import MANUAL, README, blocks_of, write_pages
+from bench.manual.tables import MANUAL, SECTIONS, blocks_of, measurements_of, write_pages
 
 
 def measure(
@@ -38,23 +38,28 @@ def measure(
         add_result(name, samples)
         print(f"{name}: done after {time.monotonic() - began_s:.0f} s", flush=True)
     if failed:
-        raise FiguresError(f"no page was written, because these failed: {', '.join(failed)}")
+        raise FiguresError(
+            f"some sections were not written, because these failed: {', '.join(failed)}"
+        )
 
 
-def _trial() -> None:
+def _trial(names: Iterable[str]) -> None:
     results: dict[str, Samples] = {}
-    measure(MEASUREMENTS, results, results.__setitem__, is_trial=True)
+    measure(names, results, results.__setitem__, is_trial=True)
     unknown = Conditions._make("(trial)" for _ in Conditions._fields)
     print(*blocks_of(results, unknown).values(), sep="\n\n")
 
 
-def _measure_and_write() -> None:
+def _measure_and_write(names: Iterable[str]) -> None:
     installed = Path(strew.__file__).parents[1]
     record = Record(ROOT / "build/figures", partial(conditions_of, ROOT, installed))
     print(f"{record.file} has {len(record.results)} of {len(MEASUREMENTS)} measurements")
-    measure(MEASUREMENTS, record.results, record.add)
-    write_pages(ROOT, blocks_of(record.results, record.conditions))
-    print(f"wrote {MANUAL} and {README}")
+    try:
+        measure(names, record.results, record.add)
+    finally:
+        blocks = blocks_of(record.results, record.conditions)
+        write_pages(ROOT, blocks)
+        print(f"wrote these sections of {MANUAL}: {', '.join(blocks)}")
 
 
 def main() -> int:
@@ -62,9 +67,14 @@ def main() -> int:
     parser.add_argument(
         "--trial", action="store_true", help="run tiny measurements, and only print the tables"
     )
-    run = _trial if parser.parse_args().trial else _measure_and_write
+    known = ", ".join(SECTIONS)
+    parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"{known} (default: all)")
+    arguments = parser.parse_args()
+    if unknown := [name for name in arguments.sections if name not in SECTIONS]:
+        parser.error(f"unknown section {unknown[0]!r}: choose from {known}")
+    run = _trial if arguments.trial else _measure_and_write
     try:
-        run()
+        run(measurements_of(arguments.sections or SECTIONS))
     except FiguresError as error:
         print(f"figures: {error}", file=sys.stderr)
         return 1

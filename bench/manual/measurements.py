@@ -11,6 +11,8 @@ from bench.manual.running import ROOT, FiguresError, Samples
 
 ROUNDS = 3
 
+CONTENDERS = ("strew", "libtorrent", "chain")
+
 Results = Mapping[str, Samples]
 """By the name of the measurement."""
 
@@ -43,11 +45,23 @@ class Measurement(NamedTuple):
         return words
 
 
-def _lab(flags: str, *, nodes: int = 8, size: str = "128M", trial_nodes: int = 2) -> Measurement:
+def _lab(
+    flags: str, *, nodes: int = 8, size: str = "128M", rounds: int = ROUNDS, trial_nodes: int = 2
+) -> Measurement:
     return Measurement(
-        f"strew lab --nodes {nodes} --size {size} {flags} --repeat {ROUNDS}",
+        f"strew lab --nodes {nodes} --size {size} {flags} --repeat {rounds}",
         f"--nodes {trial_nodes} --size 1M --repeat 1",
     )
+
+
+def _fleet(nodes: int, size: str, rate: str, rounds: int = ROUNDS) -> Measurement:
+    flags = f"--rate {rate} --contender {','.join(CONTENDERS)}"
+    command, trial = _lab(flags, nodes=nodes, size=size, rounds=rounds)
+    return Measurement(command, f"{trial} --rate 50Mbit")
+
+
+def _simulation(flags: str) -> Measurement:
+    return Measurement(f"strew sim {flags}", "--nodes 4 --size 8M")
 
 
 MEASUREMENTS = {
@@ -61,7 +75,6 @@ MEASUREMENTS = {
     ),
     "small-copy": _lab("--unshaped --contender cp,rsync", size="8M"),
     "copy": _lab("--rate 50Mbit --contender cp,rsync", size="32M"),
-    "published": _lab("--rate 50Mbit --contender strew,libtorrent", size="64M"),
     "push": _lab("--rate 50Mbit --way push-outside"),
     "model": _lab("--rate 50Mbit --way push-hf"),
     "url": _lab("--rate 50Mbit --way mirror-url"),
@@ -72,9 +85,14 @@ MEASUREMENTS = {
         size="48M",
         trial_nodes=3,
     ),
-    "larger-fleet": _lab("--rate 4Mbit --way push-origin", nodes=24, size="12M"),
-    # It comes last, because its clock is virtual and so other work does not disturb it.
-    "simulation": Measurement(
-        "strew sim --nodes 1000 --size 1G --rate 5Gbit COSTS --cpu-cores 4", "--nodes 4 --size 8M"
-    ),
+    "fleet-8": _fleet(8, "64M", "134Mbit"),
+    "fleet-2": _fleet(2, "100M", "1Gbit"),
+    "fleet-20": _fleet(20, "7M", "1.5Mbit"),
+    "fleet-56": _fleet(56, "20M", "4Mbit"),
+    "fleet-112": _fleet(112, "10M", "1Mbit", rounds=1),
+    "fleet-200": _fleet(200, "12M", "1Mbit", rounds=1),
+    # These come last, because their clock is virtual and so other work does not disturb them.
+    "simulated-200": _simulation("--nodes 200 --size 12M --rate 1Mbit"),
+    "simulated-1000": _simulation("--nodes 1000 --size 5GB --rate 5Gbit COSTS --cpu-cores 4"),
+    "simulated-10000": _simulation("--nodes 10000 --size 5GB --rate 5Gbit COSTS --cpu-cores 4"),
 }

@@ -2,18 +2,30 @@
 
 import re
 import textwrap
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
 from bench.cases import in_fleet
 from bench.harness.figures import MIB, number
-from bench.manual.measurements import MEASUREMENTS, ROUNDS, Results
+from bench.manual.measurements import CONTENDERS, MEASUREMENTS, Results
 from bench.manual.record import Conditions
 from bench.manual.running import FiguresError, Samples
 
 MANUAL, README = "docs/performance.md", "README.md"
+
+FULL = "†"
+"""Marks a time if the cores were full in one of its rounds."""
+
+_COMMANDS = {
+    "push": "`strew push` from outside the fleet",
+    "model": "`strew push hf://org/model`",
+    "url": "`curl` on all machines, through mirrors",
+    "image": "pull of an image on all machines",
+    "sites": "`strew push` to 3 sites, 20 Mbit/s and 60 ms apart",
+}
+"""The rows of the section `transfers`, by measurement."""
 
 _PACKING_COLUMNS = ("content", "busiest link", "time")
 
@@ -33,7 +45,12 @@ class _Transfer(NamedTuple):
     def time(self) -> str:
         """The time of the last machine: the median, and the range of all rounds."""
         seconds = self.samples[f"{self.contender} seconds_last"].values
-        return f"{median(seconds):.1f} s ({min(seconds):.1f} to {max(seconds):.1f})"
+        form = ".2f" if median(seconds) < 2 else ".1f"
+        text = f"{median(seconds):{form}} s"
+        if len(seconds) > 1:
+            text += f" ({min(seconds):{form}} to {max(seconds):{form}})"
+        was_full = any(self.samples[f"{self.contender} cores_full"].values)
+        return f"{text} {FULL}" if was_full else text
 
     @property
     def case(self) -> str:
@@ -41,59 +58,54 @@ class _Transfer(NamedTuple):
         text = f"{self.median('size_bytes') / MIB:.0f} MiB to {self.median('nodes'):.0f} machines"
         if f"{self.contender} rate_bytes_per_s" not in self.samples:
             return text
-        return f"{text} at {8e-6 * self.median('rate_bytes_per_s'):.0f} Mbit/s"
+        return f"{text} at {8e-6 * self.median('rate_bytes_per_s'):.4g} Mbit/s"
 
 
-def blocks_of(results: Results, conditions: Conditions) -> dict[str, str]:
-    """Return the text of each block, by its name in the markers."""
-    return {
-        "conditions": _paragraph(
-            f"The figures are medians of {ROUNDS} runs of commit {conditions.commit[:8]}, as pip "
-            "installs it and with the default settings, which encrypt. All "
-            f"processes shared one machine ({conditions.machine}, {conditions.system}, "
-            f"{conditions.python})."
-        ),
-        "transfers": _transfers(results),
-        "rivals": _rivals(results),
-        "sites": _sites(_Transfer(results["sites"])),
-        "packing": _packing(results["packing"]),
-        "processor": _processor(results["published"]),
-        "startup": _medians(results["startup"]),
-        "in-fleet": _in_fleet(results["in-fleet"]),
-        "simulation": _simulation(_Transfer(results["simulation"], "swarm")),
-        "commands": "\n".join(f"    python -m {m.text(results)}" for m in MEASUREMENTS.values()),
-    }
+def _fleets(*measured: Samples) -> str:
+    rows = [
+        (
+            run.case if run.contender == "strew" else "",
+            run.contender,
+            run.time,
+            ("**{:.2f}**" if run.contender == "strew" else "{:.2f}").format(
+                run.median("ratio_to_line")
+            ),
+            number(run.median("cpu_s_per_gib")),
+            f"{run.median('origin_link_ratio'):.2f} F",
+            f"{peak / MIB:.0f} MiB" if (peak := run.median("rss_peak_bytes")) else "-",
+        )
+        for run in (_Transfer(samples, name) for samples in measured for name in CONTENDERS)
+    ]
+    times = ("last machine (range)", "over one download")
+    return _table(("case", "program", *times, "CPU s/GiB", "origin's link", "memory"), rows)
 
 
-def _transfers(results: Results) -> str:
-    commands = {
-        "push": "`strew push` from outside the fleet",
-        "model": "`strew push hf://org/model`",
-        "url": "`curl` on all machines, through mirrors",
-        "image": "pull of an image on all machines",
-        "sites": "`strew push` to 3 sites, 20 Mbit/s and 60 ms apart",
-        "larger-fleet": "`strew push` on the tracker's machine",
-    }
+def _large_fleets(large: Samples, largest: Samples, simulated: Samples) -> str:
+    real, virtual = _Transfer(largest), _Transfer(simulated, "swarm")
+    comparison = _paragraph(
+        f"For {virtual.case}, the simulator gives {virtual.median('ratio_to_line'):.2f} times one "
+        f"download, where the real fleet took {real.median('ratio_to_line'):.2f}."
+    )
+    return f"{_fleets(large, largest)}\n\n{comparison}"
+
+
+def _transfers(*measured: Samples) -> str:
     rows = []
-    for name, command in commands.items():
-        run = _Transfer(results[name])
+    for command, run in zip(_COMMANDS.values(), map(_Transfer, measured), strict=True):
         rows.append((command, run.case, run.time, f"**{run.median('ratio_to_line'):.2f}**"))
     return _table(("command", "case", "last machine (range)", "over one download"), rows)
 
 
-def _rivals(results: Results) -> str:
+def _rivals(copy: Samples, small_copy: Samples) -> str:
     rows = []
-    for name, what, contender, rival in (
-        ("copy", "`strew cp` over ssh", "cp", "rsync"),
-        ("small-copy", "`strew cp` over links without a limit", "cp", "rsync"),
-        ("published", "a fleet, from the publication", "strew", "libtorrent"),
-    ):
-        own, other = _Transfer(results[name], contender), _Transfer(results[name], rival)
-        rows.append((what, own.case, own.time, f"{rival} {other.time}"))
+    for samples, links in ((copy, "ssh"), (small_copy, "links without a limit")):
+        own, other = _Transfer(samples, "cp"), _Transfer(samples, "rsync")
+        rows.append((f"`strew cp` over {links}", own.case, own.time, f"rsync {other.time}"))
     return _table(("comparison", "case", "strew", "other program"), rows)
 
 
-def _sites(run: _Transfer) -> str:
+def _sites(samples: Samples) -> str:
+    run = _Transfer(samples)
     return _paragraph(
         f"The push to three sites took {run.median('ratio_to_line'):.2f} times as long as one "
         f"download over a site's link. {run.median('entered_ratio'):.2f} copies of the file "
@@ -110,16 +122,6 @@ def _packing(samples: Samples) -> str:
     return _table(("version", "program", *_PACKING_COLUMNS), rows)
 
 
-def _processor(samples: Samples) -> str:
-    runs = _Transfer(samples), _Transfer(samples, "libtorrent")
-    rows = (
-        ("CPU s/GiB", *(number(run.median("cpu_s_per_gib")) for run in runs)),
-        ("copies that the origin sent", *(f"{r.median('origin_sent_ratio'):.2f}" for r in runs)),
-        ("peak memory of a node", *(f"{r.median('rss_peak_bytes') / MIB:.0f} MiB" for r in runs)),
-    )
-    return _table((runs[0].case, *(run.contender for run in runs)), rows)
-
-
 def _medians(samples: Samples) -> str:
     return _table(("cost", "median"), ((name, _quantity(samples, name)) for name in samples))
 
@@ -133,14 +135,63 @@ def _in_fleet(samples: Samples) -> str:
     )
 
 
-def _simulation(run: _Transfer) -> str:
+def _simulation(costs: Samples, samples: Samples) -> str:
+    run = _Transfer(samples, "swarm")
     return _paragraph(
-        f"In a simulation, sending {run.case} takes **{run.median('seconds_last'):.1f} s** from "
+        f"In a simulation, sending {run.median('size_bytes') / 1e9:.3g} GB to "
+        f"{run.median('nodes'):,.0f} machines at {8e-9 * run.median('rate_bytes_per_s'):g} Gbit/s "
+        f"takes **{run.median('seconds_last'):.1f} s** from "
         f"the publication, which is {run.median('ratio_to_line'):.2f} times one download. One "
-        f"server needs {run.median('nodes') * run.median('line_seconds') / 60:.0f} minutes. Each "
+        f"server needs {run.median('nodes') * run.median('line_seconds') / 3600:.1f} hours. Each "
         "simulated machine has four cores for payload, and is charged the processor time of a real "
-        "node that encrypts."
+        f"node that encrypts: {_quantity(costs, in_fleet.MAIN_THREAD)} and "
+        f"{_quantity(costs, in_fleet.OTHER_THREADS)}."
     )
+
+
+class Section(NamedTuple):
+    """A block of the manual that can be measured alone. `text` gets the samples of each of the
+    `measurements`."""
+
+    text: Callable[..., str]
+    measurements: tuple[str, ...]
+
+
+SECTIONS = {
+    "fleets": Section(_fleets, ("fleet-8", "fleet-2", "fleet-20", "fleet-56")),
+    "large-fleets": Section(_large_fleets, ("fleet-112", "fleet-200", "simulated-200")),
+    "transfers": Section(_transfers, tuple(_COMMANDS)),
+    "rivals": Section(_rivals, ("copy", "small-copy")),
+    "sites": Section(_sites, ("sites",)),
+    "packing": Section(_packing, ("packing",)),
+    "startup": Section(_medians, ("startup",)),
+    "in-fleet": Section(_in_fleet, ("in-fleet",)),
+    "simulation": Section(_simulation, ("in-fleet", "simulated-1000")),
+    "large-simulation": Section(_simulation, ("in-fleet", "simulated-10000")),
+}
+"""By their names in the markers."""
+
+
+def measurements_of(sections: Iterable[str]) -> list[str]:
+    """Return the measurements that these sections need, in the order in which they run."""
+    needed = {name for section in sections for name in SECTIONS[section].measurements}
+    return [name for name in MEASUREMENTS if name in needed]
+
+
+def blocks_of(results: Results, conditions: Conditions) -> dict[str, str]:
+    """Return the text of each section that has all its measurements, and the list of commands."""
+    source = (
+        f"Measured at commit {conditions.commit[:8]}, on {conditions.machine}, "
+        f"{conditions.system}, {conditions.python}."
+    )
+    legend = f"{FULL} The cores, which all machines share, were full in at least one run. "
+    blocks = {}
+    for name, section in SECTIONS.items():
+        if all(each in results for each in section.measurements):
+            text = section.text(*(results[each] for each in section.measurements))
+            blocks[name] = f"{text}\n\n{_paragraph(legend + source if FULL in text else source)}"
+    commands = (f"    python -m {each.command}" for each in MEASUREMENTS.values())
+    return blocks | {"commands": "\n".join(commands)}
 
 
 def _quantity(samples: Samples, name: str) -> str:
@@ -162,11 +213,13 @@ def blocks_in(page: Path) -> dict[str, str]:
 
 
 def write_pages(checkout: Path, blocks: Mapping[str, str]) -> None:
-    """Write all blocks into the manual, and into the README those that it has markers for. Raises
+    """Replace these blocks in the manual, and in the README if it has markers for them. Raises
     FiguresError, and writes nothing, if a marker is missing or unknown."""
     manual, readme = checkout / MANUAL, checkout / README
-    if wrong := (blocks_in(manual).keys() ^ blocks) | (blocks_in(readme).keys() - blocks):
+    known = {*SECTIONS, "commands"}
+    if wrong := (blocks_in(manual).keys() ^ known) | (blocks_in(readme).keys() - known):
         raise FiguresError(f"missing or unknown markers: {', '.join(sorted(wrong))}")
+    texts = {**blocks_in(manual), **blocks}
     for page in (manual, readme):
-        text = _BLOCK.sub(lambda m: f"{m[1]}\n{blocks[m[2]]}\n\n<!-- end -->", page.read_text())
+        text = _BLOCK.sub(lambda m: f"{m[1]}\n{texts[m[2]]}\n\n<!-- end -->", page.read_text())
         page.write_text(text)

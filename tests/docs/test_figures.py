@@ -15,7 +15,15 @@ from bench.manual.__main__ import measure
 from bench.manual.measurements import MEASUREMENTS, Measurement
 from bench.manual.record import Conditions, Record, conditions_of
 from bench.manual.running import ROOT, FiguresError, Samples, Series
-from bench.manual.tables import MANUAL, README, blocks_in, blocks_of, write_pages
+from bench.manual.tables import (
+    MANUAL,
+    README,
+    SECTIONS,
+    blocks_in,
+    blocks_of,
+    measurements_of,
+    write_pages,
+)
 
 CONDITIONS = Conditions("c0ffee00" * 5, "2 x Xeon", "Linux 6.1", "Python 3.11.2", "boot")
 SERIES = Series([9.0, 1.0, 2.0], "s")
@@ -41,7 +49,7 @@ def pages(tmp_path: Path) -> Path:
 
 def test_the_readme_has_the_figures_of_the_manual() -> None:
     headline = blocks_in(ROOT / README)
-    assert {"transfers", "conditions"} <= headline.keys()
+    assert "transfers" in headline
     assert headline.items() <= blocks_in(ROOT / MANUAL).items()
 
 
@@ -49,11 +57,26 @@ def test_medians_replace_only_the_text_between_markers(pages: Path) -> None:
     write_pages(pages, blocks_of(RESULTS, CONDITIONS))
     for page in (MANUAL, README):
         written = blocks_in(pages / page)
-        assert "| 2.0 s (1.0 to 9.0) | **2.00** |" in written["transfers"]
-        assert "commit c0ffee00," in written["conditions"]
+        assert "| 2.0 s (1.0 to 9.0) † | **2.00** |" in written["transfers"]
+        assert "commit c0ffee00," in written["transfers"]
     write_pages(pages, blocks_in(ROOT / MANUAL))
     for page in (MANUAL, README):
         assert (pages / page).read_text().split() == (ROOT / page).read_text().split()
+
+
+def test_only_sections_with_all_their_measurements_are_written(pages: Path) -> None:
+    before = blocks_in(pages / MANUAL)
+    names = [*measurements_of(["fleets"]), "fleet-200"]
+    write_pages(pages, blocks_of({name: AnySamples() for name in names}, CONDITIONS))
+    assert dict(blocks_in(pages / MANUAL).items() - before.items()).keys() == {"fleets"}
+    assert measurements_of(SECTIONS) == list(MEASUREMENTS)
+
+
+@pytest.mark.parametrize(("rounds", "marks"), [([0.0, 0.0, 0.0], 0), ([0.0, 1.0, 0.0], 3)])
+def test_one_round_on_full_cores_marks_a_time(rounds: list[float], marks: int) -> None:
+    samples = AnySamples({"cp cores_full": Series(rounds), "rsync cores_full": Series([0.0])})
+    blocks = blocks_of({"copy": samples, "small-copy": samples}, CONDITIONS)
+    assert blocks["rivals"].count("†") == marks
 
 
 def test_no_page_is_written_if_a_marker_is_wrong(pages: Path) -> None:
@@ -65,7 +88,7 @@ def test_no_page_is_written_if_a_marker_is_wrong(pages: Path) -> None:
 
 def test_the_simulation_is_charged_the_measured_time() -> None:
     costs = {in_fleet.MAIN_THREAD: Series([0.3]), in_fleet.OTHER_THREADS: SERIES}
-    simulation = MEASUREMENTS["simulation"]
+    simulation = MEASUREMENTS["simulated-1000"]
     assert "--cpu-chunk 0.300ms --cpu-gib 2.00s" in simulation.text({"in-fleet": costs})
     with pytest.raises(FiguresError, match="in-fleet must succeed"):
         simulation.text({})

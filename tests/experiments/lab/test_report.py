@@ -25,6 +25,7 @@ def test_one_run_is_one_row() -> None:
     assert cells["contender"] == "strew"
     assert (cells["last"], cells["last/line"]) == ("9.50 s", "1.124")
     assert (cells["card"], cells["duplicates"]) == ("1.100 F", "0.00 %")
+    assert (cells["card in"], cells["cores"]) == ("0.000 F", "0 %")
     assert (cells["memory"], cells["verified"]) == ("50.0 MiB", "2 of 2")
     assert report.kind_rows([result("strew", 9.5)]) == []
 
