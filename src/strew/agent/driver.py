@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from strew.logs import Logger
 from strew.node import Node
 from strew.node.participation import Participation
-from strew.protocol.messages import Action, ChunkArriving, Discard, Event, Role, Tick
+from strew.protocol.messages import Action, ChunkArriving, Discard, Event, Tick
 from strew.tasks import Tasks, Work, keep_running
 
 RETRY_S = 1.0
@@ -69,22 +69,20 @@ class Driver:
             self.carry_out([])
 
     def wants(self, event: ChunkArriving) -> bool:
-        """Pass the header of a chunk to the node. Returns whether the node wants the chunk.
-
-        A pushed chunk that takes nobody's place leaves nothing to decide until it has ended."""
-        assert self.node is not None
-        actions = self.node.handle(event, self._loop.time())
-        if not actions and event.role != Role.SERVED:
-            return True
-        self._decide_soon()
+        """Pass the header of a chunk to the node. Returns whether the node wants the chunk."""
+        actions = self._handle(event)
         others = [action for action in actions if type(action) is not Discard]
-        self.carry_out(others)
+        if others:
+            self.carry_out(others)
         return len(others) == len(actions)
 
     def _handle(self, event: Event) -> list[Action]:
         assert self.node is not None
-        self._decide_soon()
-        return self.node.handle(event, self._loop.time())
+        try:
+            return self.node.handle(event, self._loop.time())
+        finally:
+            if self.node.needs_decision:
+                self._decide_soon()
 
     def carry_out(self, actions: list[Action]) -> None:
         """Carry out actions, then pass on the events that these caused."""

@@ -368,6 +368,11 @@ class Manifest:
         """Bytes that are sent for chunk `index`: its data, and its seal if it has one."""
         return self.lengths[index] + (SEAL_BYTES if self.reader_key else 0)
 
+    def wire_bytes(self, run: range) -> int:
+        """The sum of `wire_length` for consecutive chunks."""
+        seal_bytes = SEAL_BYTES * len(run) if self.reader_key else 0
+        return self._offsets[run.stop] - self._offsets[run.start] + seal_bytes
+
     def wire_lengths(self) -> "array[int]":
         """`wire_length` of all chunks."""
         if not self.reader_key:

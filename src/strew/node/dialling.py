@@ -15,7 +15,7 @@ from strew.node.peers import PLAN, KnownPeer, OpenLink, PeerBook
 from strew.protocol.messages import Dial, DialDone, DialFailed, PeerId, PlanMember
 
 NEIGHBOURS_DEFAULT = 40
-"""Neighbours that a node looks for in a swarm: a whole group of a plan, and some of other groups.
+"""Neighbours that a node looks for in a swarm if it requests its chunks.
 Lower: parts of the swarm lose touch. Higher: more messages."""
 
 DIALS_MAX = 32
@@ -136,14 +136,10 @@ class Dialler:
             due_s = now + FORWARDED_AFTER_S
             self.book.learn(key, address, peer.id, peer.zone, "tracker", due_s, now, peer.complete)
 
-    def planned(self, key: int, members: Sequence[PlanMember], now: float, *, mutual: bool) -> None:
-        """Schedule dials to the machines that a plan has this node send chunks to. `mutual`: they
-        send to it too, so one of the two dials first."""
+    def planned(self, key: int, members: Sequence[PlanMember], now: float) -> None:
+        """Schedule dials to the machines that a plan has this node send chunks to."""
         for member in members:
-            peer = PeerId(member.id)
-            due_s = now + OTHER_DIALS_S if mutual and peer < self._me else now
-            address = (member.host, member.port)
-            self.book.learn(key, address, peer, "", PLAN, due_s, now)
+            self.book.learn(key, (member.host, member.port), PeerId(member.id), "", PLAN, now, now)
         self.looking.add(key)
 
     def dial_ended(self, event: DialDone | DialFailed, now: float) -> None:
@@ -168,7 +164,7 @@ class Dialler:
             self.looking.discard(key)
             return [], []
         has_mesh = bool(self.book.known.get(MESH))  # or only these dials connect a site
-        if part is not None and has_mesh and part.relies_on_plan(now):
+        if part is not None and has_mesh and (part.relies_on_plan(now) or part.plans_alone):
             missing = min(missing, PLANNED_NEIGHBOURS - len(part.swarm.neighbours))
         room = (min(missing, MESH_DIALS_MAX) if key == MESH else missing) - len(self._dialling)
         if part is not None and _is_strained(part):
@@ -200,7 +196,7 @@ class Dialler:
 
     def _lacks_planned(self, key: int, part: Participation | None) -> bool:
         """Whether this node did not send its Join yet to machines that it needs."""
-        if part is None or (part.swarm.have.complete and not part.swarm.assigns):
+        if part is None or (part.swarm.have.complete and not part.swarm.awaited):
             return False
         known = self.book.known.get(key, {}).values()
         return any(_is_needed(p, part) and p.id not in part.joined for p in known)

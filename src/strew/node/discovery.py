@@ -509,7 +509,7 @@ class Discovery:
 
     def connect_planned(self, meet: Meet, now: float) -> list[Action]:
         """Connect to the machines to which a plan has this node send chunks."""
-        self._dialler.planned(meet.swarm, meet.members, now, mutual=meet.mutual)
+        self._dialler.planned(meet.swarm, meet.members, now)
         return self._connect(meet.swarm, now)
 
     def connect_trackers(self, key: int, now: float) -> list[Action]:
@@ -520,7 +520,7 @@ class Discovery:
             for tracker, node in self._tracker_nodes.items()
             if node not in self.links
         )
-        return self.connect_planned(Meet(key, members, mutual=False), now)
+        return self.connect_planned(Meet(key, members), now)
 
     def look_for_peers(self, key: int, now: float) -> list[Action]:
         """Look for another neighbour for a swarm."""

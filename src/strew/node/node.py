@@ -31,6 +31,8 @@ from strew.protocol.messages import (
     BecameOrigin,
     ChunkArriving,
     ChunkEvent,
+    ChunkSent,
+    ChunkStored,
     Closed,
     Completed,
     Discard,
@@ -53,8 +55,8 @@ from strew.protocol.messages import (
     Opened,
     PeerFault,
     PeerId,
-    PlanMember,
     Retiring,
+    Role,
     RoundTripFell,
     Send,
     SourceFound,
@@ -153,11 +155,14 @@ class Node:
         self._discovery = Discovery(me, rng, sources, neighbours, admits, self.sites)
         self._discovery_due_s: float | None = None
         """The last result of `Discovery.deadline`, which is too slow to call for each chunk."""
+        self.needs_decision = True
+        """Whether `decide` must follow the last event."""
         self._out: list[Action] = []
         self._out_last: list[Action] = []
         """The actions of `Discovery`. They follow those of the swarms, which are more urgent."""
         self._frequent: dict[type, Callable[[Any, float], None]] = {
             **dict.fromkeys(get_args(ChunkEvent), self._on_chunk),
+            **dict.fromkeys((ChunkArriving, ChunkStored, ChunkSent), self._on_payload),
             MessageReceived: self._on_message,
             BasesKnown: lambda known, now: self._to_swarm(known.swarm, known, now),
             Tick: self._on_tick,
@@ -166,9 +171,9 @@ class Node:
     # --- events in, actions out ------------------------------------------------------------------
 
     def handle(self, event: Event, now: float) -> list[Action]:
-        """Apply an event. Returns what must be done at once, in order. `decide` must follow, once
-        for all events that came together."""
-        self._out = []
+        """Apply an event. Returns what must be done at once, in order. `decide` must follow if
+        `needs_decision` says so, once for all events that came together."""
+        self._out, self.needs_decision = [], True
         self._frequent.get(type(event), self._on_other)(event, now)
         return self._take()
 
@@ -210,9 +215,10 @@ class Node:
     def _on_moved(self, key: int, part: Participation, peer: PeerId, now: float) -> None:
         neighbour = part.swarm.neighbours.get(peer)
         if neighbour is not None:
-            self._meet(
-                key, peer, neighbour.have, neighbour.zone, neighbour.publishes, neighbour.fit, now
+            joined = NeighbourJoined(
+                peer, neighbour.have, neighbour.zone, neighbour.publishes, neighbour.fit
             )
+            self._meet(key, joined, neighbour.streams, now)
 
     def _on_other(self, event: Event, now: float) -> None:
         match event:
@@ -347,6 +353,19 @@ class Node:
     def _on_chunk(self, event: ChunkEvent, now: float) -> None:
         self._to_swarm(event.swarm, event, now)
 
+    def _on_payload(self, event: ChunkArriving | ChunkStored | ChunkSent, now: float) -> None:
+        """The runs of a stream are relayed without a decision."""
+        key = event.swarm
+        part = self.participations.get(key)
+        if part is None or event.role != Role.STREAMED:
+            self._to_swarm(key, event, now)
+            return
+        self._pass_on(key, part.swarm.handle(event, now), now)
+        if part.swarm.relays_alone:
+            self.needs_decision = False
+        else:
+            self._undecided[key] = None
+
     def _to_swarm(self, key: int, event: Event, now: float) -> None:
         part = self.participations.get(key)
         if part is None:
@@ -457,13 +476,9 @@ class Node:
             if not part.is_filled_from(self._address_of(peer)):
                 del part.joined[peer]
                 self._join(key, peer)
-        for peer, neighbour in list(part.swarm.neighbours.items()):
+        for peer in list(part.swarm.neighbours):
             if part.is_filled_from(self._address_of(peer)):
                 self._to_swarm(key, SourceFound(peer), now)
-            elif neighbour.fit and not (
-                neighbour.have.complete or neighbour.publishes or neighbour.is_far
-            ):
-                self._plan_with(key, peer, neighbour.zone, now)
 
     def _on_closed(self, event: Closed, now: float) -> None:
         key = swarm_key_of(event.artifact)
@@ -495,7 +510,8 @@ class Node:
         self._from_sites(self.sites.on_link(event.peer, zone, event.rtt_s, now, sample), now)
         for key, part in self.participations.items():
             lacks = not part.swarm.have.complete
-            if (lacks and part.listed) or ((lacks or part.origin) and self._is_named(key, event)):
+            is_wanted = (lacks and part.listed) or event.peer in part.swarm.awaited
+            if is_wanted or ((lacks or part.origin) and self._is_named(key, event)):
                 self._join(key, event.peer)
 
     def _is_named(self, key: int, link: LinkUp) -> bool:
@@ -617,32 +633,23 @@ class Node:
             self._ban(peer, Ban.BREACH, reason, now)
             self._out.append(Disconnect(peer, reason))
             return
-        self._meet(key, peer, have, canonical(join.zone), join.origin, join.fit, now)
+        joined = NeighbourJoined(peer, have, canonical(join.zone), join.origin, join.fit)
+        self._meet(key, joined, join.streams, now)
         self._out += [Send(peer, have) for have in part.missed_haves(peer)]
 
-    def _meet(
-        self, key: int, peer: PeerId, have: Bitfield, zone: str, origin: bool, fit: bool, now: float
-    ) -> None:
-        """Tell a swarm of a neighbour that is new, or has become far or near."""
+    def _meet(self, key: int, joined: NeighbourJoined, streams: bool, now: float) -> None:
+        """Tell a swarm of a neighbour that is new, or has become far or near, and of its link."""
+        peer, zone = joined.peer, joined.zone
         part, link = self.participations[key], self._discovery.links[peer]
-        is_source, is_far = part.is_filled_from((link.host, link.port)), self.sites.is_far(peer)
-        takes_part = part.origin and fit and not (have.complete or is_source)
-        if takes_part and not is_far:
-            self._plan_with(key, peer, zone, now)
+        is_far = self.sites.is_far(peer)
         event = NeighbourJoined(
-            *(peer, have, zone, origin, fit, link.dialled),
-            *(link.host, link.port, is_far, self.sites.rtt_s(peer)),
+            *(peer, joined.have, zone, joined.origin, joined.fit, link.dialled),
+            *(link.host, link.port, is_far, self.sites.rtt_s(peer), streams),
         )
         self._to_swarm(key, event, now)
-        if is_source:
+        if part.is_filled_from((link.host, link.port)):
             self._to_swarm(key, SourceFound(peer), now)
         elif is_far and part.swarm.assigns:
+            takes_part = part.origin and joined.fit and not joined.have.complete
             is_typical = takes_part and zone in self.sites.far_zones()
             self._to_swarm(key, MemberIsFar(peer, zone if is_typical else None), now)
-
-    def _plan_with(self, key: int, peer: PeerId, zone: str, now: float) -> None:
-        """Give a linked peer a place in this origin's plans, if others can dial it."""
-        host, port = self._address_of(peer)
-        if port:
-            member = (PlanMember(peer, host, port), zone)
-            self._to_swarm(key, MembersNamed((member,), seen=True), now)

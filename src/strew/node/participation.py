@@ -32,7 +32,7 @@ BEGINS_S, PLANNED_BEGINS_S = 10.0, 30.0
 waits this long for a plan, and this long for the plan's chunks."""
 
 PLANNED_NEIGHBOURS = 4
-"""Neighbours that a node looks for while it relies on a plan, which brings it about twenty more.
+"""Neighbours that a node looks for while it relies on a plan, which brings it four more.
 Each further link costs both ends a handshake when the transfer begins, and announcements."""
 
 SOURCES_MAX = 64
@@ -154,6 +154,12 @@ class Participation:
         is_planned = swarm.is_pushed_to or now < self.opened_s + PLAN_WITHIN_S
         return is_planned and not self.is_starved(now)
 
+    @property
+    def plans_alone(self) -> bool:
+        """Whether this node is an origin that needs no more links than its plan has. It would spend
+        its uplink on handshakes."""
+        return self.origin and not self.swarm.spans_sites
+
     def wants_peers(self, now: float) -> bool:
         """Whether trackers are asked for peers of this swarm. A node that has enough neighbours and
         relies on a plan needs no more, and the list would take the origin's link."""
@@ -198,6 +204,7 @@ class Participation:
             self.swarm.fit and not to_source,
             b"" if to_source else self.notice,
             self.listed,
+            streams=True,
         )
 
 

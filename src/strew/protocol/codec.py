@@ -28,17 +28,14 @@ from strew.protocol.messages import (
     Cancel,
     Close,
     Distance,
-    Gone,
     Have,
     Join,
     Leave,
     Nack,
     Offer,
     Passed,
-    Plan,
     Renew,
     Request,
-    Unfit,
     Wire,
     ZoneText,
 )
@@ -46,6 +43,7 @@ from strew.protocol.pacing import Claims, Echo, Pace, Priority, SubflowOffer
 from strew.protocol.packing import Unpacks
 from strew.protocol.paths import Attached, Stretched
 from strew.protocol.resting import Rest
+from strew.protocol.streams import Report, Route, Subscribe, Unroute, Unsubscribe
 
 PREFACE = b"\x00strew\r\n"
 """First bytes of a peer connection. No HTTP request begins with a zero byte."""
@@ -71,6 +69,10 @@ CHUNK_BYTES_MAX = 8 << 20
 RUN_CHUNKS_MAX = 32
 """Consecutive chunks that may be sent as one *run*."""
 
+SLOW_RUN_S = 1.0
+"""A run that takes longer is on a link that has become slow, as after a change of a rate limit. Its
+chunks then count as they arrive."""
+
 TYPE_HELLO = 0x01
 TYPE_PROOF = 0x02
 TYPE_CHUNK = 0x40
@@ -87,11 +89,8 @@ _TYPES: dict[int, type[Wire]] = {
     0x16: Renew,
     0x17: Nack,
     0x18: Cancel,
-    0x19: Plan,
     0x1A: Passed,
     0x1B: BadChunk,
-    0x1C: Unfit,
-    0x1D: Gone,
     0x1E: Distance,
     0x1F: Gateway,
     0x20: Enrol,
@@ -109,6 +108,11 @@ _TYPES: dict[int, type[Wire]] = {
     0x2C: Unpacks,
     0x2D: Rest,
     0x2F: SubflowOffer,
+    0x30: Route,
+    0x31: Unroute,
+    0x32: Subscribe,
+    0x33: Unsubscribe,
+    0x34: Report,
     0x38: Attached,
     0x39: Stretched,
 }
@@ -158,8 +162,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 
     `session` pairs the control and the data connection of one dial; `epoch` is new at each start of
     the process; `port` is where the sender listens, 0 if nowhere. `signed_http`: whether its HTTP
-    API accepts signed requests, as all releases after 0.1.0 do. `takes_runs`: whether it reads
-    `ChunkHeader.further`. `encryption`: 0 if it has no TLS beside plain connections, as released
+    API accepts signed requests, as all releases after 0.1.0 do. `takes_runs`: whether it takes runs
+    outside streams. `encryption`: 0 if it has no TLS beside plain connections, as released
     versions, else CAN_ENCRYPT or MUST_ENCRYPT. `payload`: the cheapest form that it accepts for the
     frames of a data connection with TLS; the lower number of the two sides holds.
     """

@@ -15,7 +15,6 @@ Sizes are in bytes, times in seconds of a monotonic clock.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping, Sequence
 from enum import IntEnum, StrEnum
 from typing import Annotated, NewType
@@ -52,20 +51,11 @@ class Role(IntEnum):
     SERVED = 0
     """Pull: the receiver requested it."""
     OWNED = 1
-    """Push: the receiver passes it on."""
+    """The push of an earlier release, whose origin waits for `Passed`."""
     COPIED = 2
-    """Push: the receiver only keeps it."""
-
-
-class Scope(IntEnum):
-    """Which machines a plan is for."""
-
-    FLEET = 0
-    """The machines of all sites: the plan of an earlier release."""
-    ORIGIN = 1
-    """The machines of the origin's site."""
-    GATEWAY = 2
-    """The machines of another site, whose gateway made the plan."""
+    """The push of an earlier release."""
+    STREAMED = 3
+    """Push: the receiver has subscribed to it."""
 
 
 class Ban(StrEnum):
@@ -95,7 +85,8 @@ class Join(Wire, frozen=True, array_like=True, gc=False):
     takes part too.
 
     `fit`: it accepts chunks to forward. A node that fetches only from sources named by its user
-    does not. `origin`: the artifact was published there.
+    does not. `origin`: the artifact was published there. `streams`: it knows the messages of
+    strew.protocol.streams, as no earlier release does.
 
     `notice` says, signed, under which name the artifact is about to be published. A swarm that is
     not `listed` is known to no tracker, gossip or hash table. Either asks a receiver that is not in
@@ -110,6 +101,7 @@ class Join(Wire, frozen=True, array_like=True, gc=False):
     fit: bool = True
     notice: bytes = b""
     listed: bool = True
+    streams: bool = False
 
 
 class Leave(Wire, frozen=True, array_like=True, gc=False):
@@ -166,42 +158,10 @@ class PlanMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
     port: int
 
 
-class Plan(Wire, frozen=True, array_like=True, gc=False):
-    """The machines that take part in push, in groups (strew.swarm.layout). Nodes without a plan
-    request their chunks.
-
-    The first group receives from the origin. `group` and `place` are the position of this message's
-    receiver in `groups`; `fanout` is the number of stripes of a large group. A plan without groups
-    tells the receiver that it has no place any more.
-    """
-
-    version: int
-    origin: str
-    fanout: int
-    groups: list[list[PlanMember]]
-    group: int
-    place: int
-    scope: int = Scope.FLEET
-
-
 class Passed(Wire, frozen=True, array_like=True, gc=False):
-    """The sender has forwarded these chunks, and can accept as many new ones."""
+    """To an origin of an earlier release: the sender has these chunks, and can take new ones."""
 
     indexes: list[int]
-
-
-class Unfit(Wire, frozen=True, array_like=True, gc=False):
-    """These machines of the plan are too slow, or sent late or wrong chunks. Passed on to the
-    origin."""
-
-    peers: list[str]
-
-
-class Gone(Wire, frozen=True, array_like=True, gc=False):
-    """These machines of the plan cannot be reached. Passed on to the origin, which dials them
-    itself."""
-
-    peers: list[str]
 
 
 class BadChunk(Wire, frozen=True, array_like=True, gc=False):
@@ -253,6 +213,7 @@ class NeighbourJoined(Event, frozen=True, gc=False):
     port: int = 0
     is_far: bool = False
     rtt_s: float = 0.0
+    streams: bool = False
 
 
 class SourceFound(Event, frozen=True, gc=False):
@@ -276,14 +237,16 @@ class MessageReceived(Event, frozen=True, gc=False):
 
 
 class ChunkArriving(Event, frozen=True, gc=False):
-    """The header of a chunk was received, or that of a run of `count` chunks. The answer in the
-    same call is `Discard` if none of them is wanted."""
+    """The header of a chunk was received, or in a stream that of a run of `count` chunks. The
+    answer in the same call is `Discard` if none of them is wanted. A chunk that `is_passing` comes
+    in slices, and can be sent on while it arrives."""
 
     peer: PeerId
     swarm: int
     index: int
     role: int
     count: int = 1
+    is_passing: bool = False
 
 
 class ChunkStored(Event, frozen=True, gc=False):
@@ -295,6 +258,7 @@ class ChunkStored(Event, frozen=True, gc=False):
     index: int
     saved_bytes: int = 0
     count: int = 1
+    role: int = Role.SERVED
 
 
 class ChunkCorrupt(Event, frozen=True, gc=False):
@@ -341,16 +305,15 @@ class ChunkRotten(Event, frozen=True, gc=False):
 
 
 class ChunkSent(Event, frozen=True, gc=False):
-    """Nearly all of a `SendChunk` has left this machine: the next one may start. For `saved_bytes`
-    see `ChunkStored`. `run_rate` is the link's rate in bytes/s if runs may be sent on it, else 0.
-    That takes many chunks to follow a fall, so `sending_rate` says how fast data has just left."""
+    """Nearly all of a `SendChunk` has left this machine: the next one may start. A run may be
+    reported in parts. For `saved_bytes` see `ChunkStored`."""
 
     peer: PeerId
     swarm: int
     index: int
     saved_bytes: int = 0
-    run_rate: float = 0.0
-    sending_rate: float = math.inf
+    count: int = 1
+    role: int = Role.SERVED
 
 
 class ChunkNotSent(Event, frozen=True, gc=False):
@@ -359,6 +322,8 @@ class ChunkNotSent(Event, frozen=True, gc=False):
     peer: PeerId
     swarm: int
     index: int
+    count: int = 1
+    role: int = Role.SERVED
 
 
 ChunkEvent = (
@@ -380,9 +345,6 @@ class MembersNamed(Event, frozen=True, gc=False):
 
     members: tuple[tuple[PlanMember, str], ...]
     """The machines with their zones."""
-    seen: bool = False
-    """Whether the machines are connected to this node. Otherwise the information may be out of
-    date."""
 
 
 # --- actions of a swarm -------------------------------------------------------------------------
@@ -400,18 +362,24 @@ class Send(Action, frozen=True, gc=False):
 
 
 class SendChunk(Action, frozen=True, gc=False):
-    """Send a chunk on the peer's data connection, after those already queued; or a run of `count`
-    chunks. `CancelSend`, `ChunkSent` and `ChunkNotSent` name a run by its first chunk."""
+    """Send a chunk on the peer's data connection, after those already queued, in at least this many
+    `slices`. A stream may have runs of `count` chunks, and chunks that are still arriving."""
 
     peer: PeerId
     swarm: int
     index: int
     role: int
     count: int = 1
+    slices: int = 1
+
+    def not_sent(self) -> ChunkNotSent:
+        """The event that says that this send has failed."""
+        return ChunkNotSent(self.peer, self.swarm, self.index, self.count, self.role)
 
 
 class CancelSend(Action, frozen=True, gc=False):
-    """Remove this chunk from the peer's queue, unless it is being sent."""
+    """Remove this chunk, or the run that it begins, from the peer's queue, unless it is being sent.
+    A chunk that is still arriving here is broken off."""
 
     peer: PeerId
     swarm: int
@@ -442,12 +410,10 @@ class Recheck(Action, frozen=True, gc=False):
 
 
 class Meet(Action, frozen=True, gc=False):
-    """Connect to these machines, to send them chunks. `mutual`: they connect to this node too, so
-    only one of two should dial first."""
+    """Connect to these machines, to send them chunks."""
 
     swarm: int
     members: tuple[PlanMember, ...]
-    mutual: bool
 
 
 class Completed(Action, frozen=True, gc=False):

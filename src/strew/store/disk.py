@@ -423,6 +423,14 @@ class DiskStore:
         fails."""
         return self._catalogue.writable(artifact).put(index, data)
 
+    def put_run(self, artifact: ArtifactId, run: range, data: memoryview) -> bool:
+        """See `LocalCopy.put_run`. The artifact must not be provisional."""
+        return self._catalogue.writable(artifact).put_run(run, data)
+
+    def run_reader(self, artifact: ArtifactId, run: range) -> FileReader | None:
+        """See `ReadableCopy.run_reader`."""
+        return self._catalogue.place_of_chunk(artifact, run.start).run_reader(run)
+
     def open_writer(self, artifact: ArtifactId, index: int) -> ChunkWriter:
         """A writer for a chunk that arrives in slices. Several writers for one chunk are
         allowed."""

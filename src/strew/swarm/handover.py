@@ -1,14 +1,14 @@
 """Before a node stops, it sends the chunks that only it has.
 
 Such a chunk is stored here and no neighbour has it: the origin sent it here a moment ago,
-or this is a publisher whose file is half sent. From `begin` on, nothing else is requested, offered
+or this is a publisher whose file is half sent. Once it is leaving, nothing else is requested, offered
 or passed on. Each of these chunks goes to one neighbour, unrequested; others get it from there.
 """
 
 from __future__ import annotations
 
 from strew.content.bitfield import indexes_of
-from strew.protocol.messages import PeerId, Role
+from strew.protocol.messages import PeerId
 from strew.swarm.haves import TO_SEED_S
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
@@ -19,17 +19,12 @@ it."""
 
 
 class HandOver:
-    """Sends the chunks that only this node has to its neighbours. Does nothing before `begin`."""
+    """Sends the chunks that only this node has to its neighbours."""
 
     def __init__(self, state: SwarmState) -> None:
         self._state = state
         self._sent: dict[int, tuple[PeerId, float]] = {}
         """By chunk: its receiver, and the time by which that must have announced it."""
-        self.begun = False
-
-    def begin(self) -> None:
-        """Start the hand-over, because this node is about to stop."""
-        self.begun = True
 
     @property
     def only_here(self) -> int:
@@ -54,13 +49,13 @@ class HandOver:
         for neighbour in sorted(state.neighbours.values(), key=_quickest):
             if not waiting or sending >= state.slots.limit:
                 return
-            if neighbour.sending or neighbour.have.complete or neighbour.no_push_until_s > now:
+            if neighbour.sending or neighbour.have.complete:
                 continue
             index = waiting.pop()
             sending += 1
             timeout_s = state.send_timeout_s(state.lengths[index])
             self._sent[index] = (neighbour.id, now + timeout_s + CONFIRMED_WITHIN_S)
-            state.send_chunk(neighbour, index, now, Role.SERVED)
+            state.send_chunk(neighbour, index, now)
 
     def on_sent(self, index: int, now: float) -> None:
         """All of a chunk was sent."""

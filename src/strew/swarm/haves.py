@@ -4,11 +4,14 @@ A neighbour that gets an offer or a requested chunk first gets a Have: it choose
 that it knows to be here. All others only count holders, and get Haves in batches, because these
 messages must cost less than the chunks.
 
-While chunks come by push, no neighbour needs to hear of one before it would miss that itself. So
-they take turns: each gets a Have after a fixed number of chunks, however slow the links are.
+While streams flow, only neighbours that request chunks need them. The others take turns, one in
+each batch, so that each can tell if its own stream stands still. These messages therefore do not
+grow with the number of neighbours.
 """
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 from strew.protocol.messages import Have
 from strew.swarm.state.neighbour import Neighbour
@@ -18,11 +21,12 @@ BATCH_S, BATCH_S_PER_NEIGHBOUR = 0.1, 0.01
 """New chunks are collected for this time, or for this time for each neighbour if that is longer.
 Lower: messages cost more than chunks. Higher: peers choose from old lists."""
 
-PUSHED_BATCH_S, PUSHED_BATCH_S_PER_NEIGHBOUR = 0.4, 0.025
-"""Batches last longer while chunks come by push, when no peer waits for these messages."""
+TURN_S, REQUESTING_S = 0.4, 3.0
+"""While streams flow, one neighbour has its turn this often. A neighbour gets every batch for this
+long after its last request."""
 
 BATCH_S_MAX = 1.0
-"""The longest time of a batch, with or without push. No time of this module is shorter than a hop,
+"""The longest time of a batch. No time of this module is shorter than a hop,
 though: on a slow link or a busy machine each chunk would cost a message to every neighbour."""
 
 BATCH_MAX = 256
@@ -53,7 +57,7 @@ class Haves:
         self._since_s = 0.0
         self._sent_to_seeds = 0
         self._seeds_since_s = 0.0
-        self._gateways_due_s = 0.0
+        self._gateways_due_s = self._turn_s = 0.0
 
     @property
     def waiting(self) -> bool:
@@ -64,13 +68,13 @@ class Haves:
         """A neighbour came. Its Join was answered with everything that is here."""
         neighbour.haves_sent = len(self._stored)
 
-    def add(self, index: int, now: float) -> None:
-        """Queue a stored chunk for the next announcement."""
+    def add(self, indexes: Iterable[int], now: float) -> None:
+        """Queue stored chunks for the next announcement."""
         if self._sent == len(self._stored):
             self._since_s = now
         if self._sent_to_seeds == len(self._stored):
             self._seeds_since_s = now
-        self._stored.append(index)
+        self._stored += indexes
 
     def catch_up(self, neighbour: Neighbour) -> None:
         """Announce everything new to this neighbour now."""
@@ -90,13 +94,13 @@ class Haves:
         if self._state.far and now >= self._gateways_due_s:
             self._send_to_gateways(now)
         is_full = done or stored - self._batched >= BATCH_MAX
-        if self._sent < stored and (is_full or now - self._since_s >= self._batch_s(now)):
+        if self._sent < stored and (is_full or now - self._since_s >= self._batch_s()):
             self._batched, self._since_s = stored, now
-            if done or self._state.is_brief or not self._state.expected(now):
+            if done or self._state.is_brief or not self._state.is_flowing(now):
                 self._sent = stored
                 self._send(seeds=False)
             else:
-                self._send_in_turns()
+                self._send_in_turns(now)
         to_seed_s = max(TO_SEED_S, self._state.hop.seconds)
         if self._sent_to_seeds < stored and (done or now - self._seeds_since_s >= to_seed_s):
             self._sent_to_seeds = stored
@@ -104,16 +108,18 @@ class Haves:
             for neighbour in self._state.far.values():
                 self.catch_up(neighbour)
 
-    def _send_in_turns(self) -> None:
-        """Announce to the neighbours whose turn has come. An origin watches its chunks spread, so
-        it gets every batch."""
-        neighbours, stored = self._state.neighbours, len(self._stored)
-        period = self._state.frontier.least_lag
-        for neighbour in neighbours.values():
-            phase = neighbour.join_number * period // len(neighbours)
-            is_turn = (stored + phase) // period > (neighbour.haves_sent + phase) // period
-            if (is_turn or neighbour.origin) and not neighbour.have.complete:
+    def _send_in_turns(self, now: float) -> None:
+        """Announce to the neighbours that request chunks, and to the one that has waited longest."""
+        state = self._state
+        lacking = [n for n in state.neighbours.values() if not n.have.complete]
+        since_s = now - REQUESTING_S - state.hop.silence_s
+        for neighbour in lacking:
+            if neighbour.requested_s > since_s or not (neighbour.streams and neighbour.fit):
                 self.catch_up(neighbour)
+        if lacking and now >= self._turn_s:
+            self._turn_s = now + TURN_S
+            waited = min([n.haves_sent for n in lacking])
+            self.catch_up(state.rng.choice([n for n in lacking if n.haves_sent == waited]))
 
     def _send_to_gateways(self, now: float) -> None:
         stored = len(self._stored)
@@ -123,15 +129,12 @@ class Haves:
         if waiting:
             self._gateways_due_s = now + max(TO_GATEWAY_S, TO_GATEWAY_S_EACH * len(waiting))
 
-    def _batch_s(self, now: float) -> float:
+    def _batch_s(self) -> float:
         """How long new chunks are collected."""
         state = self._state
         if state.is_brief:
             return 0.0
-        least_s, per_neighbour_s = BATCH_S, BATCH_S_PER_NEIGHBOUR
-        if state.pushing(now):
-            least_s, per_neighbour_s = PUSHED_BATCH_S, PUSHED_BATCH_S_PER_NEIGHBOUR
-        batch_s = min(max(least_s, per_neighbour_s * len(state.neighbours)), BATCH_S_MAX)
+        batch_s = min(max(BATCH_S, BATCH_S_PER_NEIGHBOUR * len(state.neighbours)), BATCH_S_MAX)
         return max(batch_s, state.hop.seconds)
 
     def _send(self, seeds: bool) -> None:

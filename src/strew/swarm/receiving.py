@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from strew.content.bitfield import bits_of, bits_of_run, indexes_of
 from strew.protocol.messages import (
     BadChunk,
     ChunkAborted,
@@ -10,20 +11,22 @@ from strew.protocol.messages import (
     ChunksFound,
     ChunkStored,
     Discard,
+    Passed,
     PeerId,
     Role,
+    Send,
 )
+from strew.protocol.streams import Finding
 from strew.swarm.haves import Haves
 from strew.swarm.misbehaviour import DUPLICATES_CORRECTED, Misbehaviour
 from strew.swarm.pull.filling import Filling
 from strew.swarm.pull.pull import Pull
-from strew.swarm.push.push import Forwarding
-from strew.swarm.push.routes import Routes
+from strew.swarm.push.push import Push
 from strew.swarm.sites.importing import Importing
 from strew.swarm.sites.plan_role import Planning
 from strew.swarm.state.incoming import Incoming
 from strew.swarm.state.neighbour import Neighbour
-from strew.swarm.state.state import PUSHING_MAX_S, SwarmState
+from strew.swarm.state.state import SwarmState
 from strew.swarm.state.tables import ChunkState
 
 
@@ -33,9 +36,8 @@ class Receiving:
     def __init__(
         self,
         state: SwarmState,
-        routes: Routes,
         planning: Planning,
-        push: Forwarding,
+        push: Push,
         pull: Pull,
         filling: Filling,
         importing: Importing,
@@ -43,7 +45,6 @@ class Receiving:
         misbehaviour: Misbehaviour,
     ) -> None:
         self._state = state
-        self._routes = routes
         self._planning = planning
         self._push = push
         self._pull = pull
@@ -51,11 +52,6 @@ class Receiving:
         self._importing = importing
         self._haves = haves
         self._misbehaviour = misbehaviour
-        self._pushed: dict[int, PeerId | None] = {}
-        """Chunks that are arriving by push, each with the peer for which it is passed on; None if
-        it is only kept."""
-        self._pushers: dict[int, PeerId] = {}
-        """By stripe: the neighbour that pushed its last chunk."""
         self._early_bytes: dict[PeerId, int] = {}
         """Bytes from peers whose Join has not arrived yet."""
 
@@ -66,110 +62,92 @@ class Receiving:
             self._state.received_origin_bytes += early_bytes
 
     def on_arriving(self, event: ChunkArriving, now: float) -> None:
-        state, run = self._state, range(event.index, event.index + event.count)
+        state, index = self._state, event.index
         sender = state.neighbours.get(event.peer)
-        wanted: list[int]
-        if run.start < 0 or run.stop > len(state.lengths):
-            wanted = []
+        if index < 0 or index + event.count > len(state.lengths):
+            is_wanted = False
         elif state.was_complete and not state.have.complete:
-            wanted = []  # the sender is not to blame
+            is_wanted = False  # the sender is not to blame
+        elif event.role == Role.STREAMED:
+            is_wanted = sender is not None and self._on_streamed(sender, event, now)
         elif event.peer in state.far:
-            wanted = [index for index in run if self._on_far(state.far[event.peer], index, now)]
-        elif sender is None:
-            wanted = [index for index in run if self._on_early(event, index, now)]
+            is_wanted = self._on_far(state.far[event.peer], index, now)
+        elif sender is None:  # its Join travels on the other connection
+            is_wanted = state.state_of(index) not in (ChunkState.STORED, ChunkState.ARRIVING)
         else:
-            wanted = self._on_near(sender, run, event.role, now)
-        if not wanted:
-            state.actions.append(Discard(event.peer, state.key, event.index))
+            is_wanted = self._on_near(sender, index, event.role, now)
+        if not is_wanted:
+            state.actions.append(Discard(event.peer, state.key, index))
+            self._return_credit(event)
 
-    def _on_near(self, sender: Neighbour, run: range, role: int, now: float) -> list[int]:
-        """Handle a run that begins to arrive from this site. Returns the chunks that are wanted."""
-        state, pushed = self._state, role != Role.SERVED
-        upstream = sender.id if role == Role.OWNED and self._push.obeys(sender) else None
-        wanted = [index for index in run if self._is_wanted(state.incoming, sender, index, now)]
-        if not wanted:
-            self._on_discarded(sender, run, pushed)
-        if upstream is not None and len(wanted) < len(run):
-            for index in run:
-                if index not in wanted:
-                    self._pass_on_duplicate(upstream, index)
-        if not wanted:
-            return wanted
-        if pushed:
-            state.on_push(run, now)
-            if self._routes.current.stripes and len(run) == 1:
-                self._pushers[self._routes.current.stripe_of[run.start]] = sender.id
-        elif sender.id in state.sources:
-            self._filling.on_arriving(sender, now)
-        elif sender.origin and sender.have.complete:
-            state.served_until_s = now + PUSHING_MAX_S
-        if not (pushed or state.origin or state.expected(now)):
-            state.hop.on_pause(now)
-        for index in wanted:
-            if pushed:
-                self._pushed[index] = upstream
-            self._pull.on_arriving(sender, index, now, pushed)
-        return wanted
+    def _return_credit(self, event: ChunkArriving | ChunkStored) -> None:
+        """Let an origin of an earlier release send its next chunk. Pull spreads this one."""
+        if event.role == Role.OWNED:
+            self._state.actions.append(Send(event.peer, Passed(event.swarm, [event.index])))
 
-    def _is_wanted(self, incoming: Incoming, sender: Neighbour, index: int, now: float) -> bool:
+    def _on_streamed(self, sender: Neighbour, event: ChunkArriving, now: float) -> bool:
+        """A run of a stream begins to arrive. Returns whether it is wanted."""
+        run = range(event.index, event.index + event.count)
+        if not bits_of_run(run) & self._state.missing:
+            self._misbehaviour.on_duplicate(sender, run)
+            return False
+        self._push.parents.on_arriving(sender, run, now)
+        if event.is_passing:
+            self._push.relay.on_passing(event.index, now)
+        return True
+
+    def _on_near(self, sender: Neighbour, index: int, role: int, now: float) -> bool:
+        """Another chunk begins to arrive from this site. Returns whether it is wanted."""
+        state = self._state
+        if self._is_wanted(state.incoming, sender, index):
+            if sender.id in state.sources:
+                self._filling.on_arriving(sender, now)
+            self._pull.on_arriving(sender, index, now, pushed=role != Role.SERVED)
+            return True
+        self._misbehaviour.on_duplicate(sender, range(index, index + 1))
+        if sender.duplicates == DUPLICATES_CORRECTED:
+            self._haves.catch_up(sender)
+        if state.incoming.find(sender, index, arriving=False):
+            self._pull.on_refusal(sender, index)
+        return False
+
+    def _is_wanted(self, incoming: Incoming, sender: Neighbour, index: int) -> bool:
         """Whether to accept a chunk that begins to arrive. One that is arriving already is taken
         only from a neighbour that was asked for it."""
-        chunk = self._state.state_of(index, now)
+        chunk = self._state.state_of(index)
         if chunk is ChunkState.ARRIVING:
             return incoming.find(sender, index, arriving=False) is not None
         return chunk is not ChunkState.STORED
 
     def _on_far(self, sender: Neighbour, index: int, now: float) -> bool:
-        """A chunk from another site is kept, and assigned by a gateway, whatever its role. Returns
-        whether it is wanted."""
-        if self._is_wanted(self._state.imports, sender, index, now):
+        """A chunk begins to arrive from another site. Returns whether it is wanted."""
+        if self._is_wanted(self._state.imports, sender, index):
             self._importing.on_arriving(sender, index, now)
             return True
         self._misbehaviour.on_duplicate(sender, range(index, index + 1))
         self._importing.cancel(sender, index)
         return False
 
-    def _on_early(self, event: ChunkArriving, index: int, now: float) -> bool:
-        """A chunk arrives before its sender's Join, which travels on the other connection. Returns
-        whether it is wanted."""
-        if self._state.state_of(index, now) in (ChunkState.STORED, ChunkState.ARRIVING):
-            return False
-        if event.role != Role.SERVED:
-            self._pushed[index] = event.peer if event.role == Role.OWNED else None
-        return True
-
-    def _on_discarded(self, sender: Neighbour, run: range, pushed: bool) -> None:
-        """Count a run as a duplicate: all its chunks are here, or arriving from another
-        neighbour."""
-        self._misbehaviour.on_duplicate(sender, run)
-        if sender.duplicates == DUPLICATES_CORRECTED:
-            self._haves.catch_up(sender)
-        for index in run:
-            if self._state.incoming.find(sender, index, arriving=False):
-                self._pull.on_refusal(sender, index)
-            elif pushed:
-                self._state.frontier.on_late_push(index)
-
-    def _pass_on_duplicate(self, upstream: PeerId, index: int) -> None:
-        if index in self._state.have:
-            self._push.on_received_again(upstream, index)
-        else:
-            self._pushed[index] = upstream
-
     def on_stored(self, event: ChunkStored, now: float) -> None:
         state, run = self._state, range(event.index, event.index + event.count)
-        sender = state.neighbours.get(event.peer)
-        self._pull.on_stored(sender, run, now)
-        from_swarm = event.peer not in state.sources
+        sender, far = state.neighbours.get(event.peer), state.far.get(event.peer)
+        if event.role == Role.STREAMED and sender is not None:
+            self._push.parents.on_stored(sender, run, now)
+        if event.role != Role.STREAMED or state.incoming.senders():
+            for index in run:
+                self._pull.on_stored(sender, index, now)
+            self._return_credit(event)
         if state.far:
-            far = state.far.get(event.peer)
             for index in run:
                 self._importing.on_stored(far, index, now)
             self._planning.election.on_stored(now, from_far=far is not None)
-            sender, from_swarm = sender or far, from_swarm and far is None
-        new = [index for index in run if state.have.add(index)]
-        new_bytes = sum([state.lengths[index] for index in new])
-        state.duplicate_bytes += state.bytes_of(run) - new_bytes
+        sender, chunks, new_bytes = sender or far, bits_of_run(run), state.bytes_of(run)
+        new = state.have.include(chunks)
+        if new != chunks:
+            twice_bytes = sum([state.lengths[index] for index in indexes_of(chunks ^ new)])
+            state.duplicate_bytes += twice_bytes
+            new_bytes -= twice_bytes
+        self._push.relay.on_stored(now)
         if not new:
             return
         state.received_bytes += new_bytes
@@ -180,48 +158,20 @@ class Receiving:
                 state.received_origin_bytes += new_bytes
         else:
             self._early_bytes[event.peer] = self._early_bytes.get(event.peer, 0) + new_bytes
-        for index in new:
-            self._on_new_chunk(index, now, from_swarm=from_swarm)
-        if len(run) == 1:
-            self._correct_pusher(event.index, event.peer)
-        self._pass_on(event.peer, run, new, now)
+        self._haves.add(run if new == chunks else indexes_of(new), now)
+        self._tell_parents(new, but=sender if event.role == Role.STREAMED else None)
 
-    def _pass_on(self, sender: PeerId, run: range, new: list[int], now: float) -> None:
-        """Tell `Forwarding` of the new chunks of a run, at once if all came to be passed on."""
-        is_whole = len(new) == len(run) and all(self._pushed.get(i) == sender for i in run)
-        for index in new:
-            if index not in self._pushed:
-                self._push.on_fetched(index, now)
-                continue
-            self._push.last_pusher = sender
-            upstream = self._pushed.pop(index)
-            if upstream is not None and not is_whole:
-                self._push.on_received(upstream, range(index, index + 1))
-        if is_whole:
-            self._push.on_received(sender, run)
-
-    def _on_new_chunk(self, index: int, now: float, *, from_swarm: bool) -> None:
-        self._haves.add(index, now)
-        if self._state.origin:
-            is_spreading = from_swarm and self._state.takes_offers
-            self._planning.assignment.on_stored(index, is_spreading=is_spreading)
-
-    def _correct_pusher(self, index: int, sender: PeerId) -> None:
-        """Announce a chunk to the neighbour that pushes its stripe, if it came from another one.
-        That neighbour is about to send it."""
-        if not self._pushers or not self._routes.current.stripes:
-            return
-        pusher = self._pushers.get(self._routes.current.stripe_of[index])
-        neighbour = self._state.neighbours.get(pusher) if pusher is not None else None
-        if neighbour is not None and pusher != sender:
-            self._haves.catch_up(neighbour)
+    def _tell_parents(self, chunks: int, but: Neighbour | None = None) -> None:
+        """Announce chunks at once to the parents that would else send them too."""
+        for parent in self._push.parents.carrying(chunks):
+            if parent is not but:
+                self._haves.catch_up(parent)
 
     def on_corrupt(self, event: ChunkCorrupt, now: float) -> None:
         state = self._state
-        self._pushed.pop(event.index, None)
         sender = state.find(event.peer)
-        if sender is None or not sender.is_far:
-            self._planning.report_sender(event.peer, now)
+        if sender in self._push.parents.carrying(state.all):
+            self._push.report(Finding.FAILING, (event.peer,), now)
         self._misbehaviour.on_bad_chunk(event.peer, sender)
         if sender is not None:
             self._on_failed(sender, event.index)
@@ -230,16 +180,19 @@ class Receiving:
 
     def on_aborted(self, event: ChunkAborted, now: float) -> None:
         sender = self._state.find(event.peer)
-        self._pushed.pop(event.index, None)
         if sender is not None:
             self._on_failed(sender, event.index)
 
     def _on_failed(self, sender: Neighbour, index: int) -> None:
+        self._push.parents.on_failed(sender.id, index)
         (self._importing if sender.is_far else self._pull).on_failed(sender, index)
 
     def on_found(self, event: ChunksFound, now: float) -> None:
-        for index in event.indexes:
-            if self._state.have.add(index):
-                self._pull.on_stored(None, range(index, index + 1), now)
-                self._importing.on_stored(None, index, now)
-                self._on_new_chunk(index, now, from_swarm=False)
+        state = self._state
+        new = [index for index in event.indexes if state.have.add(index)]
+        for index in new:
+            self._pull.on_stored(None, index, now)
+            self._importing.on_stored(None, index, now)
+        self._haves.add(new, now)
+        self._push.relay.on_stored(now)
+        self._tell_parents(bits_of(new, len(state.lengths)))

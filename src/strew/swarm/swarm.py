@@ -5,13 +5,11 @@ generator.
 
 | module | job |
 |---|---|
-| `push.push`, `push.backlog`, `push.routes` | pass chunks on along the trees of a plan |
-| `push.targets`, `push.upkeep` | keep the trees connected, and report gone and slow machines |
-| `push.assignment`, `push.planner` | at the origin: send out new chunks, and make the plans |
+| `push.planner`, `push.members`, `push.trees` | at the origin: who is in the plan, and where |
+| `push.push`, `push.parents`, `push.children`, `push.lag` | follow routes, and report failures |
+| `push.relay` | send subscribers their streams |
 | `sites` | elect the gateway of a site, and exchange chunks with other sites |
-| `push.runs` | how many chunks are assigned and passed on as one |
 | `receiving` | tell all of these about incoming chunks |
-| `layout` | the trees, by arithmetic that is the same everywhere |
 | `pull.pull`, `pull.zone_share`, `pull.serving` | request chunks, and serve requests |
 | `pull.filling`, `pull.readers` | request in order: for a filling origin, and for programs |
 | `haves`, `handover`, `misbehaviour` | announce chunks, save last copies, ban peers |
@@ -19,7 +17,7 @@ generator.
 | `state.tables` | tables of the states of chunks and peers |
 | `state.timing` | how long chunks take, and when a peer is slow |
 
-Nothing is sent that is not verified and stored here, and no chunk waits for one neighbour forever.
+No chunk is sent to its end before it is verified, and none waits for one neighbour forever.
 """
 
 from __future__ import annotations
@@ -30,6 +28,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from strew.content.bitfield import Bitfield, bits_of
+from strew.errors import ProtocolError
 from strew.protocol.gateways import Enrol, Fetching, Gateway, Inlet, MemberIsFar
 from strew.protocol.messages import (
     Action,
@@ -51,7 +50,6 @@ from strew.protocol.messages import (
     Completed,
     Drop,
     Event,
-    Gone,
     Have,
     Leave,
     MembersNamed,
@@ -60,26 +58,24 @@ from strew.protocol.messages import (
     NeighbourJoined,
     NeighbourLeft,
     Offer,
-    Passed,
     PeerId,
-    Plan,
     Recheck,
     Renew,
     Request,
     Retiring,
+    Role,
     SourceFound,
     Tick,
-    Unfit,
 )
 from strew.protocol.packing import BasesKnown
+from strew.protocol.streams import Report, Route, Subscribe, Unroute, Unsubscribe
 from strew.swarm.handover import HandOver
 from strew.swarm.haves import Haves
 from strew.swarm.misbehaviour import Misbehaviour
 from strew.swarm.pull.filling import Filling
 from strew.swarm.pull.pull import CREDIT_DEFAULT, STALL_DEFAULT_S, STALLS_MAX, Pull
 from strew.swarm.pull.serving import RequestServing
-from strew.swarm.push.push import Forwarding
-from strew.swarm.push.routes import Routes
+from strew.swarm.push.push import Push
 from strew.swarm.receiving import Receiving
 from strew.swarm.sites.border import Border
 from strew.swarm.sites.inlet import InletWatch
@@ -128,9 +124,8 @@ class Swarm:
         state = SwarmState(key, me, zone, lengths, have.copy(), slots, rng, origin)
         self._state = state
         state.takes_offers = not origin or takes_over or have.complete
-        self._routes = Routes(me, lengths)
-        self._push = Forwarding(state, self._routes)
-        self._planning = Planning(state, self._routes, self._push)
+        self._push = Push(state)
+        self._planning = Planning(state, self._push)
         self._haves = Haves(state)
         self._pull = Pull(state, credit, stall_s)
         self._filling = Filling(state)
@@ -140,7 +135,7 @@ class Swarm:
         self._handover = HandOver(state)
         self._misbehaviour = Misbehaviour(state)
         self._receiving = Receiving(
-            *(state, self._routes, self._planning, self._push, self._pull, self._filling),
+            *(state, self._planning, self._push, self._pull, self._filling),
             *(self._border.importing, self._haves, self._misbehaviour),
         )
         self._tick_s: float | None = None
@@ -180,10 +175,11 @@ class Swarm:
             Renew: self._on_request,
             Nack: self._on_refusal,
             Cancel: self._on_cancel,
-            Plan: self._on_plan,
-            Passed: self._on_passed,
-            Unfit: self._planning.on_unfit,
-            Gone: self._planning.on_gone,
+            Route: self._on_route,
+            Unroute: self._push.parents.on_unroute,
+            Subscribe: self._push.on_subscribe,
+            Unsubscribe: self._push.children.on_unsubscribe,
+            Report: self._push.on_report,
             BadChunk: self._on_bad,
             Gateway: self._planning.election.on_claim,
             Enrol: self._planning.election.on_enrol,
@@ -199,11 +195,17 @@ class Swarm:
         self._on_event[type(event)](event, now)
         return self._state.take_actions()
 
+    @property
+    def relays_alone(self) -> bool:
+        """Whether `decide` may be left out after an event of a stream. The next tick then takes
+        care of all that has come since the last."""
+        state = self._state
+        return self._tick_s is not None and state.was_complete == state.have.complete
+
     def decide(self, now: float) -> list[Action]:
         """What to send and to request, after all events so far."""
         state = self._state
-        self._serving.serve_collected(now)
-        if self._handover.begun:
+        if state.is_leaving:
             self._handover.step(now)
         else:
             self._send_and_request(now)
@@ -216,21 +218,16 @@ class Swarm:
         return state.take_actions()
 
     def _send_and_request(self, now: float) -> None:
-        """Push first: pass chunks on, then assign new ones. Free slots are offered, and offers
-        answered. A swarm that was complete asks for nothing, even if it has lost chunks: the
-        store's copy takes none until a repair has opened it, and that repair opens a new swarm."""
-        state, slots = self._state, self._state.slots
-        while slots.free_to_push > 0 and state.push_count < state.pushes_max:
-            if not (
-                self._push.backlog.send_one(now)
-                or (state.origin and self._planning.assignment.assign_one(now))
-            ):
-                break
+        """Free slots are offered, and offers answered. A swarm that was complete asks for nothing,
+        even if it has lost chunks: the store's copy takes none until a repair has opened it, and
+        that repair opens a new swarm."""
+        state = self._state
+        if self._push.planner is not None:
+            self._push.planner.decide(now)
         if state.neighbours:
-            # in a slow swarm a few refusals cost less than two messages to every neighbour
-            if (slots.free <= 0 and not state.is_slow) or state.withheld:
+            if state.slots.free <= 0 or state.withheld:
                 self._serving.close()
-            elif not self._push.is_busy:
+            elif not self._push.children.need_uplink:
                 self._serving.offer(now)
         if state.was_complete:
             return
@@ -248,7 +245,8 @@ class Swarm:
         """Set whether this node's Joins are invitations, after their terms have changed. `decide`
         must follow; the actions come with it."""
         self._state.invites = invites
-        self._planning.upkeep.invite_again(now)
+        if self._push.planner is not None:
+            self._push.planner.invite_again()
 
     def deadline(self) -> float | None:
         """When the swarm wants its next `Tick`; None while nothing can become late."""
@@ -258,7 +256,7 @@ class Swarm:
 
     def snapshot(self) -> dict[str, Any]:
         """Plain data for status, dashboard and checkers."""
-        state = self._state
+        state, push = self._state, self._push
         return {
             "have_chunks": state.have.count,
             "chunk_count": len(state.lengths),
@@ -266,8 +264,8 @@ class Swarm:
             "origin": state.publishes,
             "gateway": self._planning.election.gateway.node,
             **self.traffic(),
-            "ungiven": self._planning.assignment.unassigned if state.origin else 0,
-            "plan_version": self._routes.newest.plan.version,
+            "ungiven": (push.relay.wanted & state.have.bits).bit_count() if state.origin else 0,
+            "plan_version": (push.planner or push.parents).version,
             "neighbours": [
                 neighbour.snapshot(
                     len(incoming.requests(neighbour)), len(incoming.arrivals(neighbour))
@@ -332,8 +330,18 @@ class Swarm:
 
     @property
     def is_pushed_to(self) -> bool:
-        """Whether this node has a place in the plan of another one."""
-        return self._planning.has_plan and not (self._state.origin or self._routes.left_out)
+        """Whether this node gets the streams of another one's plan."""
+        return self._planning.has_plan and self._push.parents.is_fed
+
+    @property
+    def awaited(self) -> list[PeerId]:
+        """The machines to which a plan has this node send, and that have not subscribed yet."""
+        return self._push.children.awaited
+
+    @property
+    def subscribed(self) -> int:
+        """The chunks that subscribers wait for, as a bit set. Any thread may ask."""
+        return self._push.relay.wanted
 
     @property
     def silence_s(self) -> float:
@@ -375,27 +383,23 @@ class Swarm:
         if state.have.complete:
             return LinkStates(Downlink.FINISHING, up)
         elsewhere = state.missing & state.held
-        elsewhere ^= elsewhere & (state.incoming.in_flight | state.expected(now))
+        elsewhere ^= elsewhere & (state.incoming.in_flight | state.expected)
         awaiting = not elsewhere
-        return LinkStates(self._pull.downlink(awaiting), up, self.unavailable.bit_count(), awaiting)
+        down = Downlink.RECEIVING if self._push.parents.arriving else self._pull.downlink(awaiting)
+        return LinkStates(down, up, self.unavailable.bit_count(), awaiting)
 
     # --- time ------------------------------------------------------------------------------------
 
     def _active(self) -> bool:
         """Whether anything can become late."""
         state = self._state
-        plan_is_due = self._planning.is_due
         if not (state.neighbours or state.far):
-            return plan_is_due and state.invites  # all entries have declined
-        if not state.have.complete or self._haves.waiting:
+            return self._push.is_active
+        if not state.have.complete or self._haves.waiting or self._push.is_active:
             return True
-        if plan_is_due or (self._handover.begun and self._handover.only_here):
+        if state.is_leaving and self._handover.only_here:
             return True
-        if (
-            not self._push.backlog.is_empty
-            or self._planning.assignment.busy
-            or self._border.is_active
-        ):
+        if self._planning.election.is_busy or self._border.is_active:
             return True
         return any(n.sending or not n.have.complete for n in state.neighbours.values())
 
@@ -403,7 +407,7 @@ class Swarm:
         """The time between two ticks. The timeouts of chunks grow with the time that a chunk takes.
         Those of plans, gateways, readers and a hand-over do not."""
         state = self._state
-        has_more = state.origin or state.far or self._handover.begun or self._planning.is_due
+        has_more = state.origin or state.far or state.is_leaving or self._planning.election.is_busy
         return TICK_S if has_more or self._pull.readers.positions else state.tick_s
 
     def _on_tick(self, event: Tick, now: float) -> None:
@@ -412,28 +416,25 @@ class Swarm:
         state.hop.on_tick(late_s, now)
         if late_s > TICK_S:
             state.shift_times(late_s)
-            self._planning.assignment.shift_times(late_s)
+            self._push.parents.shift_times(late_s)
             self._border.importing.shift_times(late_s)
             self._planning.election.shift_times(late_s)
         self._tick_s = now + self._tick_every_s() if self._active() else None
-        state.update_frontier(now)
-        state.pause_slow_receivers(now)
+        state.detach_slow_receivers(now)
         self._push.tick(now)
-        if state.origin:
-            self._planning.assignment.tick(now)
         if self.fit:
             self._planning.tick(now)
-        if state.far and not self._handover.begun:
+        if state.far and not state.is_leaving:
             self._border.tick(now, is_fit=self.fit)
-        if not (state.have.complete or self._handover.begun):
-            for pusher in self._pull.watch(now):
-                self._planning.report_sender(pusher.id, now)
+        if not (state.have.complete or state.is_leaving):
+            self._pull.watch(now)
             if self.fit:
                 self._inlet.tick(now)
 
     def _on_retiring(self, event: Retiring, now: float) -> None:
         self._serving.close()
-        self._handover.begin()
+        self._state.is_leaving = True
+        self._push.leave_plan(now)
 
     # --- neighbours ------------------------------------------------------------------------------
 
@@ -453,6 +454,7 @@ class Swarm:
         neighbour = Neighbour(
             *(event.peer, event.have, event.zone, near, event.origin, event.fit, now),
             publishes=event.origin,
+            streams=event.streams,
             host=event.host,
             port=event.port,
             is_far=event.is_far,
@@ -465,11 +467,11 @@ class Swarm:
             self._border.add(neighbour, now)
             if self.fit:
                 self._border.consider_claim(now)
-            return
-        state.add_neighbour(neighbour)
-        self._pull.readers.on_joined(neighbour, now)
-        self._push.on_joined(neighbour.id)
-        self._planning.on_joined(neighbour, now)
+        else:
+            state.add_neighbour(neighbour)
+            self._pull.readers.on_joined(neighbour, now)
+            self._planning.on_joined(neighbour, now)
+        self._push.children.on_joined(neighbour, now)
 
     def _on_new_origin(self, neighbour: Neighbour, event: NeighbourJoined) -> None:
         """Note that a neighbour has become the origin (`BecameOrigin`). What is under way goes
@@ -491,8 +493,8 @@ class Swarm:
         elif neighbour is not None and event.peer not in state.sources:
             self._pull.end_offer(neighbour)
             state.add_source(neighbour)
-            self._planning.assignment.on_source()
-            self._planning.upkeep.on_left(neighbour, now)
+            self._planning.remove(neighbour.id)
+            self._push.parents.on_source(neighbour, now)
 
     def _on_left(self, event: NeighbourLeft, now: float) -> None:
         neighbour = self._state.find(event.peer)
@@ -508,18 +510,13 @@ class Swarm:
             self._border.remove(neighbour)
             return
         self._inlet.on_left(neighbour.id)
-        self._planning.assignment.on_left(neighbour.id)
-        self._push.on_left(neighbour.id)
+        self._push.relay.on_left(neighbour.id)
+        self._push.parents.on_left(neighbour)
         state.cancel_sends(neighbour)
         self._pull.on_left(neighbour)
         self._filling.on_left(neighbour.id)
         self._serving.on_left(neighbour)
         state.remove_neighbour(neighbour)
-        if state.origin:
-            if state.member_count:
-                self._planning.assignment.find_lost()
-            else:
-                self._planning.assignment.start_again()
 
     def _on_message(self, event: MessageReceived, now: float) -> None:
         if type(event.message) is Leave:
@@ -532,15 +529,19 @@ class Swarm:
             self._on_left(NeighbourLeft(event.peer), now)
             return
         handler = self._on_wire.get(type(event.message))
-        if handler is not None:
-            handler(neighbour, event.message, now)
+        try:
+            if handler is not None:
+                handler(neighbour, event.message, now)
+        except ProtocolError as error:
+            self._state.actions.append(Drop(neighbour.id, Ban.BREACH, error.message))
 
     def _on_other_message(self, event: MessageReceived, now: float) -> None:
         """Handle a message whose sender is in another site, or is no neighbour."""
         far, message = self._state.far.get(event.peer), event.message
         if far is None:
             if type(message) is Leave and self._state.invites:
-                self._planning.upkeep.on_declined(event.peer, now)
+                self._planning.remove(event.peer)
+                self._push.children.on_gone(event.peer, now)
         elif type(message) is Leave:
             self._forget(far)
         elif type(message) is BadChunk:
@@ -556,6 +557,7 @@ class Swarm:
             state.actions.append(Drop(neighbour.id, Ban.BREACH, "HAVE index out of range"))
             return
         state.add_claims(neighbour, bits)
+        self._push.relay.unsubscribe(neighbour.id, bits)
         self._pull.on_have(neighbour)
 
     # --- plans -----------------------------------------------------------------------------------
@@ -564,12 +566,11 @@ class Swarm:
         state = self._state
         state.takes_offers = self.fit or state.have.complete
         self.fit = True
-        self._planning.become_origin(now, takes_offers=state.takes_offers)
+        self._planning.become_origin(now)
 
-    def _on_plan(self, neighbour: Neighbour, message: Plan, now: float) -> None:
+    def _on_route(self, neighbour: Neighbour, message: Route, now: float) -> None:
         if self.fit:
-            self._planning.on_plan(neighbour, message, now)
-            self._state.hop.on_plan(self._routes.newest.stripes, now)
+            self._planning.on_route(neighbour, message, now)
 
     # --- receiving -------------------------------------------------------------------------------
 
@@ -585,38 +586,26 @@ class Swarm:
             self._filling.on_refusal(neighbour)
 
     def _on_rotten(self, event: ChunkRotten, now: float) -> None:
-        if self._state.have.discard(event.index) and self._state.origin:
-            self._planning.assignment.on_rotten(event.index)
+        self._state.have.discard(event.index)
 
     # --- sending ---------------------------------------------------------------------------------
 
     def _on_request(self, neighbour: Neighbour, message: Request | Renew, now: float) -> None:
-        """Serve a request, or refuse it if this node is busy. In a tree other machines wait for
-        what this node has to pass on, and requests come second. In a star none do. A busy node
-        withdraws its offers only once one is used: else it would send two messages to every
-        neighbour for each moment of delay."""
-        busy = self._push.is_busy and not self._routes.newest.is_star
-        busy = busy or self._handover.begun
+        """Serve a request, unless the machines below this one need its uplink."""
+        busy = self._state.is_leaving or (neighbour.fit and self._push.children.need_uplink)
         renew = isinstance(message, Renew)
         self._serving.on_request(neighbour, message.index, now, renew=renew, busy=busy)
-        if self._push.is_busy:
-            self._serving.close()
-
-    def _on_passed(self, neighbour: Neighbour, message: Passed, now: float) -> None:
-        self._planning.assignment.on_passed(neighbour.id, message.indexes, now)
 
     def _on_cancel(self, neighbour: Neighbour, message: Cancel, now: float) -> None:
-        """Cancel the send of a single chunk. A run goes on, as its other chunks are wanted."""
-        if len(self._state.sent_with(neighbour, message.index)) == 1:
-            self._state.actions.append(CancelSend(neighbour.id, self.key, message.index))
+        self._state.actions.append(CancelSend(neighbour.id, self.key, message.index))
 
     def _on_sent(self, event: ChunkSent, now: float) -> None:
+        if event.role == Role.STREAMED:
+            self._push.relay.on_sent(event, now)
+            return
         neighbour, counted_bytes = self._state.neighbours.get(event.peer), self._state.sent_bytes
         if neighbour is not None:
-            neighbour.run_rate, neighbour.sending_rate = event.run_rate, event.sending_rate
             self._state.end_send(neighbour, event.index, now, done=True)
-            self._push.backlog.on_sent(event.peer)
-            self._planning.assignment.on_sent(event.peer, event.index, now)
             self._handover.on_sent(event.index, now)
         elif (far := self._state.far.get(event.peer)) is not None:
             self._border.exporting.on_sent(far, event.index, now, done=True)
@@ -625,11 +614,10 @@ class Swarm:
 
     def _on_not_sent(self, event: ChunkNotSent, now: float) -> None:
         neighbour = self._state.neighbours.get(event.peer)
-        if neighbour is not None:
-            for index in self._state.sent_with(neighbour, event.index):
-                self._planning.assignment.on_not_sent(event.peer, index)
+        if event.role == Role.STREAMED:
+            self._push.relay.on_sent(event, now)
+        elif neighbour is not None:
             self._state.end_send(neighbour, event.index, now, done=False)
-            self._push.backlog.look_again()
             self._handover.on_not_sent(event.index)
         elif (far := self._state.far.get(event.peer)) is not None:
             self._border.exporting.on_sent(far, event.index, now, done=False)

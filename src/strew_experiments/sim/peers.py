@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -27,7 +27,6 @@ from strew.protocol.messages import (
     ChunkAborted,
     ChunkArriving,
     ChunkCorrupt,
-    ChunkNotSent,
     ChunkSent,
     ChunkStored,
     Dial,
@@ -43,12 +42,13 @@ from strew.protocol.messages import (
     LinkUp,
     MessageReceived,
     PeerId,
-    Plan,
     Recheck,
+    Role,
     Send,
     SendChunk,
     Tick,
 )
+from strew.protocol.streams import Route, Subscribe
 from strew.swarm.pull.serving import queue_max
 from strew.swarm.state.slots import DETACHED_MAX_RATIO, PIPELINE_MAX
 from strew_experiments.sim.network import Flow, Host, Network
@@ -86,9 +86,30 @@ FRAME_BYTES_MAX = 16 << 10
 # kinds of trace records
 STORED, SENT, LINKED, LOST, DONE = 1, 2, 3, 4, 5
 
-PACKED_BYTES_PER_S, TIMED_MIN = 150e6, 32
-"""A node with four cores sends runs on links above this rate, after so many chunks have measured
-it (strew.agent.packs.speed)."""
+
+@dataclass(slots=True, eq=False)
+class Sending:
+    """A chunk or a run on a link. With a `source` it is sent on while it arrives by that."""
+
+    action: SendChunk
+    length_bytes: int
+    slices: int
+    source: Sending | None
+    written: int = 0
+    """The slices that were given to the kernel."""
+    arrived: int = 0
+    """The slices that the receiver may send on."""
+    is_broken: bool = False
+    is_discarded: bool = False
+    is_counted: bool = True
+
+
+class Slice(NamedTuple):
+    """A slice in a sender's kernel. One without bytes is a BREAK."""
+
+    sending: Sending
+    number: int
+    length_bytes: int
 
 
 class Link:
@@ -113,11 +134,11 @@ class Link:
         self.peer = peer
         self.far = far
         self.twin: Link
-        self.queue: list[SendChunk] = []
+        self.queue: list[Sending] = []
         self.undecided = 0
         """So many chunks at the end of the queue wait for the main thread."""
         self.handing = False
-        self.kernel: list[SendChunk] = []
+        self.kernel: list[Slice] = []
         self.flow: Flow | None = None
         self.control_s = 0.0
         self.data_s = -math.inf
@@ -162,17 +183,17 @@ class SimPeer:
         self.done_s: float | None = None
         self.started_s = 0.0
         self.sent_bytes = 0
-        self._uncounted: set[tuple[PeerId, int]] = set()
-        """Receiver and index of the chunks that were on a connection at `count_anew`."""
         self.received_bytes = 0
         self.duplicate_bytes = 0
         self.control_bytes = 0
         self._lengths = shared.lengths
         self._is_charged = not shared.costs.is_free
         self._peers = shared.peers
-        self._timed_count = 0
+        self._passing: dict[int, Sending] = {}
+        """By index: the chunks that arrive in slices."""
         self._had = 0
-        self._discards: set[tuple[PeerId, int]] = set()
+        self._arriving: Sending | None = None
+        """What the node is being asked about."""
         self._tick_s: float | None = None
         self._execute: dict[type[Action], Callable[[Any], None]] = {
             Send: self._send,
@@ -194,7 +215,8 @@ class SimPeer:
         """Hand an event to the node and carry out its actions."""
         if self.alive:
             now = self.world.now
-            self.carry_out([*self.node.handle(event, now), *self.node.decide(now)])
+            actions = self.node.handle(event, now)
+            self.carry_out(actions + self.node.decide(now) if self.node.needs_decision else actions)
 
     def carry_out(self, actions: list[Action]) -> None:
         """Carry out the node's actions, and set its timer."""
@@ -228,8 +250,10 @@ class SimPeer:
             size_bytes += 90 + len(message.have) + len(message.notice)
             if link.far.old_release:
                 message = msgspec.structs.replace(message, notice=b"", listed=True)
-        elif isinstance(message, Plan):
-            size_bytes += MEMBER_BYTES * sum(len(members) for members in message.groups)
+        elif isinstance(message, Route):
+            size_bytes += MEMBER_BYTES * (1 + len(message.below)) + len(message.chunks)
+        elif isinstance(message, Subscribe):
+            size_bytes += len(message.chunks) + len(message.first)
         self.control_bytes += size_bytes
         far = link.far
         if size_bytes > FRAME_BYTES_MAX:
@@ -252,7 +276,7 @@ class SimPeer:
         event = MessageReceived(self.id, message)
         self.world.at(arrives_s, link.far.on_message, link.twin, event)
 
-    def on_message(self, link: Link, event: MessageReceived | ChunkArriving) -> None:
+    def on_message(self, link: Link, event: MessageReceived) -> None:
         if link.up:
             self.handle(event)
 
@@ -262,8 +286,15 @@ class SimPeer:
         link = self.links.get(action.peer)
         if link is None:
             return  # the link was lost, and the node is about to hear of it
-        link.queue.append(action)
-        self._check_queue(link, action)
+        source = None
+        if action.index not in self.node.participations[action.swarm].swarm.have:
+            source = self._passing.get(action.index)
+            if source is None or action.role != Role.STREAMED:
+                raise self._violation(f"sends chunk {action.index}, which it lacks")
+        length_bytes = sum(self._lengths[action.index : action.index + action.count])
+        link.queue.append(Sending(action, length_bytes, (source or action).slices, source))
+        if action.role != Role.STREAMED:
+            self._check_queue(link, action)
         if self._is_charged:
             link.undecided += 1
             self.world.at(self.processor.charge_chunk(self.world.now), self._decided, link)
@@ -276,53 +307,66 @@ class SimPeer:
 
     def _check_queue(self, link: Link, action: SendChunk) -> None:
         slots, part = self.node.slots, self.node.participations[action.swarm]
-        if action.index not in part.swarm.have:
-            raise self._violation(f"sends chunk {action.index}, which it lacks")
         receiver = part.swarm.neighbours.get(action.peer)
-        limit = queue_max(receiver, is_urgent=part.invites) if receiver else PIPELINE_MAX
-        if len(link.queue) > limit:
+        limit = queue_max(receiver) if receiver else PIPELINE_MAX
+        if (
+            len(link.queue) > limit
+            and sum(s.action.role == Role.SERVED for s in link.queue) > limit
+        ):
             raise self._violation(f"has {len(link.queue)} chunks on one connection")
-        if not 0 <= slots.serving <= slots.limit or not 0 <= slots.pushing <= slots.push_limit:
-            raise self._violation(f"serves {slots.serving} and pushes to {slots.pushing} others")
+        if not 0 <= slots.serving <= slots.limit:
+            raise self._violation(f"serves {slots.serving} others")
         if not 0 <= slots.detached <= slots.limit * DETACHED_MAX_RATIO:
             raise self._violation(f"has {slots.detached} detached sends")
 
     def _violation(self, what: str) -> AssertionError:
         return AssertionError(f"node {self.host.number} {what} (seed {self.world.seed})")
 
-    def _not_sent(self, action: SendChunk) -> None:
-        event = ChunkNotSent(action.peer, action.swarm, action.index)
-        self.world.at(self.world.now, self.handle, event)
-
-    def _start(self, link: Link) -> None:
-        """Begin to write the next chunk of the queue, behind what the kernel still has to send."""
-        action = link.queue[0]
-        link.handing = True
-        if self.stalled:
-            self._begins(link, action)
+    def _go_on(self, link: Link) -> None:
+        """Begin to write the next slice, behind what the kernel still has to send."""
+        if len(link.queue) <= link.undecided or link.handing or not link.up:
             return
-        link.kernel.append(action)
+        sending = link.queue[0]
+        source, number, slices = sending.source, sending.written, sending.slices
+        if source is not None and source.is_broken:
+            self._break_off(link, sending)
+        elif source is None or source.arrived > number:
+            link.handing = True
+            sending.written += 1
+            if self.stalled:
+                self._begins(link, sending)
+                return
+            self._write(link, Slice(sending, number, (sending.length_bytes + number) // slices))
+            self._await_buffer(link)
+
+    def _write(self, link: Link, piece: Slice) -> None:
+        link.kernel.append(piece)
         if link.flow is None:
             self._flow(link)
-        self._await_buffer(link)
+
+    def _break_off(self, link: Link, sending: Sending) -> None:
+        link.queue.remove(sending)
+        if sending.written:
+            self._write(link, Slice(sending, sending.written, 0))
+        self.world.at(self.world.now, self.handle, sending.action.not_sent())
+        self._go_on(link)
 
     def _flow(self, link: Link) -> None:
-        """The first chunk in the kernel begins to flow; its header arrives first."""
-        action = link.kernel[0]
-        self._begins(link, action)
-        length_bytes = self._bytes_of(action)
+        """The first slice in the kernel begins to flow; its header arrives first."""
+        sending, number, length_bytes = link.kernel[0]
+        if not number:
+            self._begins(link, sending)
         rate_max = math.inf
-        if self._is_charged:
+        if self._is_charged and length_bytes:
             rate_max = charge_flow(self.processor, link.far.processor, self.world.now, length_bytes)
         link.flow = self.network.start(
             self.host, link.far.host, length_bytes, lambda flow: self._left(link), rate_max
         )
 
-    def _begins(self, link: Link, action: SendChunk) -> None:
-        event = ChunkArriving(self.id, action.swarm, action.index, action.role, action.count)
+    def _begins(self, link: Link, sending: Sending) -> None:
         begins_s = self._data_arrives_s(link) + PROCESS_S / 2
         begins_s += self.network.severed_s(self.host, link.far.host)
-        self.world.at(begins_s, link.far.on_message, link.twin, event)
+        self.world.at(begins_s, link.far.on_header, link.twin, sending)
 
     def _data_arrives_s(self, link: Link) -> float:
         """When payload that leaves now arrives. It does not overtake what left before."""
@@ -331,61 +375,40 @@ class SimPeer:
         return link.data_s
 
     def _await_buffer(self, link: Link) -> None:
-        """The chunk is written when the kernel has room for all of it."""
+        """The slice is written when the kernel has room for all of it."""
         flow = link.flow
         assert flow is not None
-        behind_bytes = 0
-        for position in range(1, len(link.kernel)):
-            behind_bytes += self._bytes_of(link.kernel[position])
         room_bytes = FAR_UNSENT_BYTES if flow.route.is_far else self.host.queue_bytes
-        room_bytes -= behind_bytes
+        for position in range(1, len(link.kernel)):
+            room_bytes -= link.kernel[position].length_bytes
         if room_bytes >= 0.0:
             self.network.mark(flow, room_bytes, lambda: self._handed_over(link))
 
     def _handed_over(self, link: Link) -> None:
-        """The kernel has taken the whole chunk: for the node, it is sent."""
-        action = link.queue.pop(0)
+        """The kernel has taken a whole slice. After the last one, the chunk counts as sent."""
         link.handing = False
-        self.handle(ChunkSent(action.peer, action.swarm, action.index, 0, self._run_rate(link)))
+        if link.queue[0].written == link.queue[0].slices:
+            link.queue[0].source = None
+            sent = link.queue.pop(0).action
+            self.handle(ChunkSent(sent.peer, sent.swarm, sent.index, 0, sent.count, sent.role))
         self._go_on(link)
-
-    def _run_rate(self, link: Link) -> float:
-        """A real node measures the rate of its links first, and packs chunks for a slow one."""
-        self._timed_count += 1
-        rate = min(self.host.up_bytes_per_s, link.far.host.down_bytes_per_s)
-        return rate if rate > PACKED_BYTES_PER_S and self._timed_count >= TIMED_MIN else 0.0
-
-    def _bytes_of(self, action: SendChunk) -> int:
-        if action.count == 1:
-            return self._lengths[action.index]
-        return sum(self._lengths[action.index : action.index + action.count])
 
     def count_anew(self) -> None:
         """Let `sent_bytes` count only the chunks that the node decides to send from now on."""
         self.sent_bytes = 0
-        self._uncounted = {
-            (action.peer, action.index)
-            for link in self.links.values()
-            for action in (*link.queue, *link.kernel)
-        }
-
-    def _go_on(self, link: Link) -> None:
-        if len(link.queue) > link.undecided and not link.handing and link.up:
-            self._start(link)
+        for link in self.links.values():
+            for sending in (*link.queue, *(piece.sending for piece in link.kernel)):
+                sending.is_counted = False
 
     def _left(self, link: Link) -> None:
-        """The last byte of the first chunk in the kernel was sent."""
-        action = link.kernel.pop(0)
+        """The last byte of the first slice in the kernel was sent."""
+        sending, _, length_bytes = piece = link.kernel.pop(0)
         link.flow = None
-        length_bytes = self._bytes_of(action)
-        if (action.peer, action.index) in self._uncounted:
-            self._uncounted.remove((action.peer, action.index))
-        else:
-            self.sent_bytes += length_bytes
-        self.world.trace(SENT, self.host.number, link.far.host.number, action.index)
-        slice_bytes = min(length_bytes, SLICE_BYTES_MAX)
-        stored_s = self._data_arrives_s(link) + slice_bytes / VERIFY_BYTES_PER_S + PROCESS_S
-        self.world.at(stored_s, link.far.on_chunk, link.twin, action)
+        self.sent_bytes += length_bytes * sending.is_counted
+        self.world.trace(SENT, self.host.number, link.far.host.number, sending.action.index)
+        verify_s = min(sending.length_bytes / sending.slices, SLICE_BYTES_MAX) / VERIFY_BYTES_PER_S
+        stored_s = self._data_arrives_s(link) + verify_s + PROCESS_S
+        self.world.at(stored_s, link.far.on_slice, link.twin, piece)
         if link.kernel:
             self._flow(link)
             if link.handing:
@@ -395,42 +418,67 @@ class SimPeer:
         link = self.links.get(action.peer)
         if link is None:
             return
-        for position, waiting in enumerate(link.queue):
-            if waiting.index == action.index and not (position == 0 and link.handing):
-                del link.queue[position]
-                self._not_sent(waiting)
-                return
+        for sending in [each for each in link.queue if each.action.index == action.index]:
+            source = sending.source
+            if source is not None and source.arrived < source.slices and sending.written:
+                sending.source = replace(source, is_broken=True)
+                self._go_on(link)
+            elif not sending.written and sending in link.queue:
+                self._break_off(link, sending)
 
     # --- chunks in -------------------------------------------------------------------------------
 
+    def on_header(self, link: Link, sending: Sending) -> None:
+        """The first header of a chunk has arrived."""
+        if link.up:
+            sent, is_passing = sending.action, sending.slices > 1
+            self._arriving = sending
+            if is_passing:
+                self._passing[sent.index] = sending
+            self.handle(
+                ChunkArriving(
+                    link.far.id, sent.swarm, sent.index, sent.role, sent.count, is_passing
+                )
+            )
+
     def _discard(self, action: Discard) -> None:
-        self._discards.add((action.peer, action.index))
+        assert self._arriving is not None
+        self._arriving.is_discarded = True
 
-    def on_chunk(self, link: Link, action: SendChunk) -> None:
-        """A chunk was received, verified and written. It now waits for the main thread."""
+    def on_slice(self, link: Link, piece: Slice) -> None:
+        """A slice was received, hashed and written. It now waits for the main thread."""
         if self._is_charged:
-            self.world.at(self.processor.charge_chunk(self.world.now), self._stored, link, action)
+            self.world.at(self.processor.charge_chunk(self.world.now), self._written, link, piece)
         else:
-            self._stored(link, action)
+            self._written(link, piece)
 
-    def _stored(self, link: Link, action: SendChunk) -> None:
+    def _written(self, link: Link, piece: Slice) -> None:
         if not self.alive or not link.up:
             return
-        sender = link.far
-        length_bytes = self._bytes_of(action)
+        sending, number, length_bytes = piece
+        action, is_last = sending.action, number + 1 == sending.slices
         self.received_bytes += length_bytes
-        key = (sender.id, action.index)
-        if key in self._discards:
-            self._discards.discard(key)
+        sending.is_broken = not length_bytes or (is_last and link.far.corrupts)
+        sending.arrived += not sending.is_broken
+        if sending.is_discarded:
             self.duplicate_bytes += length_bytes
-            return
-        if sender.corrupts:
-            for index in range(action.index + 1, action.index + action.count):
-                self.handle(ChunkAborted(sender.id, action.swarm, index))
-            self.handle(ChunkCorrupt(sender.id, action.swarm, action.index))
-            return
+        elif not length_bytes:
+            self.handle(ChunkAborted(link.far.id, action.swarm, action.index))
+        elif sending.is_broken:
+            self.handle(ChunkCorrupt(link.far.id, action.swarm, action.index))
+        elif is_last:
+            self._stored(link.far, action)
+        if sending.slices > 1:
+            if (is_last or sending.is_broken) and self._passing.get(action.index) is sending:
+                del self._passing[action.index]
+            for other in [each for each in self.links.values() if each.queue]:
+                self._go_on(other)
+
+    def _stored(self, sender: SimPeer, action: SendChunk) -> None:
         self.world.trace(STORED, self.host.number, sender.host.number, action.index)
-        self.handle(ChunkStored(sender.id, action.swarm, action.index, 0, action.count))
+        self.handle(
+            ChunkStored(sender.id, action.swarm, action.index, 0, action.count, action.role)
+        )
         part = self.node.participations.get(action.swarm)
         if part is not None:
             had, self._had = self._had, part.swarm.have.count

@@ -27,16 +27,15 @@ from strew.store.chunks.seals import Sealer
 from strew.store.disk import DiskStore
 from strew.store.reuse.remnants import KeptBytes
 from strew.store.values import SourceKeys
-from strew.swarm.layout import STAR_MAX
 from strew.tasks import ReadAhead, Tasks, in_thread
 
 PEER_WITHIN_S = 2.0
 """A reader that takes over waits this long for each chunk that a peer has. Lower: the source sends
 more twice; higher: a slow peer delays all others."""
 
-LONG_CHUNK_BYTES_MAX, CHUNKS_PER_MACHINE = 256 << 10, 16
-"""In a small fleet, provisional chunks are up to this long while there are this many for each
-machine. Fewer chunks: less processor time, but the last machine is further behind the reader."""
+LONG_CHUNK_BYTES_MAX, CHUNKS_MIN = 256 << 10, 128
+"""Provisional chunks are up to this long while there are this many. Fewer chunks: fewer seals to
+verify, but the fleet is further behind the reader."""
 
 STEP_BYTES = 2 << 20
 """How many bytes may wait before each step of a feed. Lower: threads wake more often; higher:
@@ -53,11 +52,10 @@ _Write = Callable[[bytes], list[int]]
 
 
 def long_chunk_bytes(machines: int, size_bytes: int) -> int:
-    """The longest provisional chunks that suit a fleet. 0 for one that needs trees, where a chunk
-    waits at each level, and for a node that knows no other."""
-    if not 1 < machines <= STAR_MAX:
+    """The longest provisional chunks that suit a fleet. 0 for a node that knows no other."""
+    if machines <= 1:
         return 0
-    wanted_bytes = min(size_bytes // (CHUNKS_PER_MACHINE * machines), LONG_CHUNK_BYTES_MAX)
+    wanted_bytes = min(size_bytes // CHUNKS_MIN, LONG_CHUNK_BYTES_MAX)
     return 1 << wanted_bytes.bit_length() >> 1
 
 

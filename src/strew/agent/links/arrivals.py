@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -19,9 +20,10 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, IntegrityError, NotFoundError, ProtocolError
 from strew.logs import Logger
 from strew.net.links.peer import PeerLink
+from strew.net.payload.passing import PassingChunk
 from strew.net.payload.payload_loops import DataLoop
 from strew.net.payload.receiving import SliceBuffer
-from strew.protocol.codec import ChunkHeader
+from strew.protocol.codec import RUN_CHUNKS_MAX, SLOW_RUN_S, ChunkHeader
 from strew.protocol.messages import (
     ChunkAborted,
     ChunkArriving,
@@ -34,7 +36,6 @@ from strew.protocol.packing import Form
 from strew.store.chunks.seals import UnknownReaderError
 from strew.store.disk import DiskStore
 from strew.store.values import ChunkWriter
-from strew.swarm.push.runs import SLOW_RUN_S
 from strew.telemetry.protocol import ChunkSource
 
 APART_BYTES_MIN = 256 << 10
@@ -45,6 +46,8 @@ CHUNK_LOCKS = 64
 """The number of locks for storing chunks. Two threads may receive the same chunk. They store it one
 after the other: else the second could still be writing when the artifact is installed. Lower: other
 chunks wait for each other."""
+
+assert CHUNK_LOCKS >= RUN_CHUNKS_MAX  # a run takes no lock twice
 
 _log = Logger(__name__)
 
@@ -58,6 +61,9 @@ class Arrival:
         self.swarm = header.swarm
         self.indexes = header.indexes
         self.form = header.form
+        self.role = header.role
+        self.passing: PassingChunk | None = None
+        """Set if the chunk may be sent on while it arrives."""
         self.total_bytes = header.total
         self.began_s = now
         self.done_bytes = 0
@@ -76,6 +82,8 @@ class Arrival:
         """Set while that chunk is written in several parts."""
         self.written_bytes = 0
         """The bytes of that chunk that were written."""
+        self.is_verified = False
+        """Whether the last chunk was verified, as one that was here already is not."""
         self.has_failed = False
         """Whether a slice could not be stored. Later slices are then not written."""
         self.store_s = 0.0
@@ -156,6 +164,8 @@ class Arrivals:
         self._by_link: dict[PeerLink, dict[int, Arrival]] = {}
         """The running arrivals, by link and swarm. Each entry is changed on the loop of its link
         only."""
+        self.passing: dict[tuple[int, int], PassingChunk] = {}
+        """By swarm and index, for the main loop."""
         self._claimed = Claimed()
         self._chunk_locks = [threading.Lock() for _ in range(CHUNK_LOCKS)]
 
@@ -180,13 +190,31 @@ class Arrivals:
         says whether that loop has taken the chunk."""
         if link.closed:
             return
-        is_wanted = self._driver.wants(event)
+        is_wanted = self._ask(arrival, event)
         if not is_wanted:
             arrival.is_unwanted = True
         elif not is_taken:
+            self._release(arrival)
             self._aborted(event.peer, arrival)
 
+    def _ask(self, arrival: Arrival, event: ChunkArriving) -> bool:
+        """Return whether the node wants a chunk. It may begin to send it on at once."""
+        if arrival.passing is not None:
+            self.passing[event.swarm, event.index] = arrival.passing
+        is_wanted = self._driver.wants(event)
+        if not is_wanted:
+            self._end_passing(arrival, is_verified=False)
+        return is_wanted
+
+    def _end_passing(self, arrival: Arrival, *, is_verified: bool) -> None:
+        passing, arrival.passing = arrival.passing, None
+        if passing is not None:
+            if self.passing.get(key := (arrival.swarm, arrival.indexes.start)) is passing:
+                del self.passing[key]
+            passing.end(is_verified=is_verified)
+
     def _release(self, arrival: Arrival) -> None:
+        self._end_passing(arrival, is_verified=False)
         if arrival.claimed is not None:
             self._claimed.give_back(arrival.swarm, arrival.claimed)
             arrival.claimed = None
@@ -202,22 +230,33 @@ class Arrivals:
         if link.is_far or link.is_stretched:
             count = self._sampler.entered.on_chunk
             link.data_loop.run_on_main(count, link, manifest.id, link.received_bytes)
-        event = ChunkArriving(
-            link.peer, header.swarm, header.chunk, header.role, 1 + header.further
-        )
         self._drop(link, header.swarm)
         arrival = Arrival(manifest, header, self._driver.now())
+        if header.slice_bytes < header.total and self._is_subscribed(header):
+            with contextlib.suppress(OSError):  # it is then sent from the file
+                arrival.passing = PassingChunk(header)
+        event = ChunkArriving(
+            *(link.peer, header.swarm, header.chunk, header.role, 1 + header.further),
+            is_passing=arrival.passing is not None,
+        )
         if link.data_loop.is_main:
             self._keep(link, arrival)  # `wants` may close the link
-            is_wanted = self._driver.wants(event)
+            is_wanted = self._ask(arrival, event)
         else:
-            is_wanted = self._claim(arrival, again=header.role == Role.SERVED)
+            is_wanted = self._claim(arrival, again=header.role in (Role.SERVED, Role.STREAMED))
             link.data_loop.run_on_main(self._began, link, arrival, event, is_wanted)
             if is_wanted:
                 self._keep(link, arrival)
         if not is_wanted:
             self._forget(link, header.swarm)
         return is_wanted
+
+    def _is_subscribed(self, header: ChunkHeader) -> bool:
+        """Whether a single chunk of a stream is awaited by a machine below this one."""
+        part = self._driver.participation(header.swarm)
+        if part is None or header.role != Role.STREAMED or header.further:
+            return False
+        return bool(part.swarm.subscribed >> header.chunk & 1)
 
     def _claim(self, arrival: Arrival, *, again: bool) -> bool:
         """Claim the first chunk that is neither here nor claimed; False if there is none."""
@@ -283,6 +322,8 @@ class Arrivals:
         arrival.done_bytes += header.slice_bytes
         data = buffer.view[: header.slice_bytes]
         last = arrival.done_bytes == header.total
+        if (passing := arrival.passing) is not None:
+            passing.append(data)
         if last:
             self._forget(link, header.swarm)
         work: Work = partial(self._store_slice, arrival, data)
@@ -291,6 +332,8 @@ class Arrivals:
         if last and arrival.form & Form.RECORD:  # decoding a long chunk would hold up the loop
             apart = arrival.manifest.lengths[header.chunk] >= APART_BYTES_MIN
         self._thread_of(link).submit(work, done, apart=apart)
+        if passing is not None and not last:
+            link.data_loop.run_on_main(passing.wake)
 
     def broken(self, link: PeerLink, header: ChunkHeader) -> None:
         arrival = self._drop(link, header.swarm)
@@ -304,6 +347,8 @@ class Arrivals:
             return False
         began_s = clocks.monotonic_s()
         try:
+            if len(arrival.indexes) > 1 and self._write_run(arrival, data):
+                return True
             while len(data):
                 with self._chunk_locks[arrival.index % CHUNK_LOCKS]:
                     taken_bytes = self._write(arrival, data)
@@ -315,6 +360,26 @@ class Arrivals:
         finally:
             arrival.store_s += clocks.monotonic_s() - began_s
         return True
+
+    def _write_run(self, arrival: Arrival, data: memoryview) -> bool:
+        """Write a slice of whole chunks at once. Returns False if they must go one by one."""
+        manifest = arrival.manifest
+        if arrival.written_bytes or manifest.reader_key:
+            return False
+        run = manifest.chunks_of(manifest.offset(arrival.index), len(data))
+        if manifest.wire_bytes(run) != len(data):
+            return False
+        locks = [self._chunk_locks[each] for each in sorted([i % CHUNK_LOCKS for i in run])]
+        for lock in locks:
+            lock.acquire()
+        try:
+            is_written = self._store.put_run(arrival.artifact, run, data)
+        finally:
+            for lock in locks:
+                lock.release()
+        if is_written:
+            arrival.index = run.stop
+        return is_written
 
     def _write(self, arrival: Arrival, data: memoryview) -> int:
         """Write as much of the data as belongs to the present chunk. Returns how much that is."""
@@ -331,11 +396,11 @@ class Arrivals:
             arrival.written_bytes += len(part)
             if arrival.written_bytes < length_bytes:
                 return len(part)
-            arrival.writer.commit()
+            arrival.is_verified = arrival.writer.commit()
         elif is_record:
-            self._unpacking.put(arrival.manifest, index, part)
+            arrival.is_verified = self._unpacking.put(arrival.manifest, index, part)
         else:
-            self._store.put(artifact, index, part)
+            arrival.is_verified = self._store.put(artifact, index, part)
         arrival.index, arrival.writer, arrival.written_bytes = index + 1, None, 0
         return len(part)
 
@@ -365,6 +430,7 @@ class Arrivals:
 
     def _stored(self, peer: PeerId, arrival: Arrival) -> None:
         self._tell_stored(peer, arrival, arrival.indexes.stop)
+        self._end_passing(arrival, is_verified=arrival.is_verified)
         self._release(arrival)
 
     def _tell_stored(self, peer: PeerId, arrival: Arrival, end: int) -> None:
@@ -379,8 +445,11 @@ class Arrivals:
         if arrival.form:
             node = self._driver.node
             is_far = node is not None and node.sites.is_far(peer)
-            self._unpacking.on_stored(arrival.manifest, first, arrival.form, is_far=is_far)
-        self._driver.tell(ChunkStored(peer, arrival.swarm, first, saved_bytes, end - first))
+            for index in range(first, end):
+                self._unpacking.on_stored(arrival.manifest, index, arrival.form, is_far=is_far)
+        self._driver.tell(
+            ChunkStored(peer, arrival.swarm, first, saved_bytes, end - first, arrival.role)
+        )
         self._on_stored(arrival.artifact)
 
     def _refused(self, peer: PeerId, arrival: Arrival, error: BaseException) -> None:
@@ -435,9 +504,9 @@ def _check_length(manifest: Manifest, header: ChunkHeader) -> None:
     indexes = header.indexes
     if indexes.stop > manifest.chunk_count:
         raise ProtocolError(f"chunk {indexes[-1]} of {manifest.chunk_count}")
-    if header.further and header.form:
-        raise ProtocolError("a run of chunks cannot be packed")
-    length_bytes = sum([manifest.wire_length(index) for index in indexes])
+    if header.further and (header.form & Form.RECORD or header.role != Role.STREAMED):
+        raise ProtocolError("a run of chunks cannot be packed, and must be part of a stream")
+    length_bytes = manifest.wire_bytes(indexes)
     is_record = header.form & Form.RECORD
     if not (header.total < length_bytes if is_record else header.total == length_bytes):
         raise ProtocolError(f"chunk of {header.total} bytes, expected {length_bytes}")

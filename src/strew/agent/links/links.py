@@ -211,10 +211,18 @@ class Links:
     def _send_chunk(self, action: SendChunk) -> None:
         link = self.port.links.get(action.peer)
         manifest = self._swarms.manifests.get(action.swarm)
-        if link is None or manifest is None:
-            self._driver.tell(ChunkNotSent(action.peer, action.swarm, action.index))
-            return
-        self._sending.send(link, manifest, action)
+        if link is not None and manifest is not None:
+            if action.role != Role.STREAMED or self._has(action.swarm, action.index):
+                self._sending.send(link, manifest, action)
+                return
+            passing = self._arrivals.passing.get((action.swarm, action.index))
+            if passing is not None and self._sending.pass_on(link, action, passing):
+                return
+        self._driver.tell(action.not_sent())
+
+    def _has(self, swarm: int, index: int) -> bool:
+        part = self._driver.participation(swarm)
+        return part is not None and index in part.swarm.have
 
     def _cancel_send(self, action: CancelSend) -> None:
         link = self.port.links.get(action.peer)
@@ -338,9 +346,7 @@ class Links:
     def chunk_begins(self, link: PeerLink, header: ChunkHeader) -> bool:
         manifest = self._swarms.manifests.get(header.swarm)
         transfer = self._transfers.get(manifest.id) if manifest is not None else None
-        link.is_filling = transfer is not None and (
-            transfer.is_upload or (transfer.is_provisional and header.role == Role.OWNED)
-        )
+        link.is_filling = transfer is not None and transfer.is_upload
         self._tell_pacer(link, header)
         return self._arrivals.begins(link, header)
 
@@ -359,8 +365,11 @@ class Links:
     def chunk_sent(self, link: PeerLink, header: ChunkHeader, done: bool) -> None:
         self._sending.on_sent(link, header, is_done=done)
         manifest = self._swarms.manifests.get(header.swarm)
+        count = 1 + header.further
         if not done:
-            self._driver.tell(ChunkNotSent(link.peer, header.swarm, header.chunk))
+            self._driver.tell(
+                ChunkNotSent(link.peer, header.swarm, header.chunk, count, header.role)
+            )
             if manifest is not None:
                 self._recheck_missing(manifest, header)
             return
@@ -372,8 +381,9 @@ class Links:
             self.sampler.chunk_sent(manifest.id, header.total + saved_bytes, saved_bytes)
             if link.is_far or link.is_stretched:
                 self.sampler.stats_of(manifest.id, fetches=False).exited_bytes += header.total
-        rates = self._sending.run_rate(link, header.swarm), link.sending_rate
-        self._driver.tell(ChunkSent(link.peer, header.swarm, header.chunk, saved_bytes, *rates))
+        self._driver.tell(
+            ChunkSent(link.peer, header.swarm, header.chunk, saved_bytes, count, header.role)
+        )
 
     def _recheck_missing(self, manifest: Manifest, header: ChunkHeader) -> None:
         """Check whether the store has lost a chunk of a send that did not finish. The send may also
@@ -383,6 +393,6 @@ class Links:
         except NotFoundError:
             return
         for index in header.indexes:
-            if index not in stored:
+            if index not in stored and self._has(header.swarm, index):
                 self._driver.tell(ChunkRotten(header.swarm, index))  # else it is retried at once
                 self._recheck(Recheck(header.swarm, index))

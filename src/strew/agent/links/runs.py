@@ -1,11 +1,11 @@
-"""Opens the chunks of a run (strew.swarm.push.runs) for sending, a slice at a time."""
+"""Opens the chunks of a run (strew.swarm.push.relay) for sending, a slice at a time."""
 
 from __future__ import annotations
 
 from functools import partial
 
 from strew.content.manifest import Manifest
-from strew.net.payload.send_queue import Piece
+from strew.net.payload.send_queue import Piece, ReadableChunk
 from strew.protocol.codec import SLICE_BYTES_MAX
 from strew.store.chunks.copy import SPANS_MAX
 from strew.store.chunks.reader import FileReader
@@ -18,16 +18,23 @@ def pieces_of(store: DiskStore, manifest: Manifest, run: range) -> list[Piece]:
     offset_bytes = manifest.offset(run.start)
     spans = manifest.spans_of(offset_bytes, manifest.offset(run.stop) - offset_bytes)
     joined_bytes_max = SLICE_BYTES_MAX if len(spans) <= SPANS_MAX else 0
+    total_bytes = manifest.wire_bytes(run)
+    if total_bytes <= joined_bytes_max:
+        return [Piece(total_bytes, partial(_open, store, manifest, run))]
     pieces: list[Piece] = []
     first, length_bytes = run.start, 0
     for index in run:
         length_bytes += manifest.wire_length(index)
         end = index + 1
         if end == run.stop or length_bytes + manifest.wire_length(end) > joined_bytes_max:
-            opener = partial(JoinedReader, store, manifest, range(first, end))
+            opener = partial(_open, store, manifest, range(first, end))
             pieces.append(Piece(length_bytes, opener))
             first, length_bytes = end, 0
     return pieces
+
+
+def _open(store: DiskStore, manifest: Manifest, run: range) -> ReadableChunk:
+    return store.run_reader(manifest.id, run) or JoinedReader(store, manifest, run)
 
 
 class JoinedReader:

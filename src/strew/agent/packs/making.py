@@ -41,8 +41,8 @@ class RecordMaker:
         """The cores that are free for packing. The event loop needs one."""
         self._threads = asyncio.Semaphore(threads)
         self._relating = asyncio.Lock()
-        self._making: dict[tuple[int, int, tuple[int, ...]], asyncio.Task[None]] = {}
-        """The tasks that make records, by swarm, chunk and the keys of the bases that may be
+        self._making: dict[tuple[int, range, tuple[int, ...]], asyncio.Task[None]] = {}
+        """The tasks that make records, by swarm, chunks and the keys of the bases that may be
         used."""
 
     def is_never(self, swarm: int) -> bool:
@@ -84,16 +84,22 @@ class RecordMaker:
         return pack.forms[index] & ~Form.PATCH_TRIED
 
     def making_of(
-        self, manifest: Manifest, index: int, bases: Sequence[OfferedBase], effort: Effort
+        self,
+        manifest: Manifest,
+        index: int,
+        bases: Sequence[OfferedBase],
+        effort: Effort,
+        count: int = 1,
     ) -> asyncio.Task[None]:
-        """The task that makes the record of a chunk, for all machines with the same bases."""
+        """The task that makes the records of consecutive chunks, for all machines with the same
+        bases."""
         pack, swarm = self._packs.of(manifest), swarm_key_of(manifest.id)
-        bases = _usable(pack, bases)
-        key = (swarm, index, tuple(base.key for base in bases))
+        bases, run = _usable(pack, bases), range(index, index + count)
+        key = (swarm, run, tuple(base.key for base in bases))
         if key not in self._making:
             if len(bases) > 1:
                 bases = self._packs.most_common_first(swarm, bases)
-            task = self._making[key] = self._driver.spawn(self._make(pack, index, bases, effort))
+            task = self._making[key] = self._driver.spawn(self._make(pack, run, bases, effort))
             task.add_done_callback(lambda _: self._making.pop(key))
         return self._making[key]
 
@@ -110,24 +116,28 @@ class RecordMaker:
         return [OfferedBase(key, artifact)] if (key := pack.keys[artifact]) else []
 
     async def _make(
-        self, pack: Pack, index: int, bases: Sequence[OfferedBase], effort: Effort
+        self, pack: Pack, run: range, bases: Sequence[OfferedBase], effort: Effort
     ) -> None:
         earlier, packs = await self._earlier_of(pack, bases), self._packs
         swarm = swarm_key_of(pack.manifest.id)
-        if self.is_settled(swarm, index, bases):  # these bases have turned out not to be here
+        indexes = [index for index in run if not self.is_settled(swarm, index, bases)]
+        if not indexes:  # these bases have turned out not to be here
             return
         async with self._threads:
             packer = packs.idle_packers.pop() if packs.idle_packers else Packer(packs.compressors)
             try:
-                form = await in_thread(self._pack, packer, pack, index, earlier, effort)
+                forms = await in_thread(
+                    lambda: [self._pack(packer, pack, each, earlier, effort) for each in indexes]
+                )
             except (StrewError, OSError):
                 return  # sending it as it is fails too, and that is handled
             packs.idle_packers.append(packer)
-        if form & Form.RECORD:
-            packs.has_packed.set()
-        pack.forms[index] |= form
-        if earlier is not None and form & Form.PATCH_TRIED and not self.patch(swarm, index, bases):
-            pack.no_patch.add((index, earlier.base.key))
+        for index, form in zip(indexes, forms, strict=True):
+            if form & Form.RECORD:
+                packs.has_packed.set()
+            pack.forms[index] |= form
+            if earlier and form & Form.PATCH_TRIED and not self.patch(swarm, index, bases):
+                pack.no_patch.add((index, earlier.base.key))
 
     def _pack(
         self, packer: Packer, pack: Pack, index: int, earlier: Earlier | None, effort: Effort

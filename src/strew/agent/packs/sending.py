@@ -1,5 +1,5 @@
 """Sends each chunk in its shortest form that the peer takes: as a kept record, as one that is made
-now, or as it is. Runs are never packed, and are only allowed on links for which that does not pay.
+now, or as it is. A run is divided where its chunks have records.
 
 The first machine with a slow link makes a record, usually the publisher or the origin. All others
 pass that on. A chunk whose record is being made holds back the later chunks of its swarm and link,
@@ -9,11 +9,13 @@ because peers expect chunks in the order of their requests.
 from __future__ import annotations
 
 import asyncio
-import math
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from itertools import groupby
+
+from msgspec import structs
 
 from strew.agent.driver import Driver
 from strew.agent.links.runs import pieces_of
@@ -22,9 +24,10 @@ from strew.agent.packs.packs import Packs
 from strew.agent.packs.speed import LinkSpeeds
 from strew.content.manifest import Manifest
 from strew.net.links.peer import PeerLink
+from strew.net.payload.passing import PassingChunk
 from strew.net.sockets.limits import ByteRate
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
-from strew.protocol.messages import ChunkNotSent, SendChunk
+from strew.protocol.messages import SendChunk
 from strew.protocol.packing import (
     GUESSED_BYTES_MAX,
     GUESSED_BYTES_PER_S,
@@ -33,6 +36,7 @@ from strew.protocol.packing import (
     Patching,
     Unpacks,
 )
+from strew.store.cache.records import KeptRecord
 from strew.store.disk import DiskStore
 
 PROBES_MAX = 2
@@ -80,6 +84,10 @@ class PackedSending:
         """Send a chunk now, or when its record is made."""
         if link.is_far:
             self._answer(link, action.swarm)
+        if action.count > 1 and self._goes_one_by_one(link, action):
+            for index in range(action.index, action.index + action.count):
+                self.send(link, manifest, structs.replace(action, index=index, count=1))
+            return
         entry, queue = _Waiting(manifest, action), (link, action.swarm)
         entry.is_decided = queue not in self._waiting and self._decide(link, entry)
         if entry.is_decided and entry.making is None:
@@ -87,6 +95,21 @@ class PackedSending:
         else:
             self._waiting.setdefault(queue, deque()).append(entry)
             self._advance(*queue)
+
+    def pass_on(self, link: PeerLink, action: SendChunk, chunk: PassingChunk) -> bool:
+        """Send a chunk in the form in which it is arriving. Returns False if the peer needs another
+        form, for which the chunk must be stored first."""
+        header, taken = chunk.header, self._taken_by(link, action.swarm)
+        if taken is None or action.index in taken.refused:
+            is_fit, header = not header.form & Form.RECORD, header._replace(form=0)
+        elif header.form & Form.PATCH_TRIED:
+            pack = self._packs.by_swarm.get(action.swarm)
+            is_fit = pack is not None and {base.key for base in taken.bases} == set(pack.bases)
+        else:
+            is_fit = bool(header.form) or not self._may_be_slow(link, taken)
+        if is_fit:
+            link.send_passing(header, chunk, action.slices)
+        return is_fit
 
     def cancel(self, link: PeerLink, swarm: int, index: int) -> None:
         """Do not send a chunk, unless that has begun."""
@@ -97,7 +120,7 @@ class PackedSending:
             return
         waiting.remove(found)
         self._probes.get(link, set()).discard((swarm, index))
-        self._driver.tell(ChunkNotSent(link.peer, swarm, index))
+        self._driver.tell(found.action.not_sent())
         self._advance(link, swarm)
 
     def on_sent(self, link: PeerLink, header: ChunkHeader, *, is_done: bool) -> None:
@@ -110,16 +133,6 @@ class PackedSending:
                 del self._probes[link]
             for other, swarm in list(self._waiting):
                 self._advance(other, swarm)
-
-    def run_rate(self, link: PeerLink, swarm: int) -> float:
-        """The rate for runs on a link, or 0 if it may not carry runs; see `ChunkSent.run_rate`."""
-        if link.closed or link.is_far or not link.takes_runs or self._maker.is_always(swarm):
-            return 0.0
-        taken = self._taken_by(link, swarm)
-        rate = self._speeds.rate_of(link, taken.rate if taken else 0, self._driver.now())
-        if rate is None or rate == math.inf or (taken and self._speeds.effort_at(rate)):
-            return 0.0
-        return rate
 
     def link_lost(self, link: PeerLink) -> None:
         """Drop the chunks that wait for a link."""
@@ -142,6 +155,26 @@ class PackedSending:
         """Whether packing pays for a link, or it leads to another site and is not measured yet."""
         rate = self._rate_of(link, taken)
         return link.is_far if rate is None else self._speeds.effort_at(rate) is not None
+
+    def _goes_one_by_one(self, link: PeerLink, action: SendChunk) -> bool:
+        """Whether the chunks of a run must measure the link, or may have been refused."""
+        taken = self._taken_by(link, action.swarm)
+        if taken is None or link in self._speeds.fast:
+            return False
+        if taken.refused:
+            return True
+        return not self._is_settled(action, taken.bases) and self._rate_of(link, taken) is None
+
+    def _is_settled(self, action: SendChunk, bases: tuple[OfferedBase, ...]) -> bool:
+        if not bases and self._are_incompressible(action):
+            return True
+        run = range(action.index, action.index + action.count)
+        return all(self._maker.is_settled(action.swarm, index, bases) for index in run)
+
+    def _are_incompressible(self, action: SendChunk) -> bool:
+        pack, end = self._packs.by_swarm.get(action.swarm), action.index + action.count
+        tried = pack.forms.count(Form.COMPRESSION_TRIED, action.index, end) if pack else 0
+        return tried == action.count
 
     def _guessed_rate(self, link: PeerLink, entry: _Waiting) -> float | None:
         """The rate for which a chunk is patched without measuring the link, if it may be."""
@@ -188,13 +221,11 @@ class PackedSending:
         """Begin to make a record, if that pays. Returns False if the link must be measured
         first."""
         swarm, index = entry.action.swarm, entry.action.index
-        if entry.action.count > 1 or (
-            link in self._speeds.fast and not self._maker.is_always(swarm)
-        ):
+        if link in self._speeds.fast and not self._maker.is_always(swarm):
             return True
         taken = self._taken_by(link, swarm)
         bases = self._bases_for(taken, index) if taken is not None else None
-        if taken is None or bases is None or self._maker.is_settled(swarm, index, bases):
+        if taken is None or bases is None or self._is_settled(entry.action, bases):
             return True
         rate = self._rate_of(link, taken)
         if rate is None:
@@ -203,7 +234,9 @@ class PackedSending:
         if rate is not None and effort is None:
             return True
         if effort is not None:
-            entry.making = self._maker.making_of(entry.manifest, index, bases, effort)
+            entry.making = self._maker.making_of(
+                entry.manifest, index, bases, effort, entry.action.count
+            )
             entry.making.add_done_callback(lambda _: self._advance(link, swarm))
             return True
         probes = self._probes.setdefault(link, set())
@@ -214,30 +247,52 @@ class PackedSending:
         return True
 
     def _send_now(self, link: PeerLink, entry: _Waiting) -> None:
-        manifest, action = entry.manifest, entry.action
-        swarm, index = action.swarm, action.index
+        """Send each record by itself, and the chunks between them as runs of one form."""
+        action = entry.action
+        first, end = action.index, action.index + action.count
         self._before_sending(link)
-        if action.count > 1:
-            pieces = pieces_of(self._store, manifest, range(index, index + action.count))
-            total = sum([piece.length_bytes for piece in pieces])
-            header = ChunkHeader(TYPE_CHUNK, swarm, index, 0, total, action.role, 0, 0)
-            link.send_pieces(header._replace(further=action.count - 1), pieces)
+        if self._are_incompressible(action):
+            self._send_as(link, entry, range(first, end), *self._form_of(link, entry, first))
             return
+        forms = [self._form_of(link, entry, index) for index in range(first, end)]
+        for (form, record), equal in groupby(forms):
+            run = range(first, first + len(list(equal)))
+            self._send_as(link, entry, run, form, record)
+            first = run.stop
+
+    def _form_of(
+        self, link: PeerLink, entry: _Waiting, index: int
+    ) -> tuple[int, KeptRecord | None]:
+        swarm = entry.action.swarm
         pack = self._packs.by_swarm.get(swarm)
-        form, record = pack.forms[index] if pack is not None else 0, None
-        taken = self._taken_by(link, swarm) if form else None
+        if pack is None or not pack.forms[index] or entry.is_probe:
+            return 0, None
+        taken = self._taken_by(link, swarm)
         bases = self._bases_for(taken, index) if taken is not None else None
-        if taken is None or bases is None or entry.is_probe:
-            form = 0
-        elif pack is not None:
-            form = self._maker.form_for(pack, index, bases)
-            if form & Form.RECORD and (index in pack.came_packed or self._may_be_slow(link, taken)):
-                record = self._maker.kept(swarm, index, bases)
-            if form & Form.RECORD and record is None:
-                form = 0  # the peer may find it worth packing
-        total = manifest.wire_length(index) if record is None else record.length_bytes
-        header = ChunkHeader(TYPE_CHUNK, swarm, index, 0, total, action.role, 0, 0, form)
-        if record is None:
-            link.send_chunk(header, partial(self._store.reader, manifest.id, index))
+        if taken is None or bases is None:
+            return 0, None
+        form, record = self._maker.form_for(pack, index, bases), None
+        if form & Form.RECORD and (index in pack.came_packed or self._may_be_slow(link, taken)):
+            record = self._maker.kept(swarm, index, bases)
+        if form & Form.RECORD and record is None:
+            form = 0  # the peer may find it worth packing
+        return form, record
+
+    def _send_as(
+        self, link: PeerLink, entry: _Waiting, run: range, form: int, record: KeptRecord | None
+    ) -> None:
+        manifest, action = entry.manifest, entry.action
+        total = manifest.wire_bytes(run) if record is None else record.length_bytes
+        header = ChunkHeader(
+            TYPE_CHUNK, action.swarm, run.start, 0, total, action.role, 0, 0, form, len(run) - 1
+        )
+        if record is not None:
+            link.send_chunk(
+                header, lambda: record, -(-action.slices * total // manifest.wire_bytes(run))
+            )
+        elif len(run) == 1:
+            link.send_chunk(
+                header, partial(self._store.reader, manifest.id, run.start), action.slices
+            )
         else:
-            link.send_chunk(header, lambda: record)
+            link.send_pieces(header, pieces_of(self._store, manifest, run))

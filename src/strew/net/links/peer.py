@@ -15,6 +15,7 @@ from typing import Protocol
 
 from strew.errors import ProtocolError
 from strew.net.payload.data import DataConnection
+from strew.net.payload.passing import PassingChunk
 from strew.net.payload.payload_loops import DataLoop, PayloadLoops
 from strew.net.payload.receiving import SliceBuffer
 from strew.net.payload.send_queue import Outgoing, Piece, ReadableChunk
@@ -164,7 +165,6 @@ class PeerLink:
         self.epoch = hello.epoch
         self.session = hello.session
         self.zone = hello.zone
-        self.takes_runs = hello.takes_runs
         self.host = host
         self.port = hello.port
         self.dialled = dialled
@@ -321,12 +321,19 @@ class PeerLink:
         if self._control is not None and not self.closed:
             self._control.send(self._encoder.encode(message))
 
-    def send_chunk(self, header: ChunkHeader, decryptor: Callable[[], ReadableChunk]) -> None:
-        self.send_pieces(header, [Piece(header.total, decryptor)])
+    def send_chunk(
+        self, header: ChunkHeader, opener: Callable[[], ReadableChunk], slices: int = 1
+    ) -> None:
+        self.send_pieces(header, [Piece(header.total, opener)], slices)
 
-    def send_pieces(self, header: ChunkHeader, pieces: list[Piece]) -> None:
+    def send_pieces(self, header: ChunkHeader, pieces: list[Piece], slices: int = 1) -> None:
         if self._data is not None and not self.closed:
-            self._data.send(Outgoing(header, pieces))
+            self._data.send(Outgoing(header, pieces, slices))
+
+    def send_passing(self, header: ChunkHeader, chunk: PassingChunk, slices: int) -> None:
+        if self._data is not None and not self.closed:
+            chunk.waiters.append(self._data.wake)
+            self._data.send(Outgoing(header, [Piece(header.total, lambda: chunk)], slices, chunk))
 
     def cancel_chunk(self, swarm: int, index: int) -> None:
         if self._data is not None and not self.closed:

@@ -29,7 +29,7 @@ from strew.net.payload.subflows import Subflows
 from strew.net.payload.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, Window
 from strew.net.sockets.limits import RateBuckets
 from strew.protocol.codec import PAYLOAD_ENCRYPTED, PAYLOAD_PLAIN, ChunkHeader
-from strew.protocol.messages import PeerFault
+from strew.protocol.messages import PeerFault, Role
 from strew.tasks import Tasks
 
 _log = Logger(__name__)
@@ -123,6 +123,9 @@ class DataConnection:
         if self._may_move and self._receiver is not None and self._receiver.is_between_chunks:
             self._consider_move(outgoing.header, receives=False)
         self.data_loop.run(self._do, lambda sender: sender.put(outgoing))
+
+    def wake(self) -> None:
+        self.data_loop.run(self._do, ChunkSender.wake)
 
     def cancel(self, swarm: int, index: int) -> None:
         self.data_loop.run(self._do, lambda sender: sender.cancel(swarm, index))
@@ -301,6 +304,8 @@ class DataConnection:
     def chunk_begins(self, header: ChunkHeader) -> bool:
         if self._window is not None and self._owner.is_filling:
             self._window.fit(FILLING_SLACK_S, FILLING_SENDERS_MAX)
+        elif self._window is not None and header.role == Role.STREAMED:
+            self._window.fit_stream()
         elif self._window is not None:
             self._window.fit()
         return self._owner.chunk_begins(header)

@@ -16,13 +16,13 @@ from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     INTERLEAVED_MAX,
     SLICE_BYTES_MAX,
+    SLOW_RUN_S,
     TYPE_BREAK,
     TYPE_CHUNK,
     ChunkHeader,
     unpack_chunk_header,
 )
-from strew.protocol.messages import PeerFault
-from strew.swarm.push.runs import SLOW_RUN_S
+from strew.protocol.messages import PeerFault, Role
 
 BUFFERS_MAX = 40
 """Slices in memory at once, at most 60 MiB: one for each of 24 neighbours, and some being written.
@@ -212,7 +212,9 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         """Whether a chunk is incomplete, this node is ready to read it, and no pace holds it
         back."""
         is_held_back = self._loop.time() < self.held_back_until_s
-        return not (self.is_between_chunks or self._paused or is_held_back)
+        # the next slice of a stream may not have reached its sender either
+        is_begun = any(header.role != Role.STREAMED for header, _ in self._unfinished.values())
+        return (is_begun or self._header is not None) and not (self._paused or is_held_back)
 
     @property
     def arrived_bytes(self) -> int:

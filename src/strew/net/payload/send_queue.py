@@ -16,8 +16,8 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
 from strew.limits.bounded import BoundedMap
-from strew.protocol.codec import SLICE_BYTES_MAX, ChunkHeader
-from strew.swarm.push.runs import SLOW_RUN_S
+from strew.net.payload.passing import PassingChunk
+from strew.protocol.codec import SLICE_BYTES_MAX, SLOW_RUN_S, ChunkHeader
 
 HEAD_START_BYTES = 4 << 20
 """A swarm that was idle may send this much before the others go on, so a small artifact passes in
@@ -69,20 +69,50 @@ class Outgoing:
         "_pieces",
         "done_bytes",
         "header",
+        "is_cancelled",
         "opened_bytes",
+        "passing",
         "reader",
+        "slice_bytes",
         "span",
         "span_done_bytes",
     )
 
-    def __init__(self, header: ChunkHeader, pieces: Iterable[Piece]) -> None:
+    def __init__(
+        self,
+        header: ChunkHeader,
+        pieces: Iterable[Piece],
+        slices: int = 1,
+        passing: PassingChunk | None = None,
+    ) -> None:
         self.header = header
+        self.slice_bytes = -(-header.total // slices)
+        self.passing = passing
+        self.is_cancelled = False
         self._pieces = iter(pieces)
         self.reader: ReadableChunk | None = None
         """The reader of the piece that is being sent."""
         self.opened_bytes = 0
         """Where that piece ends."""
         self.done_bytes = self.span = self.span_done_bytes = 0
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether the rest of a passing chunk will not come."""
+        return self.passing is not None and (self.passing.is_broken or self.is_cancelled)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether there is something to send."""
+        passing = self.passing
+        return passing is None or passing.ready_bytes > self.done_bytes or self.is_broken
+
+    @property
+    def next_bytes(self) -> int:
+        """The length of the next slice, which leaves no short rest."""
+        end = self.opened_bytes if self.passing is None else self.passing.ready_bytes
+        left_bytes = end - self.done_bytes
+        return left_bytes if 2 * left_bytes < 3 * self.slice_bytes else self.slice_bytes
 
     def open_next(self) -> None:
         """Go on to the next piece. Raises what opening it raises."""
@@ -178,10 +208,14 @@ class SendQueue:
         lane.chunks[outgoing] = None
         lane.by_index.setdefault(header.chunk, []).append(outgoing)
 
-    def first(self, swarms: Iterable[int] | None = None) -> Outgoing:
-        """The chunk whose turn it is, of these swarms or of all. There must be one."""
-        lanes = self._lanes.values() if swarms is None else map(self._lanes.__getitem__, swarms)
-        return next(iter(min(lanes, key=lambda lane: lane.position).chunks))
+    def first(self, swarms: Iterable[int] | None = None) -> Outgoing | None:
+        """The chunk whose turn it is, of these swarms or of all; None if none is ready."""
+        found, position = None, math.inf
+        for swarm in self._lanes if swarms is None else swarms:
+            lane = self._lanes[swarm]
+            if lane.position < position and (outgoing := next(iter(lane.chunks))).is_ready:
+                found, position = outgoing, lane.position
+        return found
 
     def charge(self, swarm: int, count_bytes: int) -> None:
         """Count a turn of this many bytes for a swarm that has a queued chunk."""
@@ -192,11 +226,14 @@ class SendQueue:
         lane.position += count_bytes / self._weight_of(swarm)
 
     def cancel(self, swarm: int, index: int) -> Outgoing | None:
-        """Remove a chunk; None if it is not queued, or has begun."""
+        """Remove a chunk; None if it is not queued, or has begun. One that has begun and is
+        still arriving is broken off."""
         lane = self._lanes.get(swarm)
         if lane is None or index not in lane.by_index:
             return None
-        outgoing = lane.by_index[index][-1]
+        for outgoing in lane.by_index[index]:
+            if outgoing.passing is not None:
+                outgoing.is_cancelled = outgoing.passing.ready_bytes < outgoing.header.total
         if outgoing.opened_bytes:
             return None
         self.remove(outgoing)

@@ -29,6 +29,7 @@ from strew.protocol.codec import (
     ChunkHeader,
     pack_chunk_header,
 )
+from strew.protocol.messages import Role
 
 _log = Logger(__name__)
 
@@ -55,6 +56,12 @@ class ConnectionRates(NamedTuple):
     any_chunk: float | None = None
     background: float | None = None
     """The limit for the chunks of background swarms, while no other chunk waits behind them."""
+
+
+def _unsent_bytes_after(header: ChunkHeader) -> int:
+    """The low watermark at the end of a chunk. A stream keeps a whole run in the kernel, so that
+    its link does not idle while the process waits for a processor."""
+    return UNSENT_BYTES_MAX + (2 * header.total if header.role == Role.STREAMED else 0)
 
 
 class ChunkSender:
@@ -116,6 +123,10 @@ class ChunkSender:
     def put(self, outgoing: Outgoing) -> None:
         """Queue a chunk."""
         self._queue.put(outgoing)
+        self.wake()
+
+    def wake(self) -> None:
+        """Go on, as there may be more to send."""
         if self._current is None and self._leaving is None and self._timer is None:
             self._pump()
         else:
@@ -172,6 +183,8 @@ class ChunkSender:
         outgoing = self._queue.cancel(swarm, index)
         if outgoing is not None:
             self._loop.call_soon(self._sent, outgoing.header, False)
+        else:
+            self.wake()
         return outgoing is not None
 
     def leave_loop(self) -> None:
@@ -296,9 +309,12 @@ class ChunkSender:
         if slicing is not None:
             slicing.measure(self.payload_bytes, self._loop.time())
         is_full = len(self._begun) >= (1 if slicing is None else INTERLEAVED_MAX)
-        while self._queue:
-            outgoing = self._queue.first(self._begun if is_full else None)
-            error = None if outgoing.done_bytes < outgoing.opened_bytes else self._open(outgoing)
+        while outgoing := self._queue.first(self._begun if is_full else None):
+            error: Exception | None = None
+            if outgoing.is_broken:
+                error = NotFoundError("the chunk has not arrived")
+            elif outgoing.done_bytes == outgoing.opened_bytes:
+                error = self._open(outgoing)
             if error is None:
                 self._begin_slice(outgoing)
                 return True
@@ -336,7 +352,7 @@ class ChunkSender:
         header, done_bytes = outgoing.header, outgoing.done_bytes
         short_bytes = self._slicing.slice_bytes(header) if self._slicing else None
         self._current, self._short_slice_bytes = outgoing, short_bytes
-        self._slice_left = min(outgoing.opened_bytes - done_bytes, short_bytes or SLICE_BYTES_MAX)
+        self._slice_left = min(outgoing.next_bytes, short_bytes or SLICE_BYTES_MAX)
         self._queue.charge(header.swarm, self._slice_left)
         self._pending = pack_chunk_header(
             header._replace(kind=TYPE_CHUNK, offset=done_bytes, slice_bytes=self._slice_left)
@@ -429,7 +445,7 @@ class ChunkSender:
     def _finish(self, outgoing: Outgoing) -> None:
         self._end(outgoing)
         self._leaving = outgoing.header
-        self._set_low_watermark(UNSENT_BYTES_MAX)
+        self._set_low_watermark(_unsent_bytes_after(outgoing.header))
 
     def _set_low_watermark(self, unsent_bytes: int) -> None:
         if unsent_bytes != self._unsent_bytes_max:

@@ -25,6 +25,7 @@ from contextlib import contextmanager, suppress
 from typing import Protocol
 
 from strew.net.sockets.limits import RECEIVE_QUEUE_LIMITED_BYTES, ByteRate, RateBuckets
+from strew.protocol.streams import TREES
 
 WINDOW_BYTES_MIN = 16 << 10
 """Minimum window, approximately. Lower: segments arrive one by one and are acknowledged late;
@@ -36,6 +37,8 @@ SLACK_S = 0.002
 FILLING_SLACK_S = 0.008
 """The slack on connections to and from a filling origin. Both of its links are full, so
 acknowledgements wait behind payload, and no other sender fills a gap."""
+
+STREAM_SLACK_S = float(__import__("os").environ.get("X_SLACK", 0.004))
 
 FILLING_SENDERS_MAX = 2
 """A connection between a filling origin and another node shares its window with at most this many
@@ -173,8 +176,16 @@ class Window:
         Half of a receive buffer is for payload. What waits must leave room there for the window.
         With more than that half the kernel would enlarge the buffer, and forget the clamp.
         """
+        self._fit(slack_s, min(self._senders.in_use, senders_max))
+
+    def fit_stream(self) -> None:
+        """Like `fit`, for a stream. All streams get the same window, because TCP alone divides a
+        parent's uplink unevenly, and a tree has no spare capacity to catch up."""
+        self._fit(STREAM_SLACK_S, TREES)
+
+    def _fit(self, slack_s: float, senders: int) -> None:
         self.fix_buffer(self._rtt_s)  # the limit may have changed
-        clamp = self._clamp(slack_s, min(self._senders.in_use, senders_max))
+        clamp = self._clamp(slack_s, senders)
         if self._buckets.down.limited:
             self._low_watermark_max = 1
         else:

@@ -293,7 +293,6 @@ class Port:
             me.zone,
             nonce,
             signed_http=True,
-            takes_runs=True,
             encryption=self._encryption,
             payload=PAYLOAD_PLAIN if me.takes_plain_payload else PAYLOAD_ENCRYPTED,
         )

@@ -12,7 +12,7 @@ from typing import Final, get_args
 
 from strew.discovery.dht import krpc
 from strew.discovery.gossip import protocol
-from strew.protocol import gateways, hidden, messages, packing, paths
+from strew.protocol import gateways, hidden, messages, packing, paths, streams
 from strew.protocol.codec import TYPE_BREAK, TYPE_CHUNK, TYPE_HELLO, TYPE_PROOF
 from strew.protocol.messages import Datagram, Wire
 from strew.protocol.pacing import PACING_MESSAGES
@@ -53,11 +53,13 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
     messages.Renew: Proof.LINK,
     messages.Nack: Proof.LINK,
     messages.Cancel: Proof.LINK,
-    messages.Plan: Proof.LINK,
+    streams.Route: Proof.LINK,
+    streams.Unroute: Proof.LINK,
+    streams.Subscribe: Proof.LINK,
+    streams.Unsubscribe: Proof.LINK,
+    streams.Report: Proof.LINK,
     messages.Passed: Proof.LINK,
     messages.BadChunk: Proof.LINK,
-    messages.Unfit: Proof.LINK,
-    messages.Gone: Proof.LINK,
     messages.Distance: Proof.LINK,
     gateways.Gateway: Proof.LINK,
     gateways.Enrol: Proof.LINK,

@@ -84,9 +84,9 @@ class ClaimList:
             return None
         return cls(fd), content[_HEADER_BYTES:]
 
-    def claim(self, index: int) -> None:
-        """Add a chunk after its data was written."""
-        self._write(index, _ONE)
+    def claim(self, index: int, count: int = 1) -> None:
+        """Add consecutive chunks after their data was written."""
+        self._write(index, _ONE * count)
 
     def withdraw(self, index: int) -> None:
         """Remove a chunk."""

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from blake3 import blake3
 
 from strew import clocks
-from strew.content.bitfield import Bitfield
+from strew.content.bitfield import Bitfield, bits_of_run
 from strew.content.digest import ArtifactId, Digest, digest_of
 from strew.content.listing import Span
 from strew.content.manifest import Manifest
@@ -135,6 +135,21 @@ class ReadableCopy:
                     return reader
             reader.close()
         raise lost_chunk(self.artifact, index)
+
+    def run_reader(self, run: range) -> FileReader | None:
+        """Open consecutive chunks at once; None if any of them needs the care of `reader`."""
+        manifest, files, chunks = self.manifest, self.files, bits_of_run(run)
+        is_plain = files.shared is None and files.loans is None and not manifest.reader_key
+        is_sure = self.have.bits & chunks == chunks and not self.unsure.bits & chunks
+        if not (is_plain and is_sure and self._sends_files):
+            return None
+        offset_bytes = manifest.offset(run.start)
+        spans = manifest.spans_of(offset_bytes, manifest.offset(run.stop) - offset_bytes)
+        reader = FileReader(files)
+        if len(spans) <= SPANS_MAX and self._open_spans(manifest, spans, reader):
+            return reader
+        reader.close()
+        return None
 
     def intact_file(self, entry_index: int) -> os.stat_result | None:
         """The status of a regular file, if all of it was verified and nobody has written to it
@@ -400,6 +415,18 @@ class LocalCopy(ReadableCopy):
         self.accept(index, digest_of(data), b"")
         return self.put_verified(index, memoryview(data))
 
+    def put_run(self, run: range, data: memoryview) -> bool:
+        """Verify consecutive chunks, and write them at once. Returns False and writes nothing if
+        one is wrong or is here already; `put` then tells which. Raises DiskError."""
+        manifest, start = self.manifest, 0
+        for index in run:
+            end = start + manifest.lengths[index]
+            if digest_of(data[start:end]) != manifest.digest(index):
+                return False
+            start = end
+        write = partial(self.write, manifest, manifest.offset(run.start), data[:start])
+        return self._fill(run.start, write, len(run))
+
     def _is_wanted(self, index: int, length_bytes: int) -> bool:
         manifest = self.manifest
         if not 0 <= index < manifest.chunk_count:
@@ -421,29 +448,34 @@ class LocalCopy(ReadableCopy):
         manifest = self.manifest
         return self._fill(index, partial(self.write, manifest, manifest.offset(index), data))
 
-    def _fill(self, index: int, write: Callable[[], None]) -> bool:
-        """Add a chunk after `write` has put its verified bytes in their place."""
+    def _fill(self, first: int, write: Callable[[], None], count: int = 1) -> bool:
+        """Add consecutive chunks after `write` has put their verified bytes in their place."""
+        run, writers = range(first, first + count), self._writers
         while True:
             with self.lock:
-                if index in self.have:
+                if self.have.bits & bits_of_run(run):
                     return False
                 self._require_writable()
-                streaming = self._writers.get(index)
-                self._writers[index] = None
-            if streaming is not None:
-                streaming.supersede()
+                streaming = list(filter(None, map(writers.get, run)))
+                writers.update(dict.fromkeys(run))
+            for writer in streaming:
+                writer.supersede()
             try:
                 write()
                 if self.claims is not None:
-                    self.claims.claim(index)
+                    self.claims.claim(first, count)
             except OSError as error:
                 with self.lock:
-                    self._writers.pop(index, None)
+                    for index in run:
+                        writers.pop(index, None)
                 raise self.write_error(error) from None
             with self.lock:
                 # A writer can only be here if another `put` failed and freed the place meanwhile.
-                if self._writers.pop(index, None) is None:
-                    return self.have.add(index)
+                streaming = list(filter(None, [writers.pop(index, None) for index in run]))
+                if not streaming:
+                    return bool(self.have.include(bits_of_run(run)))
+            for writer in streaming:
+                writer.supersede()
 
     def borrow(self, index: int, number: int, offset_bytes: int, buffer: memoryview) -> bool:
         """Add a chunk if it is at this offset behind a link of `Placement.loans`."""

@@ -1,4 +1,5 @@
-"""At an origin that lacks chunks: requests them from its sources, in the order of the file.
+"""At an origin that lacks chunks: requests them from its sources, in the order of the file. That
+is for sources of earlier releases, and for what the stream of a source does not bring.
 
 The whole fleet waits for this one link, so it must never idle. Requests need no offer, and many are
 open at once: they travel behind the chunks that the origin sends out, and a publisher may be far
@@ -11,12 +12,6 @@ from strew.protocol.messages import PeerId, Request
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.slots import SOURCE_PIPELINE_MAX
 from strew.swarm.state.state import SwarmState
-
-TOGETHER_MIN = SOURCE_PIPELINE_MAX // 2
-"""Requests wait until there is room for this many, so that a source can answer them with runs."""
-
-TOGETHER_RTT_MAX_S = 0.001
-"""On a link with a longer round trip no request waits: fewer open ones would leave it idle."""
 
 
 class Filling:
@@ -37,7 +32,7 @@ class Filling:
             room = self._requests_allowed(source)
             if room <= 0:
                 continue
-            excluded = state.have.bits | incoming.in_flight
+            excluded = state.have.bits | incoming.in_flight | state.expected
             for delivery in incoming.from_sender(source):
                 excluded |= 1 << delivery.index  # if it is late, then not from the same source
             wanted = source.have.bits ^ (source.have.bits & excluded)
@@ -58,8 +53,7 @@ class Filling:
         open_count = len(incoming.requests(source))
         if source.id in self._shallow:
             return 1 - open_count
-        room = SOURCE_PIPELINE_MAX - 1 - open_count
-        return room if room >= TOGETHER_MIN or source.rtt_s > TOGETHER_RTT_MAX_S else 0
+        return SOURCE_PIPELINE_MAX - 1 - open_count
 
     def on_offer(self, source: Neighbour) -> None:
         """The source has a free slot."""

@@ -84,8 +84,6 @@ class Pull:
         self._useful: dict[PeerId, Neighbour] = {}
         """Offers that may have a wanted chunk; the others were of no use at the last look."""
         self._excluded_before = (0, 0, 0)
-        self._origin_fills = False
-        """The origin was still being filled at its last offer: it offers although it pushes."""
         self._any_far_ahead = False
         self._busy_s: float | None = None
         """When something was last under way."""
@@ -97,15 +95,10 @@ class Pull:
     def on_offer(self, neighbour: Neighbour) -> None:
         """Record a neighbour's offer, which stands until it is used or withdrawn."""
         neighbour.offers = True
-        if neighbour.origin:
-            self._origin_fills = not neighbour.have.complete
-            self._state.origin_offers = neighbour.have.complete
         self._offers[neighbour.id] = self._useful[neighbour.id] = neighbour
 
     def end_offer(self, neighbour: Neighbour) -> None:
         """Forget the neighbour's offer, if there is one: it was used or withdrawn."""
-        if neighbour.origin:
-            self._state.origin_offers = False
         neighbour.offers = False
         if self._offers.pop(neighbour.id, None) is not None:
             self._useful.pop(neighbour.id, None)
@@ -255,11 +248,10 @@ class Pull:
         from an origin.
 
         Another zone is asked only for what no neighbour in this one has or fetches. An origin is
-        asked only for what no other neighbour has, and for nothing while it pushes: what it has
-        sent is on its way. What a source has, `filling` requests there.
+        asked only for what no other neighbour has. What a source has, `filling` requests there.
         """
         state, urgent = self._state, self._incoming.urgent
-        expected = state.expected(now)
+        expected = state.expected
         if expected and self.readers.positions:
             expected ^= expected & self.readers.overdue
         near = state.have.bits | self._incoming.in_flight | state.imports.in_flight | expected
@@ -269,8 +261,6 @@ class Pull:
             return near, near, near
         in_zone = state.held_near | self._zone_share.left_to_others
         far = near | (in_zone ^ (in_zone & urgent))
-        if state.pushing(now) and not self._origin_fills:
-            return near, far, near | (state.all ^ urgent)
         origin = far if self._zone_share.is_origin_outside else near
         return near, far, origin | (state.held ^ (state.held & urgent))
 
@@ -326,25 +316,20 @@ class Pull:
         else:
             self.renew(sender, now)
 
-    def on_stored(self, sender: Neighbour | None, run: range, now: float) -> None:
-        """End the deliveries of chunks that are verified and stored, and time their sender. Each
-        chunk took as long as the whole run."""
+    def on_stored(self, sender: Neighbour | None, index: int, now: float) -> None:
+        """End the deliveries of a chunk that is verified and stored, and time its sender."""
         state, at_once = self._state, self._incoming.arrival_count
-        started_s: float | None = None
-        for index in run:
-            since_s = self._incoming.complete(sender, index)
-            started_s = started_s if since_s is None else since_s
-            self._cancel_requests(index)
+        started_s = self._incoming.complete(sender, index)
+        self._cancel_requests(index)
         if sender is None:
             return
         self._stored_s = sender.stored_s = now
         if started_s is not None:
-            seconds = max(now - started_s, 1e-6)
-            length_bytes = state.bytes_of(run)
+            length_bytes, seconds = state.lengths[index], max(now - started_s, 1e-6)
             sender.count_received(length_bytes, seconds)
             if sender.unreliable:
                 state.set_unreliable((sender,), False)
-            state.arrival_pace.add_sample(length_bytes // len(run), seconds, at_once)
+            state.arrival_pace.add_sample(length_bytes, seconds, at_once)
 
     def on_failed(self, sender: Neighbour, index: int) -> None:
         """Forget the arrival of a chunk that is not kept."""
@@ -358,10 +343,9 @@ class Pull:
 
     # --- what is late ----------------------------------------------------------------------------
 
-    def watch(self, now: float) -> list[Neighbour]:
+    def watch(self, now: float) -> None:
         """Request elsewhere what does not come, renew what is about to end, and see to the
-        endgame. Returns the neighbours that were late with a pushed chunk."""
-        late_pushers: list[Neighbour] = []
+        endgame."""
         incoming = self._incoming
         self._detect_idle_download(now)
         self._find_far_ahead()
@@ -375,17 +359,14 @@ class Pull:
             for arrival in arrivals:
                 if now - arrival.since_s > self._arrival_timeout_s(arrival.index):
                     since_s = max(arrival.since_s, now - self._stall_max_s)
-                    for of_run in [each for each in arrivals if each.since_s == arrival.since_s]:
-                        incoming.mark_late(of_run, now)
-                    if self._count_stall(sender, since_s, now) and not arrival.requested:
-                        late_pushers.append(sender)
+                    incoming.mark_late(arrival, now)
+                    self._count_stall(sender, since_s, now)
                     break
             self.renew(sender, now)
         self._request_twice(now)
         if self.readers.positions and not self._state.origin:
             self.readers.tick(now)
             self._request_overdue(now)
-        return late_pushers
 
     def _watch_request(self, request: Delivery, arriving: int, now: float) -> None:
         """Cancel a request that is late, given that `arriving` chunks of its sender come first."""
@@ -404,7 +385,8 @@ class Pull:
         """If nothing is under way for a while, ask any neighbour. None is at fault while the
         missing chunks have not reached any."""
         state = self._state
-        if self._incoming.in_flight or self._busy_s is None or state.unavailable == state.missing:
+        obtainable = state.missing & ~(state.unavailable | state.expected)
+        if self._incoming.in_flight or self._busy_s is None or not obtainable:
             self._busy_s = now
         elif now - self._busy_s > max(IDLE_AFTER_S, state.hop.silence_s):
             self._busy_s = now
@@ -426,21 +408,20 @@ class Pull:
         longest_s = max(self._stall_max_s, SECOND_REQUEST.seconds(expected_s))
         return min(REQUEST.seconds(expected_s), longest_s)
 
-    def _count_stall(self, neighbour: Neighbour, since_s: float, now: float) -> bool:
+    def _count_stall(self, neighbour: Neighbour, since_s: float, now: float) -> None:
         """Count a stall for a neighbour that did not send in time. If chunks are arriving from
         others and none of them came either, this node's own link may be slow, and nothing is
-        counted: the result is then False."""
+        counted."""
         state, incoming = self._state, self._incoming
         if incoming.arrival_count > 1 and not state.arrival_pace.known:
-            return False
+            return
         if self._stored_s < since_s and any(
             incoming.arrivals(n) for n in incoming.senders() if n is not neighbour
         ):
-            return False
+            return
         neighbour.stalls += 1
         neighbour.stalled_s = now
         state.set_unreliable((neighbour,), True)
-        return True
 
     def _request_twice(self, now: float) -> None:
         """The endgame: request a late chunk from a second neighbour."""

@@ -54,8 +54,7 @@ class ReadPositions:
             self._missed |= neighbour.have.bits
 
     def tick(self, now: float) -> None:
-        """Find chunks that push has missed. `frontier` finds them only after many more chunks,
-        which takes long if the origin's source is slow."""
+        """Find the chunks that neighbours have had for long."""
         state = self._state
         if self.positions and now >= self._look_s:
             self._look_s = now + REQUEST.seconds(state.arrival_pace.seconds(state.average_bytes))
@@ -77,7 +76,13 @@ class ReadPositions:
         windows = 0
         for _, head in self._heads():
             windows |= (1 << WINDOW) - 1 << head
-        return windows & self._missed & self._state.missing
+        state = self._state
+        if (
+            any(state.imminent >> head & 1 for _, head in self._heads())
+            and len(self.positions) == 1
+        ):
+            return 0
+        return windows & self._missed & state.missing & ~state.imminent
 
     def choose(self, sender: Neighbour, wanted: int) -> int | None:
         """The chunk of `wanted` to request from a neighbour, for the reader that needs one soonest.

@@ -5,9 +5,8 @@ An offer names no chunk: the receiver chooses (`pull`). It stands until it is us
 
 from __future__ import annotations
 
-from strew.protocol.messages import Close, Nack, Offer, PeerId, Role
+from strew.protocol.messages import Close, Nack, Offer, PeerId
 from strew.swarm.haves import Haves
-from strew.swarm.push.runs import can_grow, evened, run_length
 from strew.swarm.state.neighbour import Neighbour, by_joining
 from strew.swarm.state.slots import FAR_PIPELINE_MAX, PIPELINE_MAX, SOURCE_PIPELINE_MAX, Slot
 from strew.swarm.state.state import SwarmState
@@ -20,15 +19,12 @@ NO_OFFER_S = 0.05
 """After a refusal no offer is made for this time, so that the two do not repeat it endlessly."""
 
 
-def queue_max(requester: Neighbour, *, is_urgent: bool) -> int:
-    """The chunks that may be on the connection to a neighbour. One that has no other senders to
-    request from gets more. An urgent request finds room behind pushes, which would else keep a
-    late reader from the start of the file until they end."""
+def queue_max(requester: Neighbour) -> int:
+    """The requested chunks that may be on the connection to a neighbour. One that has no other
+    senders to request from gets more."""
     if requester.is_far:
         return FAR_PIPELINE_MAX
-    if requester.publishes or not requester.fit:
-        return SOURCE_PIPELINE_MAX
-    return PIPELINE_MAX + is_urgent
+    return SOURCE_PIPELINE_MAX if requester.publishes or not requester.fit else PIPELINE_MAX
 
 
 class RequestServing:
@@ -40,9 +36,6 @@ class RequestServing:
         self._open: dict[PeerId, Neighbour] = {}
         """Neighbours with an offer of this node."""
         self._offerable_before = 0
-        self._collected: dict[Neighbour, list[int]] = {}
-        """The requests of filling origins since the last decision, up to `SOURCE_PIPELINE_MAX` of
-        each."""
 
     def offer(self, now: float) -> None:
         """While a slot is free, make an offer to each neighbour that lacks something offerable."""
@@ -72,7 +65,7 @@ class RequestServing:
         """What the uplink does, for reports."""
         state = self._state
         neighbours = state.neighbours
-        if any(n.sending for n in neighbours.values()):
+        if state.streaming_bytes or any(n.sending for n in neighbours.values()):
             return Uplink.SENDING
         offerable = state.offerable(now)
         wanted = offerable ^ state.availability.held_by(state.member_count, offerable)
@@ -95,7 +88,7 @@ class RequestServing:
         """A neighbour requests a chunk: send it now, after the one it is being sent, or refuse.
         With `busy` this node has no time for requests."""
         state = self._state
-        is_urgent = state.invites and not requester.offered  # see `Pull._request_overdue`
+        requester.requested_s = now
         requester.offered = False
         self._open.pop(requester.id, None)
         state.unoffered[requester.id] = requester
@@ -108,42 +101,18 @@ class RequestServing:
         if index in requester.sending:
             return
         requester.streak = requester.streak + 1 if renew else 0
-        if not (requester.publishes and requester.run_rate):
-            self._serve(requester, range(index, index + 1), now, is_urgent=is_urgent)
-        elif len(collected := self._collected.setdefault(requester, [])) < SOURCE_PIPELINE_MAX:
-            collected.append(index)
+        if requester.sending:
+            has_room = len(requester.sending) < queue_max(requester) and (
+                requester.streak < STREAK_MAX or not self._others_wait(requester, now)
+            )
         else:
-            self._refuse(requester, index, now)
-
-    def serve_collected(self, now: float) -> None:
-        """Serve the requests that came together, and send consecutive chunks as runs."""
-        state = self._state
-        while self._collected:
-            requester, indexes = self._collected.popitem()
-            length_max = evened(run_length(state, [requester]), len(indexes))
-            runs: list[range] = []
-            for index in indexes:
-                if runs and runs[-1].stop == index and can_grow(state, runs[-1], length_max):
-                    runs[-1] = range(runs[-1].start, index + 1)
-                else:
-                    runs.append(range(index, index + 1))
-            for run in runs:
-                if run.start not in requester.sending:
-                    self._serve(requester, run, now, is_urgent=False)
-
-    def _serve(self, requester: Neighbour, run: range, now: float, *, is_urgent: bool) -> None:
-        state, running = self._state, bool(requester.sending)
-        if (
-            running
-            and len(requester.sending) < queue_max(requester, is_urgent=is_urgent)
-            and (requester.streak < STREAK_MAX or not self._others_wait(requester, now))
-        ) or (not running and state.slots.free > 0):
+            has_room = state.slots.free > 0
+        if has_room:
             self._haves.catch_up(requester)
-            state.send_chunk(requester, run.start, now, Role.SERVED, len(run))
+            state.send_chunk(requester, index, now)
         else:
             requester.streak = 0
-            for index in run:
-                self._refuse(requester, index, now)
+            self._refuse(requester, index, now)
 
     def _refuse(self, requester: Neighbour, index: int, now: float) -> None:
         requester.no_offer_until_s = now + NO_OFFER_S
@@ -160,4 +129,3 @@ class RequestServing:
     def on_left(self, neighbour: Neighbour) -> None:
         """A neighbour is gone, and its offer with it."""
         self._open.pop(neighbour.id, None)
-        self._collected.pop(neighbour, None)

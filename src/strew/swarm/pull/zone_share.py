@@ -34,7 +34,7 @@ class ZoneShare:
         state = self._state
         if not state.zone:
             return
-        outside = state.missing & ~(state.held_near | state.expected(now))
+        outside = state.missing & ~(state.held_near | state.expected)
         if not self.left_to_others and outside.bit_count() <= FEW_CHUNKS:
             return
         neighbours = state.neighbours.values()

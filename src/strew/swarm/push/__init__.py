@@ -1,1 +1,1 @@
-"""Chunks that are sent without a request, along the trees of a plan."""
+"""Chunks that flow as streams down the two trees of a plan."""

@@ -1,185 +1,110 @@
-"""Push, on every node: chunks from the origin are passed on along the trees of its plan.
-
-Receivers cannot have such chunks yet, so they are sent without being requested. With equal
-machines this is the optimum of Kumar and Ross (HotWeb 2006): each machine passes on a share of the
-file in proportion to its uplink.
-
-The origin sends each chunk to the entry of its stripe (`assignment`). Every inner node of the
-stripe passes it on, however it got it: a chunk that was requested instead goes down from there as
-if it had been pushed. A receiver whose connection is full gets no pushes for a while and requests
-its chunks, and so do the machines behind one that is gone. A failure here costs a request and never
-a chunk.
-"""
+"""This node's part in the plan of its site: which plan it follows, and the way of reports."""
 
 from __future__ import annotations
 
-from strew.protocol.messages import Passed, PeerId, Role
-from strew.swarm.push.assignment import CREDIT_IN_ALL
-from strew.swarm.push.backlog import Backlog
-from strew.swarm.push.routes import Routes
-from strew.swarm.push.runs import split_for
+from strew.limits.bounded import BoundedMap
+from strew.protocol.messages import PeerId
+from strew.protocol.streams import TREES, Finding, Report, Route, Subscribe
+from strew.swarm.push.children import Children, branches
+from strew.swarm.push.parents import Parents
+from strew.swarm.push.planner import Planner
+from strew.swarm.push.relay import Relay
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
 
-EARLY_SENDERS_MAX = 8
-"""Peers whose chunk arrived before their Join, and to which credit is owed. Usually one origin."""
+REPEAT_S = 0.3
+"""A finding is reported this often while it holds, as its way up may be broken too."""
 
-BUSY_MIN = 4
-"""With more chunks than this to pass on, a node sends nothing else. Equal machines have 1 or 2."""
+REPORTS_MAX = 1024
+"""Reports that are remembered, so that none goes in circles while the trees change."""
+
+PLANS_MAX = 16
+"""Plans that this node has left, and whose routes may still be on their way."""
 
 
-class Forwarding:
-    """Decides which chunks this node passes on, and to which machines."""
+class Push:
+    """Holds the parts of push together. `planner` is set while this node makes the plan."""
 
-    def __init__(self, state: SwarmState, routes: Routes) -> None:
+    def __init__(self, state: SwarmState) -> None:
         self._state = state
-        self.backlog = Backlog(state, self._on_passed)
-        self._routes = routes
-        self._rotation = 0
-        self.upstream = PeerId("")
-        """The peer that sent the last chunk to pass on. Reports to the origin go there."""
-        self.last_pusher = PeerId("")
-        """The peer that pushed the last good chunk. Reports go there if the upstream failed."""
-        self._credit_due: dict[PeerId, list[int]] = {}
-        """Chunks whose credit is to be returned."""
-        self._missed: dict[PeerId, list[tuple[int, Role]]] = {}
-        """The first chunks for each target of `_missed_in` that is not connected yet."""
-        self._missed_in = routes.newest
-
-    # --- what is to be passed on -----------------------------------------------------------------
-
-    def obeys(self, sender: Neighbour) -> bool:
-        """Whether this node passes on what a neighbour pushes. An origin follows only its own
-        plan, and in a star only origins are obeyed: else any machine could make this one send to
-        all others what they already have."""
-        return not self._state.origin and (sender.origin or not self._routes.newest.is_star)
-
-    def on_received(self, upstream: PeerId, run: range) -> None:
-        """Chunks that are here are to be passed on: as one run to the machines that take it, and
-        one by one to the others."""
-        self.upstream = upstream
-        whole: dict[PeerId, Role] = {}
-        route = self._routes.newest
-        if len(run) > 1 and len(route.plan.groups) == 1:
-            split, targets = split_for(self._state, route, run), self._targets(upstream, run.start)
-            whole = {peer: role for peer, role in targets.items() if peer not in split}
-            if whole or not split:
-                self._pass_on(upstream, run, whole.copy())
-            if not split:
-                return
-        for index in run:
-            targets = self._targets(upstream, index)
-            for peer in whole:
-                targets.pop(peer, None)
-            self._pass_on(PeerId("") if whole else upstream, range(index, index + 1), targets)
-
-    def on_received_again(self, upstream: PeerId, index: int) -> None:
-        """A chunk that was here already is to be passed on. An inner node of its stripe has done
-        that."""
-        chunk = range(index, index + 1)
-        if self._routes.newest.is_inner(index):
-            self._on_passed(upstream, chunk)
-        else:
-            self.on_received(upstream, chunk)
-
-    def on_fetched(self, index: int, now: float) -> None:
-        """A chunk came by request. An inner node of its stripe passes it on. In a star no
-        machine is behind this node, and with runs it is not known which tree the chunk took: others
-        request it themselves, as all do once push has ended."""
-        route = self._routes.newest
-        has_branch = not (route.is_star or self._routes.left_out or self._state.frontier.has_runs)
-        if has_branch and route.is_inner(index) and self._state.expected(now):
-            self._pass_on(PeerId(""), range(index, index + 1), self._targets(PeerId(""), index))
-
-    def _pass_on(self, upstream: PeerId, run: range, targets: dict[PeerId, Role]) -> None:
-        if targets:
-            self.backlog.add(run, targets, upstream)
-        else:
-            self._on_passed(upstream, run)
-
-    def _targets(self, upstream: PeerId, index: int) -> dict[PeerId, Role]:
-        neighbours, route = self._state.neighbours, self._routes.newest
-        targets: dict[PeerId, Role] = {}
-        self._rotation += 1
-        for peer, passes_on in route.receivers(index, neighbours.__contains__):
-            if peer != upstream and self._lacks(peer, index):
-                targets[peer] = Role.OWNED if passes_on else Role.COPIED
-        if not route.is_star:
-            self._keep_for_absent(index)
-        else:
-            others = [
-                n.id
-                for n in neighbours.values()
-                if n.id != upstream
-                and not n.origin
-                and n.id not in route.branch
-                and self._lacks(n.id, index)
-            ]
-            start = self._rotation % max(1, len(others))
-            targets.update((peer, Role.COPIED) for peer in others[start:] + others[:start])
-        return targets
-
-    def _keep_for_absent(self, index: int) -> None:
-        """Remember a chunk for the targets that are not connected yet. A link may take longer than
-        the first chunks, which all machines behind it would lack."""
-        neighbours, route = self._state.neighbours, self._routes.newest
-        if route is not self._missed_in:
-            self._missed, self._missed_in = {}, route
-        if route.branch <= neighbours.keys():
-            return
-        for peer, passes_on in route.receivers(index, route.branch.__contains__):
-            if peer in route.branch and peer not in neighbours:
-                missed = self._missed.setdefault(peer, [])
-                if len(missed) < BUSY_MIN:
-                    missed.append((index, Role.OWNED if passes_on else Role.COPIED))
-
-    def on_joined(self, peer: PeerId) -> None:
-        """Push to a new neighbour what it has just missed."""
-        self.backlog.look_again()
-        for index, role in self._missed.pop(peer, []):
-            if (
-                self._missed_in is self._routes.newest
-                and self._state.frontier.expected >> index & 1
-            ):
-                self.backlog.add(range(index, index + 1), {peer: role}, PeerId(""))
-
-    def _lacks(self, peer: PeerId, index: int) -> bool:
-        neighbour = self._state.neighbours.get(peer)
-        return neighbour is not None and index not in neighbour.have
-
-    # --- credit ----------------------------------------------------------------------------------
-
-    def _on_passed(self, upstream: PeerId, run: range) -> None:
-        """Return the credit for a run that was sent to enough of its receivers, or had none."""
-        if not upstream:
-            return
-        self._credit_due.setdefault(upstream, []).extend(run)
-        self._return_credit()
-
-    def _return_credit(self) -> None:
-        """Report to origins which chunks were passed on. One whose Join has not arrived gets the
-        report later."""
-        early: dict[PeerId, list[int]] = {}
-        for upstream, indexes in self._credit_due.items():
-            neighbour = self._state.neighbours.get(upstream)
-            if neighbour is None:
-                early[upstream] = indexes[-CREDIT_IN_ALL:]
-            elif neighbour.origin:
-                self._state.send(neighbour, Passed(self._state.key, indexes))
-        self._credit_due = early if len(early) <= EARLY_SENDERS_MAX else {}
-
-    # --- sending ---------------------------------------------------------------------------------
-
-    def tick(self, now: float) -> None:
-        """Find receivers that need no push any more, and return credit."""
-        self.backlog.drop_needless(now)
-        self._return_credit()
-
-    def on_left(self, peer: PeerId) -> None:
-        """A neighbour is gone."""
-        self._credit_due.pop(peer, None)
+        self.relay = Relay(state)
+        self.parents = Parents(state, self.relay, self.report)
+        self.children = Children(state, self.relay, self.report)
+        self.planner = Planner(state, self.relay, self.children) if state.origin else None
+        self.origin = PeerId("")
+        """The machine whose plan this node follows; empty if there is none."""
+        self._reported_s: BoundedMap[Report, float] = BoundedMap(REPORTS_MAX)
+        self._left: BoundedMap[int, None] = BoundedMap(PLANS_MAX)
 
     @property
-    def is_busy(self) -> bool:
-        """Whether so much is to be passed on that anything else would be late as well."""
-        return len(self.backlog) > BUSY_MIN
+    def is_active(self) -> bool:
+        """Whether anything can become late."""
+        is_due = self.planner is not None and self.planner.is_due
+        return is_due or bool(self.relay.subscribers or self.children.awaited)
+
+    def leave_plan(self, now: float) -> None:
+        """End all streams of the present plan. An origin begins a new one."""
+        state = self._state
+        if self.origin:
+            self.report(Finding.GONE, (state.me,), now)
+            self._left[self.children.plan] = None
+        self.parents.leave_plan(self.children.plan)
+        self.children.dismiss_all()
+        self.origin, state.withheld, self.planner = PeerId(""), 0, None
+        if state.origin and not state.is_leaving:
+            self.planner = Planner(state, self.relay, self.children)
+            for neighbour in state.neighbours.values():
+                self.planner.on_joined(neighbour)
+
+    def on_route(self, sender: Neighbour, route: Route, now: float) -> None:
+        """Follow a route, also one of a new plan. Raises ProtocolError if it is invalid."""
+        state = self._state
+        chunks = state.from_wire(route.chunks)
+        branches(route, state.me)
+        if state.origin or state.is_leaving or route.plan in self._left:
+            own = (state.me,)
+            state.send(sender, Report(state.key, route.tree, route.plan, own[0], Finding.GONE, own))
+            return
+        if route.plan != self.children.plan:
+            self.leave_plan(now)
+        self.origin = PeerId(route.origin)
+        if self.parents.on_route(sender, route, chunks, now):
+            self.children.follow(route, now)
+
+    def on_subscribe(self, sender: Neighbour, message: Subscribe, now: float) -> None:
+        """A neighbour subscribes. Raises ProtocolError if the message is invalid."""
+        self.children.on_subscribe(sender, message, now)
+        self.parents.on_subscribers_changed()
+
+    def report(self, finding: int, peers: tuple[PeerId, ...], now: float) -> None:
+        """Send a finding to the origin: directly if it is a neighbour, else up both trees."""
+        state = self._state
+        is_direct = state.origin or self.origin in state.neighbours
+        for tree in range(1 if is_direct else TREES):
+            report = Report(state.key, tree, self.children.plan, state.me, finding, peers)
+            self._pass_up(report, now, max(REPEAT_S, state.hop.seconds))
+
+    def on_report(self, sender: Neighbour, report: Report, now: float) -> None:
+        """A neighbour reports, or passes a report on."""
+        if report.plan == self.children.plan:
+            self._pass_up(report, now, REPEAT_S / 2)
+
+    def _pass_up(self, report: Report, now: float, once_in_s: float) -> None:
+        state = self._state
+        if self.planner is not None:  # the copy from the other tree is no repetition
+            report = Report(
+                state.key, 0, report.plan, report.reporter, report.finding, report.peers
+            )
+        if now < self._reported_s.get(report, now - once_in_s - 1.0) + once_in_s:
+            return
+        self._reported_s[report] = now
+        if self.planner is not None:
+            self.planner.on_report(report, now)
+        elif towards := state.neighbours.get(self.origin) or self.parents.of(report.tree):
+            state.send(towards, report)
+
+    def tick(self, now: float) -> None:
+        """Look at the streams in both directions."""
+        self.parents.tick(now)
+        self.children.tick(now)
+        self.relay.tick(now)

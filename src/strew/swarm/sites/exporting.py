@@ -32,7 +32,7 @@ class Exporting:
 
     def tick(self) -> None:
         """Make or withdraw the offers of an origin."""
-        self._idle += MEMORY * ((not self._state.slots.pushing) - self._idle)
+        self._idle += MEMORY * ((not self._state.streaming_bytes) - self._idle)
         for neighbour in self._state.far.values():
             self.offer(neighbour)
 
@@ -64,7 +64,7 @@ class Exporting:
             return
         length_bytes = self._state.lengths[index]
         self._state.sent_bytes += length_bytes
-        receiver.count_sent(length_bytes, now - started_s, pushed=False)
+        receiver.count_sent(length_bytes, now - started_s)
         for following in receiver.sending:
             receiver.sending[following] = now
             break

@@ -12,13 +12,6 @@ from strew.protocol.messages import PeerId, PlanMember
 from strew.swarm.state.slots import Slot
 from strew.swarm.state.timing import MEMORY, blend
 
-RECENT_SENDS = 3
-"""A receiver is slow if most of this many pushes were: any link delays some, a slow one nearly
-all."""
-
-PUSH_PAUSE_S, DOUBLINGS_MAX = 0.5, 4
-"""A slow receiver gets no pushes for this long, twice as long each time in a row: at most 8 s."""
-
 
 @dataclass(slots=True, eq=False)
 class Neighbour:
@@ -43,6 +36,8 @@ class Neighbour:
     """Grows with each neighbour that joins. Sorting by it makes decisions repeatable."""
     publishes: bool = False
     """The artifact was published there."""
+    streams: bool = False
+    """See `Join.streams`."""
     host: str = ""
     port: int = 0
     """The neighbour's port; 0 if it does not listen."""
@@ -59,37 +54,21 @@ class Neighbour:
 
     # what this node sends to it
     sending: dict[int, float] = field(default_factory=dict)
-    """Chunks that are being sent, with the time each began. A run has its first chunk here."""
-    run_rate: float = 0.0
-    """See `ChunkSent.run_rate`; 0 before the first chunk was sent."""
-    sending_rate: float = math.inf
-    """See `ChunkSent.sending_rate`."""
+    """Requested chunks that are being sent, with the time each began."""
     slot: Slot = Slot.NONE
     offered: bool = False
     """It has an open offer of this node."""
     no_offer_until_s: float = 0.0
     """Until when the neighbour gets no offer, because it was just refused a chunk."""
+    requested_s: float = -math.inf
+    """When it last requested a chunk."""
     streak: int = 0
     """Chunks that it requested one after the other, without a new offer."""
     haves_sent: int = 0
     """The number of chunks stored here that were announced to it (`haves`)."""
-    sent_chunks: int = 0
-    """Bit set of what an origin sent it. It may not have announced these yet."""
     sent_bytes: int = 0
     sent_pace: float = 0.0
     """Seconds per byte of all that is sent; 0 before the first chunk."""
-    recent_pushes: tuple[float, ...] = ()
-    """Seconds per byte of each of the last pushes."""
-    push_pace: float = 0.0
-    """The median or mean of `recent_pushes`, whichever is less: one delayed push spoils the mean,
-    and a receiver whose queue takes every other chunk at once spoils the median. 0 before there are
-    enough."""
-    no_push_until_s: float = 0.0
-    """Until when the neighbour is a slow receiver, and requests its chunks meanwhile."""
-    pauses: int = 0
-    """Pauses in a row; each is twice as long as the last."""
-    socket_full: bool = False
-    """Its pause was for one send that does not end. It is over when that does."""
 
     # what it sends to this node
     offers: bool = False
@@ -128,6 +107,11 @@ class Neighbour:
         return PlanMember(self.id, self.host, self.port)
 
     @property
+    def takes_streams(self) -> bool:
+        """Whether this neighbour can have a place in a plan of this site."""
+        return self.streams and self.fit and not (self.is_far or self.publishes)
+
+    @property
     def assigns(self) -> bool:
         """Whether this far neighbour is the origin, or the gateway of its site."""
         return self.publishes or (self.gateway is not None and self.gateway.node == self.id)
@@ -164,23 +148,10 @@ class Neighbour:
             "sent_bytes_per_s": self.sent_rate,
         }
 
-    def pause_pushes(self, now: float) -> None:
-        """Push nothing to the neighbour for a while, for longer each time in a row."""
-        calm = now > self.no_push_until_s + PUSH_PAUSE_S * 2**self.pauses
-        self.pauses = 0 if calm else min(self.pauses + 1, DOUBLINGS_MAX)
-        self.no_push_until_s = now + PUSH_PAUSE_S * 2**self.pauses
-
-    def count_sent(self, length_bytes: int, seconds: float, *, pushed: bool) -> None:
-        """Count a chunk that was sent to the neighbour. The time of a send depends on how many go
-        out at once, so pushes are compared with pushes only."""
+    def count_sent(self, length_bytes: int, seconds: float) -> None:
+        """Count a chunk or a run that was sent to the neighbour."""
         self.sent_bytes += length_bytes
         self.sent_pace = blend(self.sent_pace, max(seconds, 1e-6) / length_bytes)
-        if not pushed:
-            return
-        self.recent_pushes = (*self.recent_pushes[1 - RECENT_SENDS :], seconds / length_bytes)
-        if len(self.recent_pushes) == RECENT_SENDS:
-            median = sorted(self.recent_pushes)[RECENT_SENDS // 2]
-            self.push_pace = min(median, sum(self.recent_pushes) / RECENT_SENDS)
 
     def count_answer(self, requested_s: float, now: float) -> None:
         """Count the time that the neighbour took to begin a requested chunk."""

@@ -8,12 +8,9 @@ SLOTS_DEFAULT = 3
 """Neighbours that are served requested chunks at once. With one, the uplink idles between
 chunks."""
 
-PUSH_SLOTS_MIN = 24
-"""Neighbours that are pushed to at once. Many share the uplink evenly, and so the downlinks at the
-other ends. With few slots, receivers that several senders chose hold these up."""
 
 PIPELINE_MAX = 2
-"""Pushed chunks on one connection. The second fills the gap after the first."""
+"""Requested chunks on one connection. The second fills the gap after the first."""
 
 SOURCE_PIPELINE_MAX = 16
 """Requested chunks on the connection to a filling origin in the same site. They cover a round trip
@@ -31,9 +28,8 @@ class Slot(Enum):
     """What a connection that is being sent to occupies."""
 
     NONE = 0
-    PUSHING = 1
-    SERVING = 2
-    DETACHED = 3
+    SERVING = 1
+    DETACHED = 2
     """No slot any more: the send is slow and goes on without one."""
 
 
@@ -41,16 +37,14 @@ class UploadSlots:
     """Counts that the swarms of one node share.
 
     A slot is a connection that is being sent to. `limit` neighbours are served chunks that they
-    requested, `push_limit` are pushed to. A send that takes far longer than others is *detached*:
+    requested; streams take no slot. A send that takes far longer than others is *detached*:
     it goes on, and its slot is free, so that slow receivers never leave the uplink idle.
     """
 
-    __slots__ = ("detached", "limit", "push_limit", "pushing", "serving")
+    __slots__ = ("detached", "limit", "serving")
 
     def __init__(self, limit: int = SLOTS_DEFAULT) -> None:
         self.limit = limit
-        self.push_limit = max(limit, PUSH_SLOTS_MIN)
-        self.pushing = 0
         self.serving = 0
         self.detached = 0
 
@@ -59,27 +53,18 @@ class UploadSlots:
         """Slots left for requested chunks."""
         return self.limit - self.serving
 
-    @property
-    def free_to_push(self) -> int:
-        """Slots left for pushes."""
-        return self.push_limit - self.pushing
-
-    def take(self, slot: Slot) -> None:
-        """Occupy a slot for pushing or serving."""
-        if slot is Slot.PUSHING:
-            self.pushing += 1
-        else:
-            self.serving += 1
+    def take(self) -> Slot:
+        """Occupy a slot."""
+        self.serving += 1
+        return Slot.SERVING
 
     def give_back(self, slot: Slot) -> None:
         """Release what a connection occupied."""
-        if slot is Slot.PUSHING:
-            self.pushing -= 1
-        elif slot is Slot.SERVING:
+        if slot is Slot.SERVING:
             self.serving -= 1
         elif slot is Slot.DETACHED:
             self.detached -= 1
-        assert self.pushing >= 0 and self.serving >= 0 and self.detached >= 0
+        assert self.serving >= 0 and self.detached >= 0
 
     def detach(self, slot: Slot) -> bool:
         """Release the slot of a slow send that goes on; False if there are too many of these."""

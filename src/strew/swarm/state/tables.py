@@ -45,8 +45,8 @@ class State(NamedTuple):
 CHUNK_STATES: Mapping[ChunkState, State] = {
     ChunkState.MISSING: State("none of the rows below", "requested from a neighbour that offers"),
     ChunkState.EXPECTED: State(
-        "`Frontier.expected`",
-        "comes by push; neither requested nor offered. Missing again once push has passed it",
+        "`SwarmState.expected`",
+        "comes in a stream, and is not requested. Missing again if that stands still",
     ),
     ChunkState.REQUESTED: State("`Incoming`", "arriving; after a refusal or timeout missing"),
     ChunkState.ARRIVING: State(
@@ -75,22 +75,11 @@ LEFT_ON: Mapping[ChunkState, frozenset[type[Event]]] = {
 """The only events on which a chunk leaves these states. A peer that joins again has left before."""
 
 SENDING_STATES: Mapping[str, State] = {
-    "to be passed on": State("`Backlog`", "being sent to each receiver of the tree"),
+    "subscribed": State("`Subscriber.wanted`", "sent in its stream as soon as it is here"),
     "being sent": State("`Neighbour.sending`", "`ChunkSent` or `ChunkNotSent`"),
 }
 """The states of a stored chunk, for each neighbour that is to get it."""
 
-ASSIGNMENT_STATES: Mapping[str, State] = {
-    "unassigned": State("`Assignment._queues`", "sent to one machine, its *owner*"),
-    "assigned": State(
-        "`Assignment._assigned`", "reported as passed on (`Passed`), or its owner is late or gone"
-    ),
-    "reported": State(
-        "`Assignment._reported`", "seen at another peer: done. Not seen in time: assigned again"
-    ),
-    "to be reassigned": State("`Assignment._reassign`", "sent to another machine"),
-}
-"""The states of a chunk at the origin."""
 
 PEER_STATES: Mapping[str, State] = {
     "known address": State(
@@ -103,9 +92,7 @@ PEER_STATES: Mapping[str, State] = {
 }
 
 NEIGHBOUR_STATES: Mapping[str, State] = {
-    "slow receiver": State(
-        "`Neighbour.no_push_until_s`", "gets no pushes for a while; it requests"
-    ),
+    "slow receiver": State("`Neighbour.slot`", "its send goes on without a slot"),
     "late sender": State(
         "`Neighbour.stalls`",
         "asked for one chunk at a time; after three in a row, only for what no other peer has",
@@ -114,7 +101,6 @@ NEIGHBOUR_STATES: Mapping[str, State] = {
         "`Neighbour.unreliable`", "its chunks may be requested elsewhere too"
     ),
     "far ahead": State("`Neighbour.far_ahead`", "few such peers are asked at once"),
-    "unfit owner": State("`Assignment`", "the origin sends it no chunks for a while"),
     "left out": State("`PlanMembers`", "no place in the trees for a while"),
 }
 """The states of a neighbour, which may be in several at once."""

@@ -1,0 +1,90 @@
+"""The messages of push: routes go down the trees, subscriptions and reports go up
+(strew.swarm.push). They are sent only to peers whose Join has `streams`.
+
+Sets of chunks are bitfields, as in a Join."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+
+from strew.protocol.messages import PlanMember, Wire
+
+TREES = 2
+"""The trees of a plan, and the streams that a machine passes on at most."""
+
+MEMBERS_MAX = 10_000
+"""Machines of a plan, whose routes stay below 1 MiB."""
+
+SLICE_BYTES_MIN, RUN_BYTES_MAX = 8 << 10, 4 << 20
+"""The bounds of `Route.slice_bytes`."""
+
+Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+Tree = Annotated[int, msgspec.Meta(ge=0, lt=TREES)]
+Id = Annotated[str, msgspec.Meta(max_length=32)]
+
+
+class Route(Wire, frozen=True, array_like=True, gc=False):
+    """The sender is the receiver's parent in a tree, which carries `chunks`.
+
+    `plan` is a random number that `origin` has drawn, and `version` counts the plan's changes.
+    `below` are the receiver's descendants in preorder, and `sizes` has for each of them the number
+    of machines in its subtree, itself included. About `slice_bytes` are forwarded at once.
+    """
+
+    tree: Tree
+    plan: Number
+    version: Number
+    origin: Id
+    is_gateway: bool
+    chunks: bytes
+    slice_bytes: Annotated[int, msgspec.Meta(ge=SLICE_BYTES_MIN, le=RUN_BYTES_MAX)]
+    below: Annotated[list[PlanMember], msgspec.Meta(max_length=MEMBERS_MAX)]
+    sizes: Annotated[list[Number], msgspec.Meta(max_length=MEMBERS_MAX)]
+
+
+class Unroute(Wire, frozen=True, array_like=True, gc=False):
+    """The sender is no longer the receiver's parent in this tree."""
+
+    tree: Tree
+
+
+class Subscribe(Wire, frozen=True, array_like=True, gc=False):
+    """Send these chunks too, in order, as soon as you have them. Those of `first` go before all
+    others; it replaces the last one."""
+
+    chunks: bytes
+    first: bytes
+
+
+class Unsubscribe(Wire, frozen=True, array_like=True, gc=False):
+    """Send no more of this tree: from `version` on, the sender has another parent."""
+
+    tree: Tree
+    plan: Number
+    version: Number
+
+
+class Finding:
+    """What a `Report` says about machines. Unknown numbers are ignored."""
+
+    GONE: Final = 0
+    """They cannot be reached, or take no streams."""
+    BACK: Final = 1
+    """They were reported as gone, and have joined since."""
+    FAILING: Final = 2
+    """They are slow, or send wrong chunks or none."""
+    BEHIND: Final = 3
+    """These children lag, which may also be the reporter's fault."""
+
+
+class Report(Wire, frozen=True, array_like=True, gc=False):
+    """What `reporter` has found about itself, its parents or its children. It is passed up `tree`
+    to the origin, which may change the plan."""
+
+    tree: Tree
+    plan: Number
+    reporter: Id
+    finding: Number
+    peers: Annotated[tuple[Id, ...], msgspec.Meta(max_length=TREES)]

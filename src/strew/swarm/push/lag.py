@@ -1,0 +1,89 @@
+"""Finds the children that do not keep up. A tree has no spare capacity, so all machines below such
+a child are late by as much.
+
+What a child takes less than its share is added up for as long as chunks wait for it (a cumulative
+sum: Page, "Continuous inspection schemes", Biometrika 1954). So a frozen child is found at once, a
+slightly slow one in time, and a short delay does not count.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from strew.protocol.messages import PeerId
+from strew.protocol.streams import TREES, Finding
+from strew.swarm.push.relay import Relay, Subscriber
+from strew.swarm.state.state import SwarmState
+from strew.swarm.state.timing import UNTIMED_S
+
+INFLOW_RATIO, SIBLING_RATIO = 0.75, 0.45
+"""A child must take this share of a stream that enters this node, or this share of what its sibling
+takes if the chunks come from the file. Higher: an uneven division of the uplink seems a fault."""
+
+LAG_S, LAG_RUNS, LAG_RATIO = 0.2, 2.0, 0.005
+"""A child may lag for this time, by this many runs, and by this share of the file. Lower: a lost
+packet costs a machine its place."""
+
+STILL_S = 2.0
+"""A child that takes nothing for this long is behind, even if nothing can be compared with it."""
+
+
+@dataclass(slots=True)
+class _Lag:
+    since_s: float
+    sent_bytes: int
+    waiting: int = 0
+    """The chunks that waited for it at the last look."""
+    lag_bytes: float = 0.0
+
+
+class LagWatch:
+    """Compares what the children of this node take."""
+
+    def __init__(self, state: SwarmState, relay: Relay) -> None:
+        self._state = state
+        self._relay = relay
+        self._lags: dict[Subscriber, _Lag] = {}
+        self._inflow_bytes = 0
+
+    def look(self, streams: Mapping[PeerId, int], now: float) -> tuple[int, tuple[PeerId, ...]]:
+        """The children that lag, and the `Finding`. `streams` says how many each child gets."""
+        state, relay = self._state, self._relay
+        self._lags = lags = {
+            each: self._lags.get(each) or _Lag(now, each.sent_bytes)
+            for peer, each in relay.subscribers.items()
+            if peer in streams
+        }
+        # chunks that were served on request took the children's share of the uplink
+        inflow_bytes = state.streamed_bytes - (state.sent_bytes - relay.sent_bytes)
+        due_bytes = INFLOW_RATIO * (inflow_bytes - self._inflow_bytes) / TREES
+        self._inflow_bytes = inflow_bytes
+        taken = {
+            each: (each.sent_bytes - lag.sent_bytes) / streams[each.neighbour.id]
+            for each, lag in lags.items()
+        }
+        if state.origin or state.have.complete:
+            due_bytes = SIBLING_RATIO * max(taken.values(), default=0)
+        excess = {each: self._add(each, due_bytes - taken[each], now) for each in lags}
+        if max(excess.values(), default=0.0) < 1.0:
+            return Finding.BEHIND, ()
+        behind = tuple([each.neighbour.id for each in lags if excess[each] > 0.4])
+        return Finding.FAILING if len(behind) < len(lags) else Finding.BEHIND, behind[:TREES]
+
+    def _add(self, subscriber: Subscriber, missed_bytes: float, now: float) -> float:
+        """Add to a child's lag. Returns it as a multiple of what is allowed."""
+        state, lag = self._state, self._lags[subscriber]
+        waiting = (subscriber.wanted | subscriber.sending) & state.have.bits
+        lag.lag_bytes += missed_bytes
+        if lag.lag_bytes < 0.0 or not lag.waiting & waiting:
+            lag.lag_bytes, lag.since_s = 0.0, now
+        lag.waiting, lag.sent_bytes = waiting, subscriber.sent_bytes
+        allowed_bytes = max(
+            LAG_RUNS * self._relay.run_bytes(subscriber),
+            LAG_RATIO * state.average_bytes * len(state.lengths),
+        )
+        lag_s, still_s = now - lag.since_s, now - max(lag.since_s, subscriber.moved_s)
+        still_max_s = max(STILL_S, 2 * state.hop.silence_s) if state.hop.known else 2 * UNTIMED_S
+        excess = min(lag.lag_bytes / allowed_bytes, lag_s / (LAG_S + state.hop.busy_s))
+        return max(excess, still_s / still_max_s)

@@ -1,0 +1,148 @@
+"""The machines of a plan, in an order that changes as little as possible: each new edge of a tree
+costs a handshake.
+
+A zone's machines stand in *batches*. Those that come late begin a new batch, which the last one
+feeds from its files. So they get the content in order, and delay nobody.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from strew.limits.backoff import Backoff
+from strew.limits.bounded import BoundedMap
+from strew.protocol.messages import PlanMember
+from strew.protocol.streams import MEMBERS_MAX
+from strew.swarm.push.trees import Trees, alone
+
+LEFT_OUT = Backoff(15.0, 240.0)
+"""The time for which a failing machine has no place."""
+
+
+@dataclass(slots=True)
+class _Known:
+    member: PlanMember
+    zone: str
+    batch: list[str] | None = None
+    """None until a plan gives it a place."""
+    failures: int = 0
+
+
+class PlanMembers:
+    """The machines that have a place, wait for one, or have lost theirs."""
+
+    def __init__(self, me: str, zone: str) -> None:
+        self._me = me
+        self._zone = zone
+        self._present: dict[str, _Known] = {}
+        self._away: BoundedMap[str, _Known] = BoundedMap(MEMBERS_MAX)
+        self._left_out_until_s: dict[str, float] = {}
+        self._batches: dict[str, list[list[str]]] = {zone: []}
+        self._other_zones: list[str] = []
+        self._open: dict[str, list[str]] = {}
+        """By zone: the batch that new machines join."""
+        self.changed = False
+        """Whether the next trees differ from the last."""
+
+    def __len__(self) -> int:
+        return len(self._present)
+
+    def __contains__(self, peer: object) -> bool:
+        return peer in self._present
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._present)
+
+    def __getitem__(self, peer: str) -> PlanMember:
+        return self._present[peer].member
+
+    def zone_of(self, peer: str) -> str:
+        return self._present[peer].zone
+
+    def add(self, member: PlanMember, zone: str, *, seen: bool) -> None:
+        """Add a machine. One that was removed must have been `seen` since, and not only named."""
+        peer = member.id
+        if peer in self._present or peer in ("", self._me) or (peer in self._away and not seen):
+            return
+        known = self._away[peer] = self._away.get(peer) or _Known(member, zone)
+        known.member, known.zone = member, zone
+        self.restore(peer)
+
+    def restore(self, peer: str) -> None:
+        """Add a machine that was removed, unless it is left out."""
+        if peer in self._away and peer not in self._left_out_until_s and len(self) < MEMBERS_MAX:
+            self._present[peer] = self._away.pop(peer)
+            self.changed = True
+
+    def restore_all(self) -> None:
+        for peer in list(self._away):
+            self.restore(peer)
+
+    def remove(self, peer: str) -> None:
+        """Remove a machine. The last one of its batch takes its place."""
+        known = self._present.pop(peer, None)
+        if known is None:
+            return
+        self._away[peer] = known
+        if known.batch is not None:
+            _replace_by_last(known.batch, peer)
+            known.batch, self.changed = None, True
+
+    def leave_out(self, peer: str, now: float) -> None:
+        """Remove a machine for a while, unless most would then be left out."""
+        known = self._present.get(peer)
+        if known is not None and len(self._left_out_until_s) + 1 < len(self):
+            known.failures += 1
+            self._left_out_until_s[peer] = now + LEFT_OUT.pause_s(known.failures)
+            self.remove(peer)
+
+    def take_back(self, now: float) -> None:
+        """Add the machines that were left out for long enough."""
+        if min(self._left_out_until_s.values(), default=math.inf) <= now:
+            for peer in [peer for peer, end_s in self._left_out_until_s.items() if end_s <= now]:
+                del self._left_out_until_s[peer]
+                self.restore(peer)
+
+    def close_batches(self) -> None:
+        """Let machines that come from now on follow all others of their zone."""
+        self._open.clear()
+
+    def wire(self, is_linked: Callable[[str], bool]) -> Trees:
+        """Give all machines a place. Those that are linked with this one come first, because they
+        are known to take part. Each stream enters a zone once."""
+        self.changed = False
+        new = [peer for peer, known in self._present.items() if known.batch is None]
+        for peer in sorted(new, key=is_linked, reverse=True):
+            self._place(self._present[peer])
+        for zone, batches in list(self._batches.items()):
+            batches[:] = filter(None, batches)
+            if not batches and zone != self._zone:
+                del self._batches[zone]
+                _replace_by_last(self._other_zones, zone)
+        trees = Trees()
+        groups = {
+            zone: [trees.in_parallel(list(map(alone, batch))) for batch in batches]
+            for zone, batches in self._batches.items()
+        }
+        others = [trees.in_series(groups[zone]) for zone in self._other_zones]
+        rest = [trees.in_parallel(others)] if others else []
+        trees.in_series([alone(self._me), *groups[self._zone], *rest])
+        return trees
+
+    def _place(self, known: _Known) -> None:
+        zone = known.zone
+        if zone not in self._batches:
+            self._batches[zone] = []
+            self._other_zones.append(zone)
+        if not self._open.get(zone):
+            self._open[zone] = []
+            self._batches[zone].append(self._open[zone])
+        known.batch = self._open[zone]
+        known.batch.append(known.member.id)
+
+
+def _replace_by_last(items: list[str], item: str) -> None:
+    items[items.index(item)] = items[-1]
+    items.pop()

@@ -1,0 +1,295 @@
+"""The streams that enter this node: it subscribes at its parents, and finds what they will bring.
+
+A chunk that a stream will bring is *expected*, and is not requested. It is left to pull when its
+stream stands still although neighbours have it, or when the stream is far from it and many
+neighbours are done. So a transfer completes without any plan, as long as the chunks exist.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from strew.content.bitfield import bits_of_run
+from strew.protocol.messages import PeerId
+from strew.protocol.streams import TREES, Finding, Route, Subscribe, Unroute, Unsubscribe
+from strew.swarm.push.relay import Relay
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import SwarmState
+from strew.swarm.state.timing import UNTIMED_S
+
+SOURCE = TREES
+"""Stands for a tree, for the stream that fills an origin."""
+
+SILENT_S, ORPHANED_S = 1.0, 0.1
+"""A stream may stand still for this long, and be without a parent for this long, besides the time
+of its hops. Lower: chunks are requested while the plan is being repaired, and come twice."""
+
+NEXT_RATIO, NEXT_CHUNKS, NEXT_S = 0.06, 16, 0.3
+"""A stream brings *next* this share of the file, this many chunks, and what flows in this time."""
+
+DONE_RATIO = 0.25
+"""If this share of the neighbours is complete, they have uplinks to spare."""
+
+AHEAD_CHUNKS = 4
+"""A child that lacks this many chunks fewer than its parent is ahead of it."""
+
+_LAST_VERSION = (1 << 63) - 1
+
+
+@dataclass(slots=True, eq=False)
+class _Stream:
+    chunks: int
+    heard_s: float
+    """When it last brought a chunk, or had none to bring."""
+    parent: Neighbour | None = None
+    version: int = 0
+    cursor: int = 0
+    """The chunk after the last one that it has brought."""
+    first: int = 0
+    is_stalled: bool = False
+
+
+class _Arrival(NamedTuple):
+    chunks: int
+    since_s: float
+
+
+class Parents:
+    """The parents of this node. `report` takes a `Finding` and its machines."""
+
+    def __init__(
+        self,
+        state: SwarmState,
+        relay: Relay,
+        report: Callable[[int, tuple[PeerId, ...], float], None],
+    ) -> None:
+        self._state = state
+        self._relay = relay
+        self._report = report
+        self._streams: dict[int, _Stream] = {}
+        self._arrivals: dict[tuple[PeerId, int], _Arrival] = {}
+        """By sender and first chunk."""
+        self._unasked = 0
+        """Chunks that no parent is going to send: they have failed, or were on their way from
+        elsewhere."""
+        self._looked = (0.0, 0)
+        """The time of the last tick, and the number of chunks then."""
+        self._chunks_per_s = 0.0
+
+    def of(self, tree: int) -> Neighbour | None:
+        """The parent in a tree."""
+        stream = self._streams.get(tree)
+        return stream.parent if stream is not None else None
+
+    def carrying(self, chunks: int) -> list[Neighbour]:
+        """The parents whose streams have any of these chunks."""
+        return [s.parent for s in self._streams.values() if s.parent and s.chunks & chunks]
+
+    @property
+    def version(self) -> int:
+        return max([stream.version for stream in self._streams.values()], default=0)
+
+    @property
+    def is_fed(self) -> bool:
+        """Whether this node has streams, and all of them work."""
+        return bool(self._streams) and not any(s.is_stalled for s in self._streams.values())
+
+    @property
+    def arriving(self) -> int:
+        """The chunks that are arriving, as a bit set."""
+        bits = 0
+        for arrival in self._arrivals.values():
+            bits |= arrival.chunks
+        return bits
+
+    # --- subscriptions ---------------------------------------------------------------------------
+
+    def on_route(self, sender: Neighbour, route: Route, chunks: int, now: float) -> bool:
+        """Subscribe at the sender of a route. Returns False if a newer route has come before."""
+        state, stream = self._state, self._streams.get(route.tree)
+        if stream is not None and route.version < stream.version:
+            state.send(sender, Unsubscribe(state.key, route.tree, route.plan, stream.version))
+            return False
+        if stream is not None and stream.parent is sender:
+            stream.version = route.version
+            self._subscribe(sender, 0)
+            return True
+        if stream is not None and stream.parent is not None:
+            state.send(stream.parent, Unsubscribe(state.key, route.tree, route.plan, route.version))
+        self._streams.setdefault(1 - route.tree, _Stream(state.all ^ chunks, now))
+        self._begin(route.tree, _Stream(chunks, now, sender, route.version), now)
+        return True
+
+    def on_source(self, source: Neighbour, now: float) -> None:
+        """Subscribe at a source of this origin, unless another one fills it."""
+        stream = self._streams.get(SOURCE)
+        is_needed = stream is None or stream.parent is None or stream.is_stalled
+        if is_needed and source.streams:
+            self._begin(SOURCE, _Stream(self._state.all, now, source), now)
+
+    def _begin(self, tree: int, stream: _Stream, now: float) -> None:
+        state = self._state
+        assert stream.parent is not None
+        self._streams[tree] = stream
+        self._drop_stale(now)
+        wanted = 0 if state.was_complete else stream.chunks & state.missing
+        under_way = wanted & (state.incoming.in_flight | self.arriving)
+        self._unasked = self._unasked & ~wanted | under_way
+        stream.first = self._first_of(stream)
+        self._subscribe(stream.parent, wanted ^ under_way)
+        state.expected |= wanted
+        state.imminent |= wanted
+
+    def _subscribe(self, parent: Neighbour, chunks: int) -> None:
+        state, first = self._state, 0
+        for stream in self._streams.values():
+            first |= stream.first if stream.parent is parent else 0
+        state.send(parent, Subscribe(state.key, state.to_wire(chunks), state.to_wire(first)))
+
+    def on_subscribers_changed(self) -> None:
+        """Ask first for what a child needs that is ahead of this node, as it came earlier or has an
+        earlier version. It would else wait while this node gets what only it lacks."""
+        for stream in self._streams.values():
+            first = self._first_of(stream)
+            if stream.parent is not None and first != stream.first & self._state.missing:
+                stream.first = first
+                self._subscribe(stream.parent, 0)
+
+    def _first_of(self, stream: _Stream) -> int:
+        missing = stream.chunks & self._state.missing
+        needs = [
+            each.wanted & missing & each.first or each.wanted & missing
+            for each in self._relay.subscribers.values()
+        ]
+        least = min(filter(None, needs), key=int.bit_count, default=0)
+        return least if least.bit_count() + AHEAD_CHUNKS <= missing.bit_count() else 0
+
+    def on_unroute(self, sender: Neighbour, message: Unroute, now: float) -> None:
+        """A parent has ended its stream."""
+        if self.of(message.tree) is sender:
+            self._streams[message.tree].parent = None
+
+    def on_left(self, neighbour: Neighbour) -> None:
+        """A neighbour is gone."""
+        for stream in self._streams.values():
+            if stream.parent is neighbour:
+                stream.parent = None
+        for key in [key for key in self._arrivals if key[0] == neighbour.id]:
+            self.on_failed(*key)
+
+    def leave_plan(self, plan: int) -> None:
+        """End the subscriptions in both trees."""
+        state = self._state
+        for tree in range(TREES):
+            if (parent := self.of(tree)) is not None:
+                state.send(parent, Unsubscribe(state.key, tree, plan, _LAST_VERSION))
+            self._streams.pop(tree, None)
+        if not self._streams:
+            state.expected = state.imminent = 0
+
+    # --- chunks ----------------------------------------------------------------------------------
+
+    def on_arriving(self, sender: Neighbour, run: range, now: float) -> None:
+        """A wanted run of a stream begins to arrive."""
+        self._arrivals[sender.id, run.start] = _Arrival(bits_of_run(run), now)
+
+    def on_stored(self, sender: Neighbour, run: range, now: float) -> None:
+        """A run of a stream is stored, or its first chunks are."""
+        state, chunks, length_bytes = self._state, bits_of_run(run), self._state.bytes_of(run)
+        arrival = self._arrivals.pop((sender.id, run.start), None)
+        if arrival is not None:
+            sender.count_received(length_bytes, now - arrival.since_s)
+            if arrival.chunks != chunks:
+                self._arrivals[sender.id, run.stop] = _Arrival(arrival.chunks & ~chunks, now)
+        for stream in self._streams.values():
+            if stream.parent is sender and stream.chunks & chunks:
+                stream.heard_s, stream.cursor = now, run.stop
+        self._relay.on_passed(chunks)
+        state.streamed_bytes += length_bytes
+        if not state.origin:
+            state.hop.on_push(now)
+
+    def on_failed(self, sender: PeerId, index: int) -> None:
+        """Forget the arrival that begins with this chunk, and ask for it again later."""
+        arrival = self._arrivals.pop((sender, index), None)
+        if arrival is not None:
+            self._unasked |= arrival.chunks
+            self._relay.on_broken(arrival.chunks)
+
+    def _drop_stale(self, now: float) -> None:
+        """Stop waiting for late chunks from former parents, and from stalled streams."""
+        before_s = now - ORPHANED_S - self._state.hop.seconds
+        for key, arrival in list(self._arrivals.items()):
+            if arrival.since_s < before_s and not any(
+                s.parent and s.parent.id == key[0] and s.chunks & arrival.chunks
+                for s in self._streams.values()
+                if not s.is_stalled
+            ):
+                self.on_failed(*key)
+
+    # --- what will come --------------------------------------------------------------------------
+
+    def shift_times(self, late_s: float) -> None:
+        """Leave out `late_s`, the time for which this process did not run."""
+        for stream in self._streams.values():
+            stream.heard_s += late_s
+
+    def tick(self, now: float) -> None:
+        """Find the streams that stand still, ask again for what has failed, and update what is
+        expected."""
+        state = self._state
+        state.expected = state.imminent = 0
+        self._drop_stale(now)
+        if state.was_complete or not self._streams:
+            return
+        missing, arriving = state.missing, self.arriving
+        again = self._unasked & missing & ~(arriving | state.incoming.in_flight)
+        self._unasked &= missing ^ again
+        elsewhere = state.held | state.at_sources | state.offered_by_origins
+        next_count = self._next_count(now)
+        for stream in self._streams.values():
+            wanted = stream.chunks & missing
+            if not (wanted & elsewhere or stream.is_stalled) or not wanted:
+                stream.heard_s = now
+            stream.is_stalled = now - stream.heard_s > self._patience_s(stream, arriving)
+            parent = stream.parent
+            if not stream.is_stalled:
+                state.expected |= wanted
+                state.imminent |= _next_of(wanted, stream.cursor, next_count)
+            elif parent is not None and parent.have.bits & wanted:
+                self._report(Finding.FAILING, (parent.id,), now)
+            if parent is not None and again & wanted and not stream.is_stalled:
+                self._subscribe(parent, again & wanted)
+            else:
+                self._unasked |= again & wanted
+        if not state.origin and state.complete_ratio >= DONE_RATIO:
+            state.expected = state.imminent
+
+    def _next_count(self, now: float) -> int:
+        """The number of chunks that each stream brings next."""
+        state, (looked_s, count) = self._state, self._looked
+        if now - looked_s >= NEXT_S:
+            self._chunks_per_s = (state.have.count - count) / (now - looked_s) if looked_s else 0.0
+            self._looked = now, state.have.count
+        both = max(NEXT_RATIO * len(state.lengths), NEXT_CHUNKS, NEXT_S * self._chunks_per_s)
+        return int(both / TREES)
+
+    def _patience_s(self, stream: _Stream, arriving: int) -> float:
+        hop = self._state.hop
+        if stream.parent is None and (stream.version or self._state.origin):
+            return ORPHANED_S + 2 * hop.seconds
+        is_untimed = arriving and not hop.known
+        return max(UNTIMED_S if is_untimed else SILENT_S, hop.silence_s)
+
+
+def _next_of(chunks: int, cursor: int, count: int) -> int:
+    """About `count` chunks of a bit set from a cursor on, and then from its beginning."""
+    ahead, width = chunks >> cursor, TREES * count
+    if ahead.bit_count() <= count:
+        rest = chunks ^ ahead << cursor
+        return ahead << cursor | (_next_of(rest, 0, count) if rest else 0)
+    while (ahead & (1 << width) - 1).bit_count() < count:
+        width += 1 + width // 4
+    return (ahead & (1 << width) - 1) << cursor

@@ -1,0 +1,191 @@
+"""Sends each subscriber the chunks that it has asked for, in order, as soon as they are here.
+
+Consecutive chunks leave as a *run* of about one slice. A chunk that is longer than a slice is sent
+while it arrives; its end follows only after it is verified (strew.net.payload.passing). A
+subscriber that is behind is served from the file, so the others do not wait for it.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+from strew.content.bitfield import bits_of_run, indexes_of, lowest_index
+from strew.protocol.codec import CHUNK_BYTES_MAX, RUN_CHUNKS_MAX
+from strew.protocol.messages import CancelSend, ChunkNotSent, ChunkSent, PeerId, Role, SendChunk
+from strew.swarm.push.trees import slice_bytes_for
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import SwarmState
+
+RUN_S = 0.2
+"""A run has at most what its subscriber took in about this time. Higher: progress shows late."""
+
+CHEAP_S, CHEAP_BYTES = 0.02, 256 << 10
+"""Whatever the plan says, a slice may have what flows in this time, up to this size. Shorter ones
+would cost the processor more time than they save."""
+
+QUEUED_RUNS = 1.5
+"""What is queued for a subscriber, at least. The second run fills the gap after the first."""
+
+
+@dataclass(slots=True, eq=False)
+class Subscriber:
+    """A neighbour that is sent a stream. Sets of chunks are bit sets."""
+
+    neighbour: Neighbour
+    moved_s: float
+    """When its present send began."""
+    wanted: int = 0
+    first: int = 0
+    sending: int = 0
+    sending_bytes: int = 0
+    sent_bytes: int = 0
+    recent_bytes: float = 0.0
+    """What it took in about the last `RUN_S`."""
+
+
+class Relay:
+    """The streams that leave this node."""
+
+    def __init__(self, state: SwarmState) -> None:
+        self._state = state
+        self.subscribers: dict[PeerId, Subscriber] = {}
+        self.slice_bytes = slice_bytes_for(state.average_bytes * len(state.lengths), 1)
+        self.sent_bytes = 0
+        self.moved_s = -math.inf
+        """When the last run has left."""
+        self._passing = 0
+        """The chunks that may be sent while they arrive."""
+        self._faded_s = 0.0
+
+    @property
+    def wanted(self) -> int:
+        """The chunks that any subscriber still waits for."""
+        bits = 0
+        for subscriber in list(self.subscribers.values()):  # payload threads ask too
+            bits |= subscriber.wanted | subscriber.sending
+        return bits
+
+    def subscribe(self, neighbour: Neighbour, chunks: int, first: int, now: float) -> None:
+        """Add chunks to a neighbour's subscription."""
+        subscriber = self.subscribers.setdefault(neighbour.id, Subscriber(neighbour, now))
+        subscriber.wanted |= chunks & ~neighbour.have.bits & ~subscriber.sending
+        subscriber.first = first
+        self._send(subscriber, now)
+
+    def unsubscribe(self, peer: PeerId, chunks: int) -> None:
+        """Take chunks out of a subscription. Those that are queued still leave."""
+        subscriber = self.subscribers.get(peer)
+        if subscriber is not None:
+            subscriber.wanted &= ~chunks
+
+    def on_left(self, peer: PeerId) -> None:
+        """A neighbour is gone."""
+        subscriber = self.subscribers.pop(peer, None)
+        if subscriber is not None:
+            self._state.streaming_bytes -= subscriber.sending_bytes
+            self._cancel(subscriber, subscriber.sending)
+
+    def _cancel(self, subscriber: Subscriber, chunks: int) -> None:
+        state, peer = self._state, subscriber.neighbour.id
+        state.actions += [CancelSend(peer, state.key, index) for index in indexes_of(chunks)]
+
+    def tick(self, now: float) -> None:
+        """Let the rates fade, and forget the subscribers that have got everything."""
+        kept, self._faded_s = math.exp(min(0.0, self._faded_s - now) / RUN_S), now
+        for peer, subscriber in list(self.subscribers.items()):
+            subscriber.recent_bytes *= kept
+            if not (subscriber.wanted or subscriber.sending):
+                del self.subscribers[peer]
+
+    # --- chunks ----------------------------------------------------------------------------------
+
+    def on_passing(self, index: int, now: float) -> None:
+        """A chunk has begun to arrive in slices."""
+        self._passing |= 1 << index
+        self.on_stored(now)
+
+    def on_passed(self, chunks: int) -> None:
+        """These chunks have arrived in a stream, and are read from the file from now on."""
+        self._passing ^= self._passing & chunks
+
+    def on_broken(self, chunks: int) -> None:
+        """These chunks will not arrive soon. Their sends end, as they hold up all later ones."""
+        self.on_passed(chunks)
+        for subscriber in self.subscribers.values():
+            self._cancel(subscriber, subscriber.sending & chunks)
+
+    def on_stored(self, now: float) -> None:
+        """More chunks are here."""
+        for subscriber in self.subscribers.values():
+            self._send(subscriber, now)
+
+    def on_sent(self, event: ChunkSent | ChunkNotSent, now: float) -> None:
+        """A run or a part of it has left, or has failed. What has failed is sent again once
+        it is stored here."""
+        state, subscriber = self._state, self.subscribers.get(event.peer)
+        run = range(event.index, event.index + event.count)
+        bits = bits_of_run(run)
+        if subscriber is None or subscriber.sending & bits != bits:
+            return
+        length_bytes = state.bytes_of(run)
+        subscriber.sending ^= bits
+        subscriber.sending_bytes -= length_bytes
+        state.streaming_bytes -= length_bytes
+        if type(event) is ChunkSent:
+            subscriber.neighbour.count_sent(length_bytes, now - subscriber.moved_s)
+            subscriber.sent_bytes += length_bytes
+            subscriber.recent_bytes += length_bytes
+            subscriber.moved_s = self.moved_s = now
+            self.sent_bytes += length_bytes
+            state.sent_bytes += length_bytes
+            state.sent_saved_bytes += event.saved_bytes
+            if state.origin:
+                state.hop.on_push(now)
+        else:
+            subscriber.wanted |= bits & ~subscriber.neighbour.have.bits
+            self.on_passed(bits)
+        self._send(subscriber, now)
+
+    def run_bytes(self, subscriber: Subscriber) -> float:
+        """The usual length of a subscriber's next run."""
+        length_bytes = min(self._slice_bytes(subscriber), subscriber.recent_bytes)
+        return max(length_bytes, self._state.average_bytes)
+
+    def _slice_bytes(self, subscriber: Subscriber) -> float:
+        return max(self.slice_bytes, min(subscriber.recent_bytes * CHEAP_S / RUN_S, CHEAP_BYTES))
+
+    def _send(self, subscriber: Subscriber, now: float) -> None:
+        state = self._state
+        while ready := subscriber.wanted & (state.have.bits | self._passing):
+            run_bytes = self.run_bytes(subscriber)
+            if subscriber.sending_bytes >= QUEUED_RUNS * run_bytes:
+                return
+            ready = ready & subscriber.first or ready
+            index = lowest_index(ready)
+            count, length_bytes = self._run_from(index, ready & state.have.bits, run_bytes)
+            if not subscriber.sending:
+                subscriber.moved_s = now
+            bits = (1 << count) - 1 << index
+            subscriber.wanted ^= bits
+            subscriber.sending |= bits
+            subscriber.sending_bytes += length_bytes
+            state.streaming_bytes += length_bytes
+            slices = (
+                max(1, round(length_bytes / self._slice_bytes(subscriber))) if count == 1 else 1
+            )
+            peer = subscriber.neighbour.id
+            state.actions.append(SendChunk(peer, state.key, index, Role.STREAMED, count, slices))
+
+    def _run_from(self, index: int, stored: int, run_bytes: float) -> tuple[int, int]:
+        """The chunks and bytes of a run. It ends at the chunk that is nearest to `run_bytes`."""
+        lengths, stored = self._state.lengths, stored >> index & (1 << RUN_CHUNKS_MAX) - 1
+        count, length_bytes = 1, lengths[index]
+        while stored & 1 and stored >> count & 1 and run_bytes > self._state.average_bytes:
+            following = lengths[index + count]
+            if length_bytes + following / 2 > run_bytes:
+                break
+            if length_bytes + following > CHUNK_BYTES_MAX:
+                break
+            count, length_bytes = count + 1, length_bytes + following
+        return count, length_bytes
