@@ -1,4 +1,4 @@
-"""A machine behind a path that drops full packets and tells nobody, as many tunnels do."""
+"""Paths that drop full packets and tell nobody, as many tunnels do, and routes that change."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from strew_experiments.lab import namespaces
 from strew_experiments.lab.network import CARD
 from tests.experiments.lab.root import needs_root
 from tests.faults.hosts import Machines, bench_of
-from tests.support.members import make_file
+from tests.support.members import Process, make_file
+from tests.support.processes import until
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 
@@ -38,3 +39,42 @@ def test_files_come_and_go_over_a_path_that_drops_full_packets(tmp_path: Path) -
             second = make_file(folder / "published/second", SIZE_BYTES, seed=2)
             artifact = machines.publish(second, "app:2", behind)
             beside.has(second, artifact, within_s=WITHIN_S)
+
+
+@needs_root
+def test_a_node_leaves_its_modem_when_the_cable_is_back(tmp_path: Path, monkeypatch) -> None:
+    modem, carrier = "10.214.0.2", "10.214.0.1"
+    folder = tmp_path / "fleet"
+    folder.mkdir()
+    with bench_of(2, tmp_path / "bench") as bench, Machines(folder, bench) as machines:
+        centre, shop = bench.hosts
+        pair = f"link add wwan0 type veth peer name wwan0 netns {centre.namespace}"
+        namespaces.run_batch("ip", [pair], shop.namespace)
+        for host, address in ((centre, carrier), (shop, modem)):
+            lines = [f"address add {address}/24 dev wwan0", "link set wwan0 up"]
+            namespaces.run_batch("ip", lines, host.namespace)
+        only_address = f"route add {modem} dev wwan0 src {centre.address}"
+        namespaces.run_batch("ip", [only_address], centre.namespace)
+        fallback = f"{centre.address} via {carrier}"
+        lines = [f"rule add from {modem} table 7", f"route add {fallback} table 7"]
+        namespaces.run_batch("ip", [*lines, f"route add {fallback}"], shop.namespace)
+        tracker = machines.tracker("tracker", **machines.on(0))
+        joined = [tracker.at]
+        with monkeypatch.context() as patch:
+            patch.setattr(Process, "at", property(lambda process: f"0.0.0.0:{process.port}"))
+            node = machines.member("node", by=joined, follow="app:*", **machines.on(1))
+
+        def copies_over_modem(number: int) -> float:
+            before = namespaces.traffic(shop.namespace)["wwan0"].received_bytes
+            file = make_file(folder / f"published/{number}", SIZE_BYTES, seed=number)
+            node.has(file, machines.publish(file, f"app:{number}", tracker), within_s=WITHIN_S)
+            return (
+                namespaces.traffic(shop.namespace)["wwan0"].received_bytes - before
+            ) / SIZE_BYTES
+
+        assert copies_over_modem(1) > 1
+        namespaces.run_batch("ip", [f"route del {fallback}"], shop.namespace)
+        until(lambda: "moved to a new route" in node.running.errors, "the link to move", WITHIN_S)
+        dialled = f"ss -N {shop.namespace} -Htn state established src {modem} dst {tracker.at}"
+        until(lambda: not namespaces.run(dialled.split()), "the event stream to move", WITHIN_S)
+        assert copies_over_modem(2) < 0.01

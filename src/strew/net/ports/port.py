@@ -36,6 +36,7 @@ from strew.net.encryption.secured import FIRST_BYTE, SecuredTransport
 from strew.net.links.handshake import Handshake
 from strew.net.links.handshaking import HANDSHAKE_S, HandshakeProtocol
 from strew.net.links.peer import ControlEncoder, LinkOwner, PeerLink
+from strew.net.links.rerouting import Rerouting
 from strew.net.links.subflow_policy import SubflowPolicy
 from strew.net.payload.payload_loops import PayloadLoops, Threads
 from strew.net.ports.accepting import Acceptor
@@ -218,6 +219,7 @@ class Port:
         self._paths = Paths()
         self._path_timer: asyncio.TimerHandle | None = None
         self._tasks = Tasks()
+        self._rerouting = Rerouting(self.dial, self._tasks)
         self.subflow_policy = SubflowPolicy(
             lambda link: self._tasks.start(self._dial_subflow(link))
         )
@@ -472,7 +474,7 @@ class Port:
 
     def _check_paths(self) -> None:
         """Replace links that lose large packets by links with small segments, measure round trips,
-        and find the links that need subflows."""
+        and find the links that need subflows or have a new route."""
         loop = asyncio.get_running_loop()
         self._path_timer = loop.call_later(until_beat_s(PATH_CHECK_S), self._check_paths)
         for link in list(self.links.values()):
@@ -489,6 +491,7 @@ class Port:
             link.lose(f"large packets are lost on the way to {link.host}")
             if link.port:  # a released version ignores that, and would dial with large segments
                 self._tasks.start(self._redial(link.host, link.port))
+        self._rerouting.look(loop.time())
         self.on_path_check()
 
     def _narrow_links(self) -> list[PeerLink]:
@@ -507,11 +510,12 @@ class Port:
 
     def lose_dead_addresses(self) -> None:
         """Close connections from addresses that this machine no longer has. The kernel would go on
-        retransmitting on them for minutes."""
+        retransmitting on them for minutes. Move the others to the present routes."""
         for link in list(self.links.values()):
             if link.sockets is not None and not has_our_address(link.sockets[0]):
                 link.lose("the address of this machine changed")
-        close_stale_sockets()
+        close_stale_sockets(sock for link in self.links.values() for sock in link.sockets or ())
+        self._rerouting.look_soon()
 
     def set_rates(self, up_bytes_per_s: float | None, down_bytes_per_s: float | None) -> None:
         """Change the limits, also for chunks that are under way; None is unlimited."""
@@ -577,6 +581,7 @@ class Port:
                 self.clients.remove(_raw(end))
             try:
                 link.attach(ends["control"], ends["data"], self._loops, self._buckets_for(link))
+                self._rerouting.watch(link)
             except Exception as error:
                 for end, _ in ends.values():
                     end.abort()
@@ -633,6 +638,7 @@ class Port:
         if self.links.get(link.peer) is link:
             del self.links[link.peer]
         self.subflow_policy.forget(link)
+        self._rerouting.forget(link)
 
     async def close(self) -> None:
         """Stop listening and close all links, without telling their owner."""

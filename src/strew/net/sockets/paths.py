@@ -16,7 +16,7 @@ import math
 import socket
 import struct
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from strew.limits.bounded import BoundedMap
@@ -54,6 +54,10 @@ PROBES = 4
 
 PROBE_S = 2.0
 """Timeout of a connection that measures a round trip. It allows for one lost SYN."""
+
+ROUTE_LOOKUPS = 64
+"""Lookups that must all miss the address of a connection. A route with several next hops (ECMP) may
+give another address each time."""
 
 _TCP_INFO = struct.Struct("=2xB49xII60xQ")
 """From TCP_INFO (linux/tcp.h): tcpi_retransmits, tcpi_last_data_recv and tcpi_last_ack_recv in
@@ -213,6 +217,23 @@ def has_our_address(connected: socket.socket) -> bool:
     return True
 
 
+def _source_towards(family: int, address: tuple[Any, ...]) -> str:
+    """The local address that a new connection would have; nothing is sent. Raises OSError."""
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect(address)
+        return str(probe.getsockname()[0])
+
+
+def is_off_route(connected: socket.socket) -> bool:
+    """Whether a new connection to the same peer would have another local address. False if there is
+    no route, or the connection is closed."""
+    try:
+        host, peer = connected.getsockname()[0], connected.getpeername()
+        return all(_source_towards(connected.family, peer) != host for _ in range(ROUTE_LOOKUPS))
+    except OSError:
+        return False
+
+
 def is_own_address(host: str) -> bool:
     """Whether an IP address is one of this machine, by the route to it; nothing is sent. Binding to
     it would prove nothing: with `ip_nonlocal_bind`, as on load balancers, that always succeeds."""
@@ -220,19 +241,19 @@ def is_own_address(host: str) -> bool:
         return False
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((host, 9))
-            return is_same_machine(host, probe.getsockname()[0])
+        return is_same_machine(host, _source_towards(family, (host, 9)))
     except OSError:
         return False
 
 
-def close_stale_sockets() -> None:
-    """Shut down connections of `small_socket` whose local address this machine no longer has, so
-    that callers retry over another address instead of waiting."""
-    for sock in [s for s in _small_sockets if s.fileno() >= 0 and not has_our_address(s)]:
-        with contextlib.suppress(OSError):
-            sock.shutdown(socket.SHUT_RDWR)
+def close_stale_sockets(spared: Iterable[socket.socket] = ()) -> None:
+    """Shut down connections of `small_socket` whose local address this machine no longer has or
+    no longer prefers, so that callers retry over the present route."""
+    skipped = {-1, *(sock.fileno() for sock in spared)}
+    for sock in list(_small_sockets):
+        if sock.fileno() not in skipped and (not has_our_address(sock) or is_off_route(sock)):
+            with contextlib.suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
 
 
 async def connected(
