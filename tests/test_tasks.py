@@ -287,3 +287,20 @@ async def test_regular_work_wakes_at_the_same_moments_whenever_it_began() -> Non
     often, seldom = await asyncio.gather(wakes(0.13, 0.5, 10), wakes(0.71, 1.0, 3))
     assert often == [often[0] + 0.5 * number for number in range(10)]
     assert len(set(seldom)) == 3 and set(seldom) < set(often)
+
+
+@pytest.mark.virtual
+async def test_conditions_on_one_timer_end_their_waits_independently() -> None:
+    loop, woken, calls = asyncio.get_running_loop(), asyncio.Event(), []
+    await tasks.next_beat(1.0)
+    began_s = loop.time()
+    never = asyncio.create_task(tasks.next_beat_when(lambda: calls.append(1), 1.0, woken))
+    with pytest.raises(ZeroDivisionError):
+        await tasks.next_beat_when(lambda: 1 / 0, 1.0)
+    await tasks.next_beat_when(lambda: loop.time() > began_s + 2.5, 1.0)
+    assert not never.done()
+    woken.set()
+    await never
+    assert loop.time() - began_s == pytest.approx(3.0, abs=0.01)
+    await asyncio.sleep(5.0)
+    assert len(calls) == 3

@@ -26,6 +26,7 @@ from collections.abc import (
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, Final, ParamSpec, Self, TypeVar
+from weakref import WeakValueDictionary
 
 from strew.errors import UnavailableError
 from strew.limits.backoff import Backoff
@@ -237,6 +238,56 @@ def until_beat_s(every_s: float) -> float:
     """How long `next_beat` would sleep. A timer may fire just before its beat, which is then
     over."""
     return every_s + BEAT_EARLY_S - (asyncio.get_running_loop().time() + BEAT_EARLY_S) % every_s
+
+
+class _Conditions:
+    """What the tasks of one event loop wait for, tested by one timer."""
+
+    def __init__(self, every_s: float) -> None:
+        self._every_s = every_s
+        self.tests: list[Callable[[], None]] = []
+        self.timer = self._arm()
+
+    def _arm(self) -> asyncio.TimerHandle:
+        return asyncio.get_running_loop().call_later(until_beat_s(self._every_s), self._test)
+
+    def _test(self) -> None:
+        self.timer = self._arm()
+        for test in self.tests:
+            test()
+
+
+_conditions: WeakValueDictionary[tuple[int, float], _Conditions] = WeakValueDictionary()
+"""By the id of their event loop, and their interval."""
+
+
+async def next_beat_when(
+    condition: Callable[[], object], every_s: float, woken: asyncio.Event | None = None
+) -> None:
+    """Sleep until `condition` holds at a beat, or until `woken` is set. Raises what the condition
+    raises. The task does not run at the other beats, which would cost more than most conditions."""
+    woken, errors = woken or asyncio.Event(), list[Exception]()
+
+    def test() -> None:
+        try:
+            if not condition():
+                return
+        except Exception as error:
+            errors.append(error)
+        woken.set()
+
+    key = id(asyncio.get_running_loop()), every_s
+    shared = _conditions[key] = _conditions.get(key) or _Conditions(every_s)
+    shared.tests.append(test)
+    try:
+        await woken.wait()
+    finally:
+        shared.tests.remove(test)
+        if not shared.tests:
+            shared.timer.cancel()
+            _conditions.pop(key, None)
+    if errors:
+        raise errors[0]
 
 
 async def uninterrupted(work: Awaitable[_T]) -> _T:

@@ -12,7 +12,7 @@ from strew.net.ports.port import Port
 from strew.settings.quantity import exact_rate
 from strew.settings.settings import Settings
 from strew.settings.timetable import rate_now
-from strew.tasks import next_beat
+from strew.tasks import next_beat_when
 
 LOOK_EVERY_S = 1.0
 """How often timetables are compared with the clock. A timer for the next entry would be wrong after
@@ -64,6 +64,8 @@ class RateKeeper:
         self._site = site
         self._watch = watch
         self._fallbacks = fallbacks
+        self._was_limited = False
+        """Whether a warning about a limit may have to be ended."""
 
     @property
     def limits_downloads(self) -> bool:
@@ -73,6 +75,7 @@ class RateKeeper:
     def on_source_read(self) -> None:
         """Warn, if downloads are limited, that the limit does not apply to a source outside the
         fleet."""
+        self._was_limited |= self.limits_downloads
         self._fallbacks.set(UNLIMITED_SOURCE, holds=self.limits_downloads)
 
     def apply(self, settings: Settings) -> None:
@@ -83,11 +86,16 @@ class RateKeeper:
     async def run(self) -> Never:
         """Follow the timetables and watch the links, until cancelled."""
         while True:
-            await next_beat(LOOK_EVERY_S)
+            await next_beat_when(self._has_work, LOOK_EVERY_S)
             self._update()
             self._watch.look()
-            if not self.limits_downloads:
+            self._was_limited = self.limits_downloads
+            if not self._was_limited:
                 self._fallbacks.end(UNLIMITED_SOURCE)
+
+    def _has_work(self) -> bool:
+        is_limited = self._was_limited or self.limits_downloads
+        return is_limited or self._watch.has_work or rates_now(self._settings) != self._rates
 
     def _update(self) -> None:
         before, rates = self._rates, rates_now(self._settings)

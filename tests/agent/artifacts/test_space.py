@@ -5,6 +5,7 @@ import os
 import random
 from contextlib import asynccontextmanager
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -26,6 +27,9 @@ ORDER = ["old cached", "new cached", "partial", "old stored", "new stored", "rea
 """What a release may delete, from the first to the last."""
 
 PROTECTED = ["pinned", "kept", "held"]
+
+run_keeper = space.Space.run
+"""The fixtures replace it."""
 
 
 class Disk:
@@ -321,3 +325,19 @@ async def test_what_has_just_lost_its_name_is_unpinned_for_a_release(disk_with):
         disk.set_free(0)
         disk.unnamed.append("pinned")
         assert await disk.make_room(1) and not disk.left()
+
+
+@pytest.mark.slow
+@pytest.mark.virtual
+@pytest.mark.parametrize(("free_units", "checks"), [(100, range(19, 22)), (100_000, range(4, 6))])
+async def test_a_disk_is_measured_less_often_far_from_its_limit(disk_with, free_units, checks):
+    async with disk_with("stored") as disk:
+        disk.set_free(free_units)
+        disk.node.spawn(run_keeper(disk.node.space, AsyncMock()))
+        await asyncio.sleep(space.ALERT_PAUSE_S)
+        check = disk.node.space.check = AsyncMock(wraps=disk.node.space.check)
+        await asyncio.sleep(20)
+        assert check.call_count in checks
+        disk.set_free(0)
+        await asyncio.sleep(space.ALERT_PAUSE_S + 0.5)
+        assert not disk.left()

@@ -17,7 +17,7 @@ from strew.content.manifest import Manifest
 from strew.errors import StrewError
 from strew.protocol.messages import Declined, Invited
 from strew.store.disk import DiskStore
-from strew.tasks import in_thread, next_beat
+from strew.tasks import in_thread, next_beat_when
 
 CLOSE_EVERY_S = 5.0
 """A swarm is closed when it was idle at two checks in a row. Lower: swarms are opened again more
@@ -68,7 +68,7 @@ class CachedSwarms:
     async def run(self) -> Never:
         """Close idle swarms, until cancelled."""
         while True:
-            await next_beat(CLOSE_EVERY_S)
+            await next_beat_when(lambda: self._swarms.unlisted or self._idle, CLOSE_EVERY_S)
             self.close_idle()
 
     def close_idle(self) -> None:

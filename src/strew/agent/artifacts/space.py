@@ -51,10 +51,20 @@ from strew.store.system.posix import (
     no_room_error,
 )
 from strew.store.values import DeletionCandidate, StoredArtifact
-from strew.tasks import in_thread, next_beat
+from strew.tasks import in_thread, next_beat_when
 
 CHECK_EVERY_S = 1.0
-"""The kubelet looks at its disk every ten seconds, and evicts pods if too little is free."""
+"""The interval of checks near a limit."""
+
+FILL_BYTES_PER_S = 1 << 30
+"""The next check comes before a program that writes this fast can reach a limit."""
+
+ALERT_PAUSE_S = 5.0
+"""The longest pause with `keep-free`, or during a download, because room can also be reserved at
+once. The kubelet looks at its disk every ten seconds, and evicts pods if too little is free."""
+
+PAUSE_MAX_S = 30.0
+"""The longest pause otherwise."""
 
 HEADROOM = 1 / 3
 """The share of `keep-free` that the cache leaves in addition."""
@@ -126,10 +136,13 @@ class Space:
         self._deciding = asyncio.Lock()
         """Locked from a look at the disk until the room is freed or taken."""
         self._logged = ""
+        self._checked_s = -math.inf
+        self._margin_bytes = 0
+        """The distance to the closest limit at the last check."""
 
     def apply(self, settings: Settings) -> None:
         """Take over new settings."""
-        self._settings = settings
+        self._settings, self._checked_s = settings, -math.inf
 
     # --- limits ----------------------------------------------------------------------------------
 
@@ -138,16 +151,32 @@ class Space:
         with contextlib.suppress(StrewError):  # its own task logs that
             await pin()
         while True:
-            await next_beat(CHECK_EVERY_S)
+            await next_beat_when(self._is_due, CHECK_EVERY_S)
             await self.check()
+
+    def _is_due(self) -> bool:
+        """Whether a hold has ended, or the next beat would be too late for a check."""
+        is_alert = self._settings.keep_free is not None or self._artifacts.running
+        longest_s = ALERT_PAUSE_S if is_alert else PAUSE_MAX_S
+        due_s = self._checked_s + min(longest_s, self._margin_bytes / FILL_BYTES_PER_S)
+        return bool(self._used) or self._driver.now() + CHECK_EVERY_S > due_s
 
     async def check(self) -> None:
         """Keep all limits, also on disks that others have filled. Errors are only logged."""
-        await self._keep(lambda: [*self._above_limits(), *self._short_disks()])
+
+        def find() -> list[_Need]:
+            folders = self._folders()
+            needs = [*self._above_limits(), *self._short_disks(folders)]
+            self._margin_bytes = 0 if needs else min(self._margins_bytes(folders), default=0)
+            return needs
+
+        self._checked_s, self._margin_bytes = self._driver.now(), 0
+        await self._keep(find)
 
     async def keep_limits(self) -> None:
         """Keep the limits of the store and of the mirrors' cache, to which something has just been
         added. Errors are only logged."""
+        self._checked_s = -math.inf
         await self._keep(lambda: list(self._above_limits()))
 
     async def _keep(self, find: Callable[[], list[_Need]]) -> None:
@@ -193,15 +222,28 @@ class Space:
         if (short_bytes := min(STATE_BYTES, left_bytes) - free_bytes) > 0:
             yield _Need("the index and the names need room", self._folder, short_bytes)
 
-    def _short_disks(self) -> Iterator[_Need]:
-        """The needs of the disks that are short of space and have something to delete. To be called
-        in a thread."""
+    def _folders(self) -> list[str]:
+        """A folder on each mounted disk that has something to delete. To be called in a thread."""
         folders = {_disk_of(folder): folder for folder in self._store.folders_with_candidates()}
-        for folder in folders.values():
-            if not os.path.isdir(folder):
-                continue  # its disk is not mounted
+        return list(filter(os.path.isdir, folders.values()))
+
+    def _aim_bytes(self, folder: str) -> int:
+        """The free bytes of a disk below which the cache begins to go."""
+        kept_bytes = self._store.keep_free_bytes(folder, cached=False)
+        return self._store.keep_free_bytes(folder) + int(HEADROOM * kept_bytes)
+
+    def _margins_bytes(self, folders: list[str]) -> Iterator[int]:
+        """What each disk and the store can take without a deletion. To be called in a thread."""
+        for folder in folders:
+            yield _free_bytes(folder) - self._aim_bytes(folder)
+        if (limit_bytes := self._settings.store_limit_bytes) is not None:
+            yield limit_bytes - self._store.own_bytes() - self._store.cache.usage().size_bytes
+
+    def _short_disks(self, folders: list[str]) -> Iterator[_Need]:
+        """The needs of the disks that are short of space. To be called in a thread."""
+        for folder in folders:
             kept_bytes = self._store.keep_free_bytes(folder, cached=False)
-            aim_bytes = self._store.keep_free_bytes(folder) + int(HEADROOM * kept_bytes)
+            aim_bytes = self._aim_bytes(folder)
             if (free_bytes := _free_bytes(folder)) >= aim_bytes:
                 continue
             if _same_disk(folder, self._folder):

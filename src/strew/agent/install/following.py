@@ -361,9 +361,8 @@ class Follower:
             if (publication := by_place[place]).artifact not in self._wishes
         }
         is_settled = not self._artifacts.is_leaving(TARGET_RANK)
-        placed = await in_thread(
-            self._placed, {publication.artifact for publication in idle.values()}
-        )
+        asked = {publication.artifact for publication in idle.values()}
+        placed = await in_thread(self._placed, asked) if asked else asked
         missing = []
         for place, publication in idle.items():
             if publication.artifact in lost:

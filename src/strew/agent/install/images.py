@@ -56,7 +56,7 @@ from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.system.saved import SavedFile
 from strew.store.values import CacheUsage
-from strew.tasks import Tasks, in_thread
+from strew.tasks import Tasks, in_thread, next_beat_when
 
 PREFETCHED_FILE = "prefetched.json"
 
@@ -200,11 +200,25 @@ class Prefetches:
         """Fetch what the names say, until cancelled."""
         saved = await in_thread(self._file.load)
         self._fetched.update(saved or {})
+        await self._until_first_image()
         try:
             async with Tasks() as tasks:
                 await run_checks(partial(self._check, fetch, tasks), self._due, CHECK_EVERY_S)
         finally:
             self._jobs.clear()
+
+    async def _until_first_image(self) -> None:
+        """Sleep until an image has a name. In most fleets none ever has."""
+
+        def has_new_names() -> bool:
+            return self._names.index().revision != self._revision
+
+        while True:
+            self._due.clear()
+            self._read_names(self._names.index())
+            if self._records or self._refused:
+                return
+            await next_beat_when(has_new_names, CHECK_EVERY_S, self._due)
 
     async def _check(self, fetch: FetchImage, tasks: Tasks) -> None:
         names, now = self._names.index(), self._driver.now()

@@ -47,6 +47,11 @@ class LinkWatch:
         self._fallbacks = fallbacks
         self._knows_other_site = False
 
+    @property
+    def has_work(self) -> bool:
+        """Whether `look` may find anything although no limit is set."""
+        return self._knows_other_site or any(link.is_far for link in self._links.values())
+
     def look(self) -> None:
         """Update the fallbacks from the open links. Call this repeatedly. Idle links end, so their
         absence ends no fallback."""

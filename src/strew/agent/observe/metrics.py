@@ -49,7 +49,7 @@ SOURCES = (ChunkSource.ORIGIN, ChunkSource.NEAR, ChunkSource.FAR, ChunkSource.LO
 STORED = ("complete", "partial")
 MEMBERS = ("alive", "suspect", "gone")
 
-LAG_EVERY_S = 0.5
+LAG_EVERY_S = 2.0
 """How often the event loop's lag is measured. Higher: short stalls are missed; lower: an idle node
 wakes up more often."""
 
@@ -132,7 +132,7 @@ class AgentMetrics:
             self.gossip_messages.labels(message.__name__.lower())
         lag = Histogram(
             "strew_event_loop_lag_seconds",
-            "Delay of the event loop, measured twice a second",
+            "Delay of the event loop, measured every 2 s",
             registry=registry,
             buckets=(0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5),
         )

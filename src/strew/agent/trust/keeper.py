@@ -27,7 +27,7 @@ from strew.errors import DeniedError, NotFoundError, StrewError, UnavailableErro
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.security.certificates.identity import is_due, is_valid
-from strew.tasks import in_thread, next_beat
+from strew.tasks import in_thread, next_beat_when
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -124,6 +124,8 @@ class IdentityKeeper:
         self._of_files: StrewError | None = None
         self._failures, self._next_try_s = 0, -math.inf
         self._logged, self._remind_s = "", math.inf
+        self._has_news = False
+        """Whether the source had news since the last look. It may tell them only once."""
         self._rng = random.Random()
         self._looking = asyncio.Lock()
         self.other_problem: Callable[[], StrewError | None] = lambda: None
@@ -181,10 +183,21 @@ class IdentityKeeper:
         return self._of_files or self.other_problem()
 
     async def run(self) -> Never:
-        """Look every second, until cancelled."""
+        """Look whenever something differs, until cancelled."""
         while True:
             await self.look()
-            await next_beat(LOOK_EVERY_S)
+            await next_beat_when(self._has_work, LOOK_EVERY_S)
+
+    def _has_work(self) -> bool:
+        """Whether `look` would change or report anything."""
+        if (source := self.source) is None:
+            return False
+        if self._of_request or self._of_files or self._failures or self._retired or self._logged:
+            return True
+        self._has_news |= source.has_news()
+        if self._has_news or source.wants() or source.pem != self._presented:
+            return True
+        return not source.is_saved() or bool(self.obstacle() or self.other_problem())
 
     async def look(self) -> None:
         """Compare once, and mend what differs."""
@@ -193,7 +206,8 @@ class IdentityKeeper:
                 return
             await self._reconcile(source, "new certificate loaded")
             is_wanted = source.wants() or self._of_request is not None
-            if source.has_news() or (is_wanted and clocks.monotonic_s() >= self._next_try_s):
+            has_news, self._has_news = self._has_news or source.has_news(), False
+            if has_news or (is_wanted and clocks.monotonic_s() >= self._next_try_s):
                 await self._ask(source)
                 await self._reconcile(source, "certificate renewed")
             elif not is_wanted:

@@ -31,7 +31,7 @@ from strew.node import Remembered
 from strew.protocol.publication import Publication
 from strew.protocol.records import Eviction, Lock
 from strew.security.access.node_tokens import REASONS_MAX, SharedKey
-from strew.tasks import next_beat
+from strew.tasks import next_beat_when
 
 if TYPE_CHECKING:
     from strew.security.certificates.issuing import Issuer
@@ -122,8 +122,12 @@ class KeyRotation:
     async def ask(self, known: KnownTokens, trackers: Callable[[], list[NodeClient]]) -> None:
         """Ask these trackers for a key that is due, while this process has no authority. That is
         for a process that listens to no tracker which has it. Runs until cancelled."""
+
+        def lacks_key() -> bool:
+            return self._issuer is None and self._protection.is_locked and self._is_behind()
+
         while True:
-            if self._issuer is None and self._protection.is_locked and self._is_behind():
+            if lacks_key():
                 for tracker in trackers():
                     known.heard(tracker, "newer")
-            await next_beat(ASK_EVERY_S)
+            await next_beat_when(lacks_key, ASK_EVERY_S)

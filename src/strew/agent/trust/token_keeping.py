@@ -16,7 +16,7 @@ from strew.logs import Logger
 from strew.security.fleet_state import STATE_FILE, TOKENS_FILE, keep_state
 from strew.security.vault import ADMIN_FILE, Vault
 from strew.settings.settings import Settings
-from strew.tasks import in_thread, next_beat
+from strew.tasks import in_thread, next_beat_when
 
 LOOK_EVERY_S = 2.0
 """How often the files are checked, by three `stat` calls. Higher: a lost admin token stays valid
@@ -33,6 +33,7 @@ class TokenKeeper:
         self, settings: Settings, vault: Vault, gate: Gate, protection: Protection
     ) -> None:
         self._folder = settings.data_folder
+        self._files = [self._folder / name for name in (TOKENS_FILE, ADMIN_FILE, STATE_FILE)]
         self._saves_state = settings.tls_cert is None
         """Whether the state of the fleet is saved. Hand-made certificates lock only the process,
         and earlier releases can use them too."""
@@ -44,6 +45,10 @@ class TokenKeeper:
         """Keep the files until cancelled. Each error is logged once."""
         kept: object = None
         logged = ""
+
+        def has_changed() -> bool:
+            return self._look() != kept
+
         while True:
             found = self._look()
             if found != kept:
@@ -55,12 +60,11 @@ class TokenKeeper:
                     logged = str(error)
                 else:
                     kept, logged = found, ""
-            await next_beat(LOOK_EVERY_S)
+            await next_beat_when(has_changed, LOOK_EVERY_S)
 
     def _look(self) -> object:
         """A value that changes whenever a file may have to be written."""
-        stamps = [_stamp(self._folder / name) for name in (TOKENS_FILE, ADMIN_FILE, STATE_FILE)]
-        return stamps, self._protection.state, self._vault.stamp()
+        return list(map(_stamp, self._files)), self._protection.state, self._vault.stamp()
 
     async def _keep(self) -> None:
         """Bring the files of the tokens and of the state up to date. Raises StrewError if a file

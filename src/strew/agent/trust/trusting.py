@@ -28,7 +28,7 @@ from strew.security.trust.policy import EVERY_NAME, Anchor, Floor, Refusal, Trus
 from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.security.trust_file import Policy, TrustFile
 from strew.settings.settings import Settings
-from strew.tasks import in_thread, next_beat
+from strew.tasks import in_thread, next_beat_when
 
 LOOK_EVERY_S = 1.0
 """How often the trust file is checked; a change takes effect within 2 s. Lower: a stolen key is
@@ -225,16 +225,14 @@ class Trusting:
     async def watch(self, changed: Callable[[], None]) -> None:
         """Load the trust file whenever it changes, until cancelled. A missing or invalid file
         changes nothing."""
-        logged = ""
-        while self._file is not None:
-            await next_beat(LOOK_EVERY_S)
-            stamp = self._file.stamp()
-            if stamp == self._stamp:
-                continue
+        logged, file = "", self._file
+        while file is not None:
+            await next_beat_when(lambda: file.stamp() != self._stamp, LOOK_EVERY_S)
+            stamp = file.stamp()
             try:
-                policy = self._file.read()  # first: it gives the cause if the disk fails
+                policy = file.read()  # first: it gives the cause if the disk fails
                 if not stamp:
-                    raise ConfigurationError(f"{self._file.path} is missing")
+                    raise ConfigurationError(f"{file.path} is missing")
                 self._apply(policy)
             except StrewError as error:
                 if isinstance(error, ConfigurationError):  # else the disk fails: read it again

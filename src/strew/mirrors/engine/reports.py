@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import random
 from typing import Never
 
@@ -16,7 +15,7 @@ from strew.mirrors.coordination.coordinator import Coordinator
 from strew.mirrors.coordination.leases import CONTENTS_MAX, REPORT_S, Leases
 from strew.mirrors.engine.stored import StoredContents
 from strew.mirrors.host import Host
-from strew.tasks import until_beat_s
+from strew.tasks import next_beat_when
 
 BATCH_S = 0.05
 """Contents that are stored within this time are reported together."""
@@ -60,10 +59,12 @@ class ContentReports:
     async def _until_due(self, mark: object) -> None:
         """Wait for something to report, for another coordinator, or for the regular report."""
         end_s = self._now() + REPORT_S * random.uniform(0.5, 1.5)
-        while not self._due.is_set() and self.coordinator.mark() == mark and self._now() < end_s:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(until_beat_s(1.0)):
-                    await self._due.wait()
+
+        def is_due() -> bool:
+            return self.coordinator.mark() != mark or self._now() >= end_s
+
+        if not is_due():
+            await next_beat_when(is_due, 1.0, self._due)
 
     def _next_batch(self) -> tuple[CompleteContent, ...]:
         batch, room_bytes = list[CompleteContent](), CONTROL_BODY_BYTES_MAX // 2
