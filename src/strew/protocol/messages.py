@@ -51,7 +51,7 @@ class Role(IntEnum):
     SERVED = 0
     """Pull: the receiver requested it."""
     OWNED = 1
-    """The push of an earlier release, whose origin waits for `Passed`."""
+    """A probe of the origin, or the push of an earlier release. It is answered with `Passed`."""
     COPIED = 2
     """The push of an earlier release."""
     STREAMED = 3
@@ -159,7 +159,7 @@ class PlanMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Passed(Wire, frozen=True, array_like=True, gc=False):
-    """To an origin of an earlier release: the sender has these chunks, and can take new ones."""
+    """The sender has these chunks, which came with the role OWNED."""
 
     indexes: list[int]
 

@@ -72,11 +72,13 @@ class Finding:
     GONE: Final = 0
     """They cannot be reached, or take no streams."""
     BACK: Final = 1
-    """They were reported as gone, and have joined since."""
-    FAILING: Final = 2
-    """They are slow, or send wrong chunks or none."""
+    """They may have lost their place, and are alive."""
+    SLOW: Final = 2
+    """These children lag, although their siblings keep up."""
     BEHIND: Final = 3
     """These children lag, which may also be the reporter's fault."""
+    WRONG: Final = 4
+    """These parents send wrong chunks, or none of those that they have."""
 
 
 class Report(Wire, frozen=True, array_like=True, gc=False):

@@ -1,8 +1,8 @@
 """Before a node stops, it sends the chunks that only it has.
 
 Such a chunk is stored here and no neighbour has it: the origin sent it here a moment ago,
-or this is a publisher whose file is half sent. Once it is leaving, nothing else is requested, offered
-or passed on. Each of these chunks goes to one neighbour, unrequested; others get it from there.
+or this is a publisher whose file is half sent. Once it is leaving, nothing else is requested,
+offered or passed on. Each of these chunks goes to one neighbour, unrequested, which serves others.
 """
 
 from __future__ import annotations

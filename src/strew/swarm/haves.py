@@ -109,7 +109,7 @@ class Haves:
                 self.catch_up(neighbour)
 
     def _send_in_turns(self, now: float) -> None:
-        """Announce to the neighbours that request chunks, and to the one that has waited longest."""
+        """Announce to the neighbours that request chunks, and to one whose turn it is."""
         state = self._state
         lacking = [n for n in state.neighbours.values() if not n.have.complete]
         since_s = now - REQUESTING_S - state.hop.silence_s

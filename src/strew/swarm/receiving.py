@@ -78,10 +78,10 @@ class Receiving:
             is_wanted = self._on_near(sender, index, event.role, now)
         if not is_wanted:
             state.actions.append(Discard(event.peer, state.key, index))
-            self._return_credit(event)
+            self._acknowledge(event)
 
-    def _return_credit(self, event: ChunkArriving | ChunkStored) -> None:
-        """Let an origin of an earlier release send its next chunk. Pull spreads this one."""
+    def _acknowledge(self, event: ChunkArriving | ChunkStored) -> None:
+        """Answer a probe (`probe`), or let an origin of an earlier release send its next chunk."""
         if event.role == Role.OWNED:
             self._state.actions.append(Send(event.peer, Passed(event.swarm, [event.index])))
 
@@ -136,7 +136,7 @@ class Receiving:
         if event.role != Role.STREAMED or state.incoming.senders():
             for index in run:
                 self._pull.on_stored(sender, index, now)
-            self._return_credit(event)
+            self._acknowledge(event)
         if state.far:
             for index in run:
                 self._importing.on_stored(far, index, now)
@@ -159,6 +159,9 @@ class Receiving:
         else:
             self._early_bytes[event.peer] = self._early_bytes.get(event.peer, 0) + new_bytes
         self._haves.add(run if new == chunks else indexes_of(new), now)
+        if event.role == Role.OWNED and event.peer == self._push.origin:
+            for parent in filter(state.is_free_for, self._push.parents.carrying(new)):
+                state.send_chunk(parent, event.index, now)
         self._tell_parents(new, but=sender if event.role == Role.STREAMED else None)
 
     def _tell_parents(self, chunks: int, but: Neighbour | None = None) -> None:
@@ -171,7 +174,7 @@ class Receiving:
         state = self._state
         sender = state.find(event.peer)
         if sender in self._push.parents.carrying(state.all):
-            self._push.report(Finding.FAILING, (event.peer,), now)
+            self._push.report(Finding.WRONG, (event.peer,), now)
         self._misbehaviour.on_bad_chunk(event.peer, sender)
         if sender is not None:
             self._on_failed(sender, event.index)

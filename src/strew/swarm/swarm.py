@@ -58,6 +58,7 @@ from strew.protocol.messages import (
     NeighbourJoined,
     NeighbourLeft,
     Offer,
+    Passed,
     PeerId,
     Recheck,
     Renew,
@@ -179,6 +180,7 @@ class Swarm:
             Unroute: self._push.parents.on_unroute,
             Subscribe: self._push.on_subscribe,
             Unsubscribe: self._push.children.on_unsubscribe,
+            Passed: self._on_passed,
             Report: self._push.on_report,
             BadChunk: self._on_bad,
             Gateway: self._planning.election.on_claim,
@@ -567,6 +569,10 @@ class Swarm:
         state.takes_offers = self.fit or state.have.complete
         self.fit = True
         self._planning.become_origin(now)
+
+    def _on_passed(self, neighbour: Neighbour, message: Passed, now: float) -> None:
+        if self._push.planner is not None:
+            self._push.planner.on_passed(neighbour, message, now)
 
     def _on_route(self, neighbour: Neighbour, message: Route, now: float) -> None:
         if self.fit:

@@ -24,6 +24,10 @@ from strew.tasks import in_thread
 THREADS_MAX = 4
 """The threads that pack. Each has a chunk, its range of the base and its record in memory."""
 
+RECENT_CHUNKS, SKIPPED_RATIO = 256, 0.25
+"""If none of the last chunks has compressed, this share of their number is not tried. Higher: more
+travels whole where a file begins to compress. Lower: an origin spends more time in vain."""
+
 
 class RecordMaker:
     """Makes and finds records. `mode_of` gives the mode with which the artifact of a swarm was
@@ -138,6 +142,8 @@ class RecordMaker:
             pack.forms[index] |= form
             if earlier and form & Form.PATCH_TRIED and not self.patch(swarm, index, bases):
                 pack.no_patch.add((index, earlier.base.key))
+        if not (earlier or self.is_always(swarm)):
+            _skip_ahead(pack, run.stop)
 
     def _pack(
         self, packer: Packer, pack: Pack, index: int, earlier: Earlier | None, effort: Effort
@@ -170,6 +176,18 @@ class RecordMaker:
         base = base or stored_base(self._store, ArtifactId(offered.artifact))
         is_same = base is not None and base.key == offered.key
         return Earlier.of(pack.manifest, base) if base is not None and is_same else None
+
+
+def _skip_ahead(pack: Pack, end: int) -> None:
+    """After many chunks that did not compress, let the next few of the same file count as tried."""
+    manifest, forms = pack.manifest, pack.forms
+    recent = forms[max(0, end - RECENT_CHUNKS) : end]
+    failed = recent.count(Form.COMPRESSION_TRIED)
+    if failed + recent.count(0) == len(recent):
+        of_file = manifest.chunks_of_file(manifest.spans(end - 1)[0].entry_index)
+        skipped = int(SKIPPED_RATIO * min(failed, end - of_file.start))
+        for index in range(end, min(end + skipped, of_file.stop - 1)):
+            forms[index] |= Form.COMPRESSION_TRIED
 
 
 def _usable(pack: Pack, bases: Sequence[OfferedBase]) -> list[OfferedBase]:

@@ -9,6 +9,7 @@ and the swarm requests its chunk from another peer (strew.swarm.pull.pull).
 from __future__ import annotations
 
 import asyncio
+import math
 from typing import Protocol
 
 PROGRESS_S = 5.0
@@ -64,8 +65,13 @@ class StallCheck:
 
     def watch(self, receiver: Receiver) -> None:
         self._seen[receiver] = -1
+
+    def on_shortage(self) -> None:
+        """A connection has found no free buffer. Until then nothing needs to be checked."""
         if self._due_s is None:
+            self.too_slow(math.inf)
             self._arm()
+        self.buffers_wanted = True
 
     def forget(self, receiver: Receiver) -> None:
         self._seen.pop(receiver, None)
@@ -79,7 +85,7 @@ class StallCheck:
         assert self._due_s is not None
         late_s = asyncio.get_running_loop().time() - self._due_s
         self._due_s = None
-        if self._seen:
+        if self.buffers_wanted or any(receiver.is_under_way for receiver in self._seen):
             self._arm()
         for receiver in self.too_slow(late_s):
             receiver.close_as_too_slow()

@@ -89,7 +89,7 @@ class BufferPool:
         if self._made < self.limit:
             self._made += 1
             return SliceBuffer(self)
-        self.progress.buffers_wanted = True
+        self.progress.on_shortage()
         return None
 
     def put_back(self, buffer: SliceBuffer) -> None:

@@ -69,7 +69,7 @@ class LagWatch:
         if max(excess.values(), default=0.0) < 1.0:
             return Finding.BEHIND, ()
         behind = tuple([each.neighbour.id for each in lags if excess[each] > 0.4])
-        return Finding.FAILING if len(behind) < len(lags) else Finding.BEHIND, behind[:TREES]
+        return Finding.SLOW if len(behind) < len(lags) else Finding.BEHIND, behind[:TREES]
 
     def _add(self, subscriber: Subscriber, missed_bytes: float, now: float) -> float:
         """Add to a child's lag. Returns it as a multiple of what is allowed."""

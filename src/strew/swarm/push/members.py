@@ -58,6 +58,13 @@ class PlanMembers:
     def __getitem__(self, peer: str) -> PlanMember:
         return self._present[peer].member
 
+    @property
+    def depth(self) -> int:
+        """About the most hops from the origin to a machine that has come in time."""
+        sizes = [len(batch) for batches in self._batches.values() for batch in batches]
+        zones = bool(self._batches[self._zone]) + len(self._other_zones).bit_length()
+        return zones * max(sizes, default=0).bit_length()
+
     def zone_of(self, peer: str) -> str:
         return self._present[peer].zone
 
@@ -90,13 +97,23 @@ class PlanMembers:
             _replace_by_last(known.batch, peer)
             known.batch, self.changed = None, True
 
-    def leave_out(self, peer: str, now: float) -> None:
+    def leave_out(self, peer: str, now: float, failures: int = 1) -> None:
         """Remove a machine for a while, unless most would then be left out."""
         known = self._present.get(peer)
         if known is not None and len(self._left_out_until_s) + 1 < len(self):
-            known.failures += 1
+            known.failures += failures
             self._left_out_until_s[peer] = now + LEFT_OUT.pause_s(known.failures)
             self.remove(peer)
+
+    def pardon(self, peer: str) -> None:
+        """Add a machine that has shown a sign of life. After its first failure it follows all
+        others, where it delays nobody; that is not possible if other zones come after it."""
+        known = self._away.get(peer)
+        is_last = known is not None and self._other_zones in ([], [known.zone])
+        if is_last and peer in self._left_out_until_s and self._away[peer].failures == 1:
+            del self._left_out_until_s[peer]
+            self.close_batches()
+            self.restore(peer)
 
     def take_back(self, now: float) -> None:
         """Add the machines that were left out for long enough."""

@@ -7,6 +7,7 @@ neighbours are done. So a transfer completes without any plan, as long as the ch
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -44,11 +45,15 @@ class _Stream:
     heard_s: float
     """When it last brought a chunk, or had none to bring."""
     parent: Neighbour | None = None
+    former: PeerId | None = None
+    """The parent that has dismissed this node."""
     version: int = 0
     cursor: int = 0
     """The chunk after the last one that it has brought."""
     first: int = 0
     is_stalled: bool = False
+    excused_s: float = math.inf
+    """When its parent was last not to blame for a silence."""
 
 
 class _Arrival(NamedTuple):
@@ -82,6 +87,13 @@ class Parents:
         """The parent in a tree."""
         stream = self._streams.get(tree)
         return stream.parent if stream is not None else None
+
+    def towards(self, tree: int) -> Neighbour | None:
+        """The parent in a tree, or else the last one."""
+        stream = self._streams.get(tree)
+        if stream is not None and stream.former is not None:
+            return self._state.neighbours.get(stream.former)
+        return self.of(tree)
 
     def carrying(self, chunks: int) -> list[Neighbour]:
         """The parents whose streams have any of these chunks."""
@@ -158,7 +170,7 @@ class Parents:
                 self._subscribe(stream.parent, 0)
 
     def _first_of(self, stream: _Stream) -> int:
-        missing = stream.chunks & self._state.missing
+        missing = 0 if self._state.origin else stream.chunks & self._state.missing
         needs = [
             each.wanted & missing & each.first or each.wanted & missing
             for each in self._relay.subscribers.values()
@@ -169,7 +181,10 @@ class Parents:
     def on_unroute(self, sender: Neighbour, message: Unroute, now: float) -> None:
         """A parent has ended its stream."""
         if self.of(message.tree) is sender:
-            self._streams[message.tree].parent = None
+            stream = self._streams[message.tree]
+            stream.parent, stream.former = None, sender.id
+            if not self._state.was_complete:  # if it was left out, it may only have been frozen
+                self._report(Finding.BACK, (self._state.me,), now)
 
     def on_left(self, neighbour: Neighbour) -> None:
         """A neighbour is gone."""
@@ -258,14 +273,16 @@ class Parents:
             if not stream.is_stalled:
                 state.expected |= wanted
                 state.imminent |= _next_of(wanted, stream.cursor, next_count)
-            elif parent is not None and parent.have.bits & wanted:
-                self._report(Finding.FAILING, (parent.id,), now)
+            if parent is None or not (stream.is_stalled and parent.have.bits & wanted):
+                stream.excused_s = now
+            elif now - stream.excused_s > self._patience_s(stream, arriving):
+                self._report(Finding.WRONG, (parent.id,), now)
             if parent is not None and again & wanted and not stream.is_stalled:
                 self._subscribe(parent, again & wanted)
             else:
                 self._unasked |= again & wanted
         if not state.origin and state.complete_ratio >= DONE_RATIO:
-            state.expected = state.imminent
+            state.expected = state.imminent | state.expected & ~state.held_near
 
     def _next_count(self, now: float) -> int:
         """The number of chunks that each stream brings next."""

@@ -8,10 +8,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from strew.limits.bounded import BoundedMap
-from strew.protocol.messages import PeerId, PlanMember
+from strew.protocol.messages import Passed, PeerId, PlanMember
 from strew.protocol.streams import MEMBERS_MAX, TREES, Finding, Report, Route
 from strew.swarm.push.children import Children
 from strew.swarm.push.members import PlanMembers
+from strew.swarm.push.probe import UplinkProbe
 from strew.swarm.push.relay import CHEAP_BYTES, Relay
 from strew.swarm.push.trees import BLOCKS_MIN, Trees, deal, slice_bytes_for
 from strew.swarm.state.neighbour import Neighbour
@@ -43,6 +44,7 @@ class Planner:
         self._children = children
         self._members = PlanMembers(state.me, state.zone)
         self._trees = Trees()
+        self._probe = UplinkProbe(state, relay)
         self._plan = 0
         self.version = 0
         self._stripes: list[bytes] = []
@@ -128,7 +130,7 @@ class Planner:
             return
         if report.finding == Finding.BACK:
             for peer in report.peers:
-                members.restore(peer)
+                (members.pardon if peer == reporter else members.restore)(peer)
         if reporter != self._state.me and reporter not in members:
             return
         peers = [
@@ -139,8 +141,10 @@ class Planner:
         if report.finding == Finding.BEHIND:
             self._on_behind(reporter, peers, now)
         for peer in peers:
-            if report.finding == Finding.FAILING:
+            if report.finding == Finding.SLOW:
                 self._leave_out(peer, now)
+            elif report.finding == Finding.WRONG:
+                members.leave_out(peer, now, failures=2)
             elif report.finding == Finding.GONE:
                 members.remove(peer)
                 if peer in self._state.neighbours and self._doubt(reporter, peer) >= UNREACHED_MAX:
@@ -148,7 +152,7 @@ class Planner:
 
     def _on_behind(self, parent: str, children: list[str], now: float) -> None:
         """An edge is slow. The end that has another slow edge is at fault. If the report comes
-        again and neither has, it is the child."""
+        again, the child's other parent has found nothing, unless it has no other."""
         for child in children:
             is_repeated = parent in self._doubts.get(child, ())
             if self._doubt(child, parent) > 1 or parent == self._state.me:
@@ -156,7 +160,13 @@ class Planner:
             elif self._doubt(parent, child) > 1:
                 self._leave_out(parent, now)
             elif is_repeated and len(children) == 1:
-                self._leave_out(child, now)
+                is_only = self._trees.children_of(parent).count(child) == TREES
+                self._leave_out(child if is_only else parent, now)
+
+    def on_passed(self, sender: Neighbour, message: Passed, now: float) -> None:
+        """A probe has arrived."""
+        for root in self._probe.slow_roots(sender, message, now):
+            self._leave_out(root, now)
 
     def _doubt(self, peer: str, other: str) -> int:
         others = self._doubts[peer] = self._doubts.get(peer) or set()
@@ -185,6 +195,7 @@ class Planner:
             self._due_s = now + GATHER_S
         if self._due_s is not None and (now >= self._due_s or self._have_all_come):
             self._publish(now)
+        self._probe.step(self._trees, now)
         state.withheld = state.all if self._withholds(now) else 0
 
     @property
@@ -218,13 +229,13 @@ class Planner:
             self._batch_bytes = self._relay.sent_bytes
             members.close_batches()
         self._trees = members.wire(state.neighbours.__contains__)
-        below = [self._trees.below(state.me, tree) for tree in range(TREES)]
-        depth = max([hops for _, _, hops in below])
+        depth = members.depth
         if not self._stripes:
             self._begin(depth)
         self.version += 1
         self._due_s, self._planned_s = None, now
-        for tree, (machines, sizes, _) in enumerate(below):
+        for tree in range(TREES):
+            machines, sizes = self._trees.below(state.me, tree)
             route = Route(
                 *(state.key, tree, self._plan, self.version, state.me, state.is_gateway),
                 chunks=self._stripes[tree],

@@ -79,6 +79,8 @@ class Push:
     def report(self, finding: int, peers: tuple[PeerId, ...], now: float) -> None:
         """Send a finding to the origin: directly if it is a neighbour, else up both trees."""
         state = self._state
+        if not (state.origin or self.parents.carrying(state.all) or finding == Finding.BACK):
+            return  # it has no place
         is_direct = state.origin or self.origin in state.neighbours
         for tree in range(1 if is_direct else TREES):
             report = Report(state.key, tree, self.children.plan, state.me, finding, peers)
@@ -100,7 +102,7 @@ class Push:
         self._reported_s[report] = now
         if self.planner is not None:
             self.planner.on_report(report, now)
-        elif towards := state.neighbours.get(self.origin) or self.parents.of(report.tree):
+        elif towards := state.neighbours.get(self.origin) or self.parents.towards(report.tree):
             state.send(towards, report)
 
     def tick(self, now: float) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 from strew.content.bitfield import bits_of, indexes_of
@@ -47,7 +48,7 @@ class Trees:
 
     def in_series(self, groups: Sequence[Group]) -> Group:
         """Let each group feed the next, so that none waits for a later one."""
-        for before, after in zip(groups, groups[1:], strict=False):
+        for before, after in pairwise(groups):
             for tree, children in enumerate(self._children):
                 children[before.exits[tree]].append(after.entries[tree])
         return Group(groups[0].entries, groups[-1].exits)
@@ -78,20 +79,17 @@ class Trees:
         """The children of a machine in both trees."""
         return [child for children in self._children for child in children.get(machine, ())]
 
-    def below(self, root: str, tree: int) -> tuple[list[str], list[int], int]:
-        """The descendants of a machine in preorder, the size of the subtree of each, and the
-        number of hops to the last one."""
+    def below(self, root: str, tree: int) -> tuple[list[str], list[int]]:
+        """The descendants of a machine in preorder, and the size of the subtree of each."""
         children = self._children[tree]
-        order, waiting, depth = [], [(root, 0)], 0
+        order, waiting = [], [root]
         while waiting:
-            machine, level = waiting.pop()
-            order.append(machine)
-            depth = max(depth, level)
-            waiting += [(child, level + 1) for child in reversed(children.get(machine, ()))]
+            order.append(waiting.pop())
+            waiting += reversed(children.get(order[-1], ()))
         sizes: dict[str, int] = {}
         for machine in reversed(order):
             sizes[machine] = 1 + sum([sizes[child] for child in children.get(machine, ())])
-        return order[1:], [sizes[machine] for machine in order[1:]], depth
+        return order[1:], [sizes[machine] for machine in order[1:]]
 
 
 def slice_bytes_for(size_bytes: float, depth: int) -> int:

@@ -330,7 +330,7 @@ class SwarmState:
         return now < self.hop.pushed_s + FLOWING_S + self.hop.silence_s
 
     def offerable(self, now: float) -> int:
-        """What is stored here and may be requested. At the beginning of the streams that is nothing,
+        """What is stored here and may be requested. While the streams begin that is nothing,
         because machines further down still wait for their routes."""
         is_early = self.streamed_bytes < BEGINNING_RATIO * self.average_bytes * len(self.lengths)
         if is_early and self.expected & self.missing and self.is_flowing(now) and not self.origin:
@@ -339,13 +339,19 @@ class SwarmState:
 
     # --- sending ---------------------------------------------------------------------------------
 
-    def send_chunk(self, receiver: Neighbour, index: int, now: float) -> None:
+    def is_free_for(self, receiver: Neighbour) -> bool:
+        """Whether a slot and the connection to a neighbour are free for a chunk."""
+        return self.slots.free > 0 and not receiver.sending
+
+    def send_chunk(
+        self, receiver: Neighbour, index: int, now: float, role: Role = Role.SERVED
+    ) -> None:
         """Send a chunk outside the streams."""
         if receiver.slot is Slot.NONE:
             receiver.slot = self.slots.take()
         receiver.sending[index] = now
         self._receivers[receiver.id] = receiver
-        self.actions.append(SendChunk(receiver.id, self.key, index, Role.SERVED))
+        self.actions.append(SendChunk(receiver.id, self.key, index, role))
 
     def end_send(self, receiver: Neighbour, index: int, now: float, done: bool) -> None:
         started_s = receiver.sending.pop(index, None)
