@@ -444,3 +444,14 @@ def test_a_member_that_has_deleted_a_version_is_not_missed() -> None:
     at_once(transfer.set_members([machine(1, "waiting"), machine(2, "waiting")], PUBLISHED_S))
     at_once(transfer.set_members([], PUBLISHED_S + 1.0, lambda gone: gone == peer(1)))
     assert [row.id for row, _ in transfer.counted(PUBLISHED_S + 2.0)] == [peer(2)]
+
+
+def test_a_lost_connection_is_probed_soon_although_reports_are_rare() -> None:
+    transfer = board()
+    transfer.announce_s = 30.0
+    for number in range(3):
+        transfer.add_announce(machine(number), NOW_S)
+    transfer.doubt(peer(1), NOW_S + 10.0)
+    transfer.doubt(peer(2), NOW_S + 10.0)
+    transfer.add_announce(machine(2), NOW_S + 11.0)
+    assert [row.id for row in transfer.silent_rows(NOW_S + 16.0, 100.0)] == [peer(1)]

@@ -101,3 +101,12 @@ def test_only_changed_columns_are_counted_again(chunks: int) -> None:
 
 def test_an_artifact_may_have_no_chunks() -> None:
     assert SourceMap(0).digits() == ""
+
+
+@pytest.mark.parametrize("chunks", [7, 256, 1001])
+def test_a_run_of_chunks_gives_the_same_map_as_single_chunks(chunks: int) -> None:
+    run, single = SourceMap(chunks), SourceMap(chunks)
+    run.fill(3, chunks // 2, ChunkSource.NEAR)
+    for index in range(3, 3 + chunks // 2):
+        single[index] = ChunkSource.NEAR
+    assert (len(run), run.digits()) == (chunks, single.digits())

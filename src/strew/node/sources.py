@@ -62,6 +62,7 @@ from strew.discovery.gossip.gossip import (
     Gossip,
     Moved,
     PublicationAdded,
+    Tracked,
     TrustChanged,
 )
 from strew.discovery.gossip.holdings import OWN_MAX, HoldingsUpdated
@@ -90,9 +91,10 @@ SAMPLE = NEIGHBOURS
 HOLDERS_NAMED = 12
 """Complete machines chosen in addition: a late node must not find incomplete ones only."""
 
-PROVIDERS_PER_S = 30.0
+PROVIDERS_PER_S = 0.5
 """Machines that enter themselves into the hash table for one artifact, each second. A whole fleet
-may complete it at once, and the same few nodes keep all entries."""
+may complete it at once, and the same few nodes keep all entries. A search needs only a few of them,
+and an origin enters itself at once."""
 
 BOOTSTRAP_MAX = 12
 """Peers of the previous run that are used as bootstrap nodes of the hash table in addition to the
@@ -140,6 +142,7 @@ class PeerSources:
         self._rng = rng
         self._announcer = Announcer(tuple(trackers), rng, now, limited=limited)
         self._announce_due_s = self._announcer.deadline()
+        self._has_one_tracker, self._is_tracked = len(trackers) == 1, False
         self.gossip: Gossip | None = None
         """This node's gossip, if it is a member; to be read only."""
         self._dht: Dht | None = None
@@ -179,7 +182,7 @@ class PeerSources:
         """Pass an event, such as an answer or a tick, to the sources that it concerns."""
         if isinstance(event, _FOR_TRACKERS):
             late = self._report_all(now) if self._report_due_s is not None else []
-            return late + self._to_announcer(event, now)
+            return late + self._to_announcer(event, now) + self._track(event, now)
         actions: list[Action] = []
         if isinstance(event, Moved):
             me = self._me
@@ -204,6 +207,15 @@ class PeerSources:
                 actions += self._to_dht(event, now)
         return actions
 
+    def _track(self, event: Event, now: float) -> list[Action]:
+        """Tell gossip when the only tracker begins or ceases to answer. Several trackers may depend
+        on gossip for each other's nodes."""
+        is_tracked = self._has_one_tracker and isinstance(event, AnnounceAnswered)
+        if self.gossip is None or isinstance(event, Nudge) or is_tracked == self._is_tracked:
+            return []
+        self._is_tracked = is_tracked
+        return self.gossip.handle(Tracked(is_tracked), now)
+
     def _to_dht(self, event: DhtEvent, now: float) -> list[Action]:
         """Pass an event to the hash table. Members that rest or are behind NAT stay out of it. So
         it sends them nothing, and does not spread their private addresses."""
@@ -221,6 +233,7 @@ class PeerSources:
         return self.may_try(Peer(PeerId(""), action.host, action.port))
 
     def _to_announcer(self, event: AnnouncerEvent, now: float) -> list[Action]:
+        self._announcer.members = self.members
         actions = self._announcer.handle(event, now)
         self._announce_due_s = self._announcer.deadline()
         return actions
@@ -336,10 +349,10 @@ class PeerSources:
     def _keep_provided(self, parts: Iterable[Participation], now: float) -> list[Action]:
         """Keep this node in the hash table for exactly the artifacts that are complete here."""
         assert self._dht is not None
-        complete = dict.fromkeys(part.artifact for part in parts if part.swarm.have.complete)
-        for artifact in complete:
+        complete = {part.artifact: part.origin for part in parts if part.swarm.have.complete}
+        for artifact, is_origin in complete.items():
             if artifact not in self._provide_s:
-                spread_s = self.members / PROVIDERS_PER_S
+                spread_s = 0.0 if is_origin else self.members / PROVIDERS_PER_S
                 self._provide_s[artifact] = now + self._rng.uniform(0.0, spread_s)
         actions: list[Action] = []
         for artifact in [held for held in self._provide_s if held not in complete]:

@@ -117,6 +117,8 @@ Bans = Mapping[PeerId, tuple[int, str]]
 class Board:
     def __init__(self, facts: Facts) -> None:
         self.facts = facts
+        self.gossip_s = 0.0
+        """The longest interval at which members report their progress by gossip."""
         self.announce_s = 0.0
         """A busy tracker has asked the machines to announce at most this often."""
         self.called = facts.references[0] if facts.references else ""
@@ -312,6 +314,13 @@ class Board:
         self.changes.note(row.number, urgent=True)
         return True
 
+    def doubt(self, peer: PeerId, now: float) -> None:
+        """Record that a machine's connection has ended. Unless it reports again, it soon counts as
+        silent, however long the intervals are. It was alive until now, if it was not overdue."""
+        row = self.row(peer)
+        if row is not None and row.state == "fetching" and row.silent_s(now) < self.announce_s:
+            row.reported_s = row.doubted_s = now
+
     def set_probe(self, peer: PeerId, probe: Probe) -> None:
         """Set the result of probing a silent machine."""
         row = self.row(peer)
@@ -396,6 +405,8 @@ class Board:
         if row.state == "paused":
             return False
         silent_s = min(row.silent_s(now), now - self.facts.named_unix_s)
+        if row.doubted_s >= row.reported_s:
+            return silent_s > SILENT_MIN_S
         has_telemetry = row.telemetry is not None
         most_s = max(SILENT_ANNOUNCE_S, SILENT_PER_MACHINE_S * len(self.rows))
         most_s = max(most_s, self.announce_s + SILENT_MIN_S)
@@ -428,6 +439,11 @@ class Board:
         telemetry = row.telemetry
         banned_by, ban_reason = bans.get(row.id, (0, ""))
         since_s = now - self.facts.named_unix_s
+        known_s = now  # a download does not stand still because its next report is not due yet
+        if row.state == "fetching" and row.by_gossip is None:
+            known_s = max(row.reported_s, now - self.announce_s)
+        elif row.state == "fetching" and row.telemetry is None:
+            known_s -= max(0.0, self.gossip_s - SILENT_ANNOUNCE_S)
         return Observation(
             state=row.state,
             is_origin=row.is_origin,
@@ -438,7 +454,7 @@ class Board:
             probe=row.probe,
             since_s=telemetry.elapsed_s if telemetry is not None else since_s,
             part=row.part,
-            still_s=max(0.0, now - max(row.received_s, self.facts.named_unix_s)),
+            still_s=max(0.0, known_s - max(row.received_s, self.facts.named_unix_s)),
             down=row.down,
             up=row.up,
             telemetry=telemetry,
@@ -452,7 +468,7 @@ class Board:
         reported its chunks."""
         lost = self._copies.held_by(0, self._full)
         unreported = (
-            row.is_under_way and row.telemetry is None and row.have_chunks for row in self.rows
+            row.is_under_way and row.have_chunks > row.bits.bit_count() for row in self.rows
         )
         if not lost or any(unreported):
             self._lost = 0

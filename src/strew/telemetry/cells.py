@@ -116,8 +116,14 @@ class SourceMap:
         return self._of_chunk[index]
 
     def __setitem__(self, index: int, source: ChunkSource) -> None:
-        self._of_chunk[index] = source
-        self._changed.add(((index + 1) * self._columns - 1) // len(self._of_chunk))
+        self.fill(index, 1, source)
+
+    def fill(self, first: int, count: int, source: ChunkSource) -> None:
+        """Set the source of consecutive chunks."""
+        chunks, columns, end = len(self._of_chunk), self._columns, first + count
+        self._of_chunk[first:end] = bytes((source,)) * count
+        last_column = (end * columns - 1) // chunks
+        self._changed.update(range(((first + 1) * columns - 1) // chunks, last_column + 1))
 
     def digits(self) -> str:
         """A digit per column: the source of most of its chunks."""

@@ -33,6 +33,19 @@ EVENTS_MAX: Final = 32
 LINKS_OVER_S: Final = 10.0
 """Period for the traffic of links."""
 
+REPORT_BYTES, LINK_SHARE = 2000, 0.015
+"""What one message costs the tracker's link with HTTP, TLS and TCP, and the share of the payload's
+rate that the messages of all nodes may take. The tracker is usually the origin too."""
+
+GIVING_WAY_EACH_S, GIVING_WAY_MAX_S, FEW_MACHINES = 1.0, 180.0, 6
+"""Slow payload makes the interval at most this long for each machine beyond a few, and in all."""
+
+
+def giving_way_s(machines: int, bytes_per_s: float) -> float:
+    """The interval of messages that leaves the tracker's link to payload of this rate."""
+    each_s = min(GIVING_WAY_EACH_S, REPORT_BYTES / (LINK_SHARE * max(1.0, bytes_per_s)))
+    return min(GIVING_WAY_MAX_S, max(0, machines - FEW_MACHINES) * each_s)
+
 
 class ChunkSource(IntEnum):
     MISSING = 0

@@ -100,6 +100,8 @@ class Row(msgspec.Struct, eq=False):
     telemetry: SwarmTelemetry | None = None
     telemetry_s: float = 0.0
     reported_s: float = 0.0
+    doubted_s: float = -1.0
+    """When the machine's event stream ended."""
     left_s: float | None = None
     left_as: MachineState = "gone"
     """The machine's last state before it left."""

@@ -8,11 +8,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from strew.telemetry.protocol import BINS_MAX, TICKS_PER_S, Downlink, Timeline, Uplink
+from strew.telemetry.protocol import TICKS_PER_S, Downlink, Timeline, Uplink
 
 WIDTH_FIRST_S: Final = 0.05
 """Initial width of a bin, that of a sample. Lower: empty bins; higher: short transfers show few
 details."""
+
+FETCH_BINS: Final = 32
+"""The most bins of a download. Each takes about 40 bytes of the tracker's link for each machine."""
 
 RECEIVED, DUPLICATE, SENT, AWAITING, HASH, WRITE = range(6)
 DOWN: Final = 6
@@ -74,7 +77,7 @@ class BinLog:
 
 
 def fetch_log() -> BinLog:
-    return BinLog(COLUMNS, WIDTH_FIRST_S, BINS_MAX)
+    return BinLog(COLUMNS, WIDTH_FIRST_S, FETCH_BINS)
 
 
 def timeline_of(log: BinLog, elapsed_s: float) -> Timeline:

@@ -37,7 +37,7 @@ from strew.telemetry.timeline import (
 SAMPLE_EVERY_S: Final = 0.05
 """Initial sampling interval. Lower: takes more processor time; higher: short waits are missed."""
 
-SAMPLE_EVERY_MAX_S, SAMPLE_EVERY_RATIO = 0.5, 1 / 16
+SAMPLE_EVERY_MAX_S, SAMPLE_EVERY_RATIO = 1.0, 1 / 6
 """The interval grows to this share of the time since the transfer began, up to this maximum. Lower:
 more processor time; higher: few samples per message."""
 
@@ -199,14 +199,24 @@ class TransferStats:
         self._converted_bytes = self.received_bytes
 
     def received(
-        self, index: int, source: ChunkSource, length_bytes: int, saved_bytes: int = 0
+        self,
+        index: int,
+        source: ChunkSource,
+        length_bytes: int,
+        saved_bytes: int = 0,
+        count: int = 1,
     ) -> None:
-        """Count a chunk that was verified and stored. It took `saved_bytes` fewer on the link than
-        it has."""
+        """Count `count` chunks from `index` on that were verified and stored. Together they have
+        `length_bytes`, and took `saved_bytes` fewer on the link."""
         self.by_source[source] += length_bytes
         self.received_saved_bytes += saved_bytes
-        if index < len(self._sources):
-            self._sources[index] = source
+        if index + count <= len(self._sources):
+            self._sources.fill(index, count, source)
+
+    @property
+    def fastest_received_bytes_per_s(self) -> float:
+        """The best rate at which the node's links have received."""
+        return self._best_received.bytes_per_s
 
     @property
     def received_bytes(self) -> int:
@@ -325,7 +335,7 @@ class TransferStats:
             bad_chunks=self.bad_chunks,
             received_bytes_per_s=round(self.throughput.received_bytes_per_s),
             sent_bytes_per_s=round(self.throughput.sent_bytes_per_s),
-            fastest_received_bytes_per_s=round(self._best_received.bytes_per_s),
+            fastest_received_bytes_per_s=round(self.fastest_received_bytes_per_s),
             fastest_sent_bytes_per_s=round(self._best_sent.bytes_per_s),
             entered_bytes=self.entered_bytes,
             exited_bytes=self.exited_bytes,

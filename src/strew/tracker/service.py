@@ -349,6 +349,8 @@ class Tracker:
     async def _watch_leases(self) -> None:
         while True:
             await next_beat(LEASES_EVERY_S)
+            if not self.feed.wanted("swarm"):
+                self._changed.clear()  # `_send_progress` sleeps
             self._end_leases_by_gossip()
             while self._decide(LeasesDue()).writes:  # some at a time
                 await asyncio.sleep(0)
@@ -399,6 +401,7 @@ class Tracker:
     async def _send_progress(self) -> None:
         spent_s = 0.0
         while True:
+            await self.feed.until_wanted("swarm")
             await asyncio.sleep(max(PROGRESS_EVERY_S, spent_s / PROGRESS_SHARE))
             began_s = clocks.monotonic_s()
             wanted = [artifact for artifact in self._changed if self.feed.wanted("swarm", artifact)]
@@ -483,6 +486,7 @@ class Tracker:
         record = self.state.node(node)
         if record is not None and not record.is_elsewhere and record.stream == stream:
             self._shorten_lease(record, self.clock() + UNHEARD_LEASE_S)
+            self.observer.on_stream_end(node)
 
     async def _is_gone(self, announce: Announce, host: str) -> bool:
         """Whether a node that announces from a new address has left the old one: that machine

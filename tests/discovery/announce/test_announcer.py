@@ -270,3 +270,18 @@ def test_publications_that_were_not_accepted_are_requested_again() -> None:
     play.answered(seen=60)
     ((_, sent),) = play.do(CatalogueForgotten())
     assert sent.seen == 0
+
+
+def test_after_a_publication_only_a_node_that_needs_the_tracker_announces_at_once() -> None:
+    alone = announce(1, *BUSY.holdings, follows=("app",), wants=(BUSY.holdings[0].artifact,))
+    for state in (IDLE, alone, BUSY):
+        play = Play()
+        play.announcer.members = 100
+        play.start()
+        play.answered()
+        play.do(Nudge(after_s=2.0))
+        play.do(HoldingsChanged(state))
+        if state is BUSY:
+            assert play.tick_at_deadline() == []
+        assert play.tick_at_deadline() == [(A, state)]
+        assert play.now <= (110.0 if state is BUSY else 102.0)

@@ -7,7 +7,7 @@ import pytest
 
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.gossip import exchange, membership
-from strew.discovery.gossip.gossip import PublicationAdded
+from strew.discovery.gossip.gossip import PublicationAdded, Tracked
 from strew.discovery.gossip.holdings import HoldingsUpdated
 from strew.discovery.gossip.membership import MEMBERS_MAX
 from strew.discovery.gossip.protocol import Member, MemberState, Tidings
@@ -277,3 +277,42 @@ def test_in_a_fleet_larger_than_the_table_each_node_knows_other_members(
     network.run(1.0)
     reached = [machine for machine in network.machines if machine.named]
     assert len(reached) >= 118 and network.now - began_s <= 1.0
+
+
+def test_a_calm_fleet_probes_rarely_and_still_knows_a_death_in_time(seed: int) -> None:
+    network = Network(12, seed)
+    network.run(20.0)
+    before = network.datagram_count
+    network.run(30.0)
+    assert (network.datagram_count - before) / 12 / 30.0 < 0.7
+    network.machines[7].up = False
+    network.run(15.0)
+    assert all(len(deaths(machine, 7)) == len(machine.gone) == 1 for machine in network.up())
+
+
+def test_exchanges_are_rare_only_while_a_tracker_answers(seed: int) -> None:
+    network = Network(6, seed)
+    for machine in network.machines:
+        network.do(machine, Tracked(is_tracked=True))
+    network.run(45.0)
+    before = network.exchange_bytes
+    network.run(80.0)
+    assert network.exchange_bytes == before
+    for machine in network.machines:
+        machine.summary = None
+        network.do(machine, Tracked(is_tracked=False))
+    network.run(exchange.PERIOD_S * (1 + exchange.JITTER_RATIO))
+    assert all(machine.summary for machine in network.machines)
+
+
+def test_the_end_of_a_download_takes_one_datagram_for_each_member(seed: int) -> None:
+    network = Network(12, seed)
+    network.do(network.machines[2], HoldingsUpdated((held(2),)))
+    network.run(20.0)
+    before = network.datagram_count
+    network.do(network.machines[2], HoldingsUpdated((held(2, have=4),)))
+    network.run(0.01)
+    assert all(machine.gossip.holdings(SwarmKey(7))[0].whole for machine in network.machines)
+    network.run(0.9)
+    probes = 2 * 12
+    assert network.datagram_count - before <= 11 + probes

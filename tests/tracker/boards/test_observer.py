@@ -382,7 +382,7 @@ async def test_a_recording_that_breaks_ends_neither_leases_nor_other_recordings(
 ) -> None:
     calls: list[float] = []
 
-    async def breaks(now: float) -> None:
+    async def breaks(now: float, _interval_s: float) -> None:
         calls.append(now)
         raise ZeroDivisionError
 

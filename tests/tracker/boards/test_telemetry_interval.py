@@ -55,13 +55,14 @@ def test_a_small_fleet_tells_as_often_as_ever() -> None:
 def test_machines_that_begin_together_do_not_tell_together() -> None:
     pace = TelemetryInterval()
     pace.update(1000, 0.0)
+    pace.note_rate(1e8)
     waits = [pace.next_s(7.1) for _ in range(100)]
     assert max(waits) - min(waits) > SPREAD * pace.wait_s * 0.9
     assert sum(waits) / 100 == pytest.approx(pace.wait_s + TOGETHER_S / 2, rel=0.01)
     assert all((7.1 + wait) % TOGETHER_S == pytest.approx(0.0, abs=1e-6) for wait in waits)
 
 
-@pytest.mark.parametrize(("mbit", "least_s", "most_s"), [(2, 3.0, 6.0), (100, 0.4, 1.0)])
+@pytest.mark.parametrize(("mbit", "least_s", "most_s"), [(2, 7.0, 12.0), (100, 0.75, 1.5)])
 def test_telemetry_gives_way_to_slow_payload(mbit: int, least_s: float, most_s: float) -> None:
     interval = TelemetryInterval()
     interval.update(24, 0.0)
@@ -77,3 +78,12 @@ def test_a_tracker_that_falls_behind_asks_for_fewer_announces(late_s, announce_s
     interval = TelemetryInterval()
     interval.update(1000, late_s)
     assert interval.announce_s == announce_s
+
+
+@pytest.mark.parametrize("machines", [56, 112, 200])
+def test_reports_on_slow_links_do_not_grow_with_the_fleet(machines: int) -> None:
+    interval = TelemetryInterval()
+    interval.update(machines, 0.0)
+    interval.note_rate(1e6 / 8)
+    assert sum(1 / interval.next_s(0.0) for _ in range(machines)) < 1.2
+    assert interval.next_s(0.0, is_origin=True) < 6.0

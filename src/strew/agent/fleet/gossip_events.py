@@ -20,7 +20,7 @@ from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.logs import Logger
 from strew.tasks import Work, next_beat, running
-from strew.tracker.boards.observer import LocalTelemetry, Observer
+from strew.tracker.boards.observer import MEMBERS_EVERY_S, LocalTelemetry, Observer
 from strew.tracker.state.clock import SteadyClock, follow_system
 from strew.tracker.view.fleet import FleetView
 
@@ -56,7 +56,7 @@ class GossipEvents:
         """Send events while this context lasts."""
         works: dict[str, Work] = {
             "node events": self._keep_sending,
-            "date": partial(follow_system, self._clock),
+            "date": partial(follow_system, self._clock, every_s=MEMBERS_EVERY_S),
         }
         try:
             with rare_full_collections():
@@ -67,6 +67,8 @@ class GossipEvents:
 
     async def _keep_sending(self) -> None:
         while True:
+            if self._revision is None and not self._sent:
+                await self.feed.until_wanted("publication", "swarm")
             await next_beat(LOOK_EVERY_S)
             try:
                 self._send_names()

@@ -48,11 +48,11 @@ from strew.protocol.zones import are_apart
 from strew.security.access.wire import in_datagram
 from strew.security.certificates.identity import require_certified
 from strew.store.system.saved import SavedFile
-from strew.tasks import in_thread
+from strew.tasks import in_thread, next_beat
 
 INCARNATION_FILE = "incarnation"
 
-ADDRESS_EVERY_S = 2.0
+ADDRESS_EVERY_S = 3.0
 """How often the address of this machine is checked, by the routing table only."""
 
 RESOLVE_PAUSES = Backoff(1.0, 30.0)
@@ -188,7 +188,7 @@ class Gossiping:
         find = partial(own_host, listen, prefers_ipv4=self.prefers_ipv4)
         known = find(self._resolved())
         while True:
-            await asyncio.sleep(ADDRESS_EVERY_S)
+            await next_beat(ADDRESS_EVERY_S)
             host = find(self._resolved())
             if host != known and not is_loopback(host):  # else the network is down
                 _log.info("the address of this machine has changed", before=known, now=host)

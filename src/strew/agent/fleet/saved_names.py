@@ -23,7 +23,7 @@ from strew.tasks import in_thread, next_beat
 
 NAMES_FILE = "names.json"
 
-SAVE_EVERY_S = 5.0
+SAVE_EVERY_S = 6.0
 """How often new names are saved. Lower: more writes while much is published; higher: more is lost
 if all members are killed at once."""
 
@@ -61,7 +61,8 @@ class SavedNames:
         """Save new names every SAVE_EVERY_S, until cancelled."""
         while True:
             await next_beat(SAVE_EVERY_S)
-            await in_thread(self.save)
+            if self._names() != self._saved:
+                await in_thread(self.save)
 
     def save(self) -> None:
         """Replace the file, if there is anything new. A disk error is only logged."""
@@ -69,8 +70,11 @@ class SavedNames:
             if self._is_loaded:
                 self._save()
 
-    def _save(self) -> None:
+    def _names(self) -> list[Named]:
         node = self._driver.node
-        names = node.gossip.names() if node is not None and node.gossip is not None else []
+        return node.gossip.names() if node is not None and node.gossip is not None else []
+
+    def _save(self) -> None:
+        names = self._names()
         if names != self._saved and self._file.save(names):
             self._saved = names

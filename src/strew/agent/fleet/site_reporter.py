@@ -17,8 +17,8 @@ from strew.protocol.messages import PeerId
 from strew.tasks import next_beat
 from strew.telemetry.site_map import LinkedPeer, SiteLinks, links_to_report
 
-LOOKS_PER_INTERVAL: Final = 15
-"""Looks for news in each interval of announces: every 2 s in a small fleet. Higher: `strew status`
+LOOKS_PER_INTERVAL: Final = 10
+"""Looks for news in each interval of announces: every 3 s in a small fleet. Higher: `strew status`
 is right sooner, and a fleet that starts announces more often."""
 
 

@@ -3,7 +3,7 @@
 Silence alone proves nothing, because the other members may be dead. Nor does one exchange: its
 partner may have died right after it. So there must be two exchanges, some seconds apart, and no
 datagram from the first one until a while after the second. Living members ping each other every
-second.
+few seconds.
 """
 
 import math

@@ -342,12 +342,13 @@ class Sampler:
         source: ChunkSource,
         length_bytes: int,
         saved_bytes: int = 0,
+        count: int = 1,
     ) -> None:
-        """Count a missing chunk that is now verified and stored. Packing saved `saved_bytes` of
-        it."""
+        """Count `count` missing chunks from `index` on that are now verified and stored. Together
+        they have `length_bytes`, of which packing saved `saved_bytes`."""
         stats = self.all_stats.get(artifact)
         if stats is not None:
-            stats.received(index, source, length_bytes, saved_bytes)
+            stats.received(index, source, length_bytes, saved_bytes, count)
 
     def _add_entered(self, artifact: ArtifactId, length_bytes: int) -> None:
         stats = self.all_stats.get(artifact)
@@ -380,7 +381,7 @@ class Sampler:
             stats.bad_chunks += 1
 
     def chunk_sent(self, artifact: ArtifactId, length_bytes: int, saved_bytes: int = 0) -> None:
-        """Count a chunk that was sent. Packing saved `saved_bytes` of it."""
+        """Count sent payload, of any number of chunks. Packing saved `saved_bytes` of it."""
         if artifact not in self.all_stats:
             self._survey_due_s = 0.0
         stats = self.stats_of(artifact, fetches=False)
@@ -397,6 +398,15 @@ class Sampler:
         return any(
             not stats.is_reported and stats.ended_s is not None for stats in self.all_stats.values()
         )
+
+    @property
+    def download_bytes_per_s(self) -> float | None:
+        """The best rate of the downloads that run or are not reported yet. None if there is no
+        such download, or this node is its origin."""
+        own = (
+            stats for stats in self.all_stats.values() if not (stats.is_reported or stats.origin)
+        )
+        return max((stats.fastest_received_bytes_per_s for stats in own), default=None)
 
     def telemetry(self, after_line: int) -> PendingTelemetry:
         """The state of all transfers, with the event log's lines after a number."""

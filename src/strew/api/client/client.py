@@ -160,6 +160,10 @@ strew.api.handlers.files.ARRIVAL_S."""
 ENVELOPE_BYTES_MAX = MANIFEST_BYTES_MAX * 4 // 3 + (64 << 10)
 """Largest envelope: a manifest in base64, and signatures."""
 
+KEPT_OPEN_S = 50.0
+"""How long an idle connection is kept: longer than the interval of announces, each of which would
+need a TLS handshake, and shorter than servers keep it (strew.net.ports.web.IDLE_S)."""
+
 STREAM_SILENCE_S = 3 * HEARTBEAT_S
 """Without an event or heartbeat for this time, a stream is dead."""
 
@@ -873,7 +877,9 @@ class Clients:
 
     def open(self, *, connections_max: int = 100) -> None:
         """Create the session, inside the event loop. A `connections_max` of 0 means no limit."""
-        connector = aiohttp.TCPConnector(socket_factory=small_socket, limit=connections_max)
+        connector = aiohttp.TCPConnector(
+            socket_factory=small_socket, limit=connections_max, keepalive_timeout=KEPT_OPEN_S
+        )
         self.session = aiohttp.ClientSession(connector=connector)
 
     async def close(self) -> None:

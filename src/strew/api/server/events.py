@@ -227,6 +227,7 @@ class EventFeed:
         self._sending: deque[tuple[StreamEvent, list[Subscriber]]] = deque()
         """Events and those to whom they have not been sent yet."""
         self._looking: asyncio.TimerHandle | None = None
+        self._subscribed = asyncio.Event()
         self._closed = False
         self.group = ""
         """An id shared by trackers that send the same names: a node needs the stream of only
@@ -249,6 +250,12 @@ class EventFeed:
     def wanted(self, kind: str, artifact: str = "") -> bool:
         """Whether there is a subscriber to events of `kind`, about this artifact or any."""
         return any(subscriber.wants(kind, artifact) for subscriber in self._by_kind[kind])
+
+    async def until_wanted(self, *kinds: str) -> None:
+        """Wait until there is a subscriber to any of these kinds."""
+        while not any(self._by_kind[kind] for kind in kinds):
+            self._subscribed.clear()
+            await self._subscribed.wait()
 
     def publish(self, kind: str, data: bytes, now: float, artifact: str = "") -> int:
         """Send an event to the subscribers of its kind, and of `artifact` if they named one;
@@ -334,6 +341,7 @@ class EventFeed:
         self._subscribers[stream_id] = subscriber
         for kind in kinds:
             self._by_kind[kind].add(subscriber)
+        self._subscribed.set()
         try:
             self._keep_looking()
             yield subscriber

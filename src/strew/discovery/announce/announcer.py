@@ -12,13 +12,14 @@ Each announce has the node's whole state, so the first successful one after an o
 the tracker forgot.
 """
 
+import math
 import random
 
 import msgspec
 
 from strew.discovery.announce.protocol import Announce, Handout
 from strew.discovery.announce.rate_limit import full_bucket
-from strew.discovery.announce.registry import IDLE_INTERVAL_S, UNHEARD_LEASE_S
+from strew.discovery.announce.registry import IDLE_INTERVAL_S, UNHEARD_LEASE_S, is_fetching
 from strew.limits.backoff import Backoff
 from strew.protocol.messages import Action, Event, Tick
 
@@ -45,6 +46,11 @@ FIRST_LEASE_S = 30.0
 SPREAD_MAX_S = 10.0
 """Upper limit for the delay in a `Nudge`, which comes from the network."""
 
+BEGUN_PER_MEMBER_S, BEGUN_WITHIN_S = 0.1, 8.0
+"""A node whose peers have brought a new artifact needs nothing from the tracker. It delays its
+announce by up to this time for each member, and in all. Lower: the answers delay the origin's first
+chunks. Higher: a tracker shows the machine as not started."""
+
 
 class HoldingsChanged(Event, frozen=True):
     """The node's new state. `seen` is ignored, because the announcer keeps it for each tracker.
@@ -69,7 +75,7 @@ class AnnounceFailed(Event, frozen=True):
 
 class Nudge(Event, frozen=True):
     """The tracker is reachable again or has news: announce after a random delay of up to
-    `spread_s`, which begins in `after_s`."""
+    `spread_s`, which begins in `after_s`. That is the time for peers to bring a new artifact."""
 
     spread_s: float = 0.0
     after_s: float = 0.0
@@ -136,6 +142,10 @@ class Announcer:
         self._last_failure = ""
         self._first_tracker_s = now
         self._left = False
+        self._news_s = math.inf
+        """When to announce because of a publication that peers may bring."""
+        self.members = 0
+        """The size of the fleet, as far as the caller knows it."""
 
     def handle(self, event: AnnouncerEvent, now: float) -> list[Action]:
         """Process an event. Returns at most one SendAnnounce for each tracker."""
@@ -153,14 +163,28 @@ class Announcer:
                     self._failed(event.reason, now)
             case Nudge():
                 spread_s = min(max(0.0, event.spread_s), SPREAD_MAX_S)
-                self._schedule(now + event.after_s + self._rng.uniform(0.0, spread_s))
+                due_s = now + event.after_s + self._rng.uniform(0.0, spread_s)
+                if event.after_s:
+                    self._news_s = min(self._news_s, due_s)
+                else:
+                    self._schedule(due_s)
             case CatalogueForgotten():
                 self._seen.clear()
                 self._schedule(now)
             case Tick():
                 if self._answer_by_s is not None and now >= self._answer_by_s:
                     self._failed(f"no answer within {ANSWER_WITHIN_S:.0f} s", now)
+        if now >= self._news_s:
+            self._news_s = math.inf
+            self._schedule(now + self._news_delay_s())
         return self._send_if_due(now)
+
+    def _news_delay_s(self) -> float:
+        """How long the announce after a publication can still wait."""
+        announce = self._announce
+        if announce is None or announce.wants or not is_fetching(announce):
+            return 0.0
+        return self._rng.uniform(0.0, min(BEGUN_WITHIN_S, BEGUN_PER_MEMBER_S * self.members))
 
     def deadline(self) -> float | None:
         """When a Tick is needed, if at all."""
@@ -171,9 +195,9 @@ class Announcer:
         if self._due_s is None:
             return None
         if not self._limited:
-            return self._due_s
+            return min(self._due_s, self._news_s)
         earned_s = self._allowance.at_s + self._allowance.wait_s(self._allowance.at_s)
-        return max(self._due_s, earned_s)
+        return max(min(self._due_s, self._news_s), earned_s)
 
     def snapshot(self, now: float) -> AnnouncerSnapshot:
         silent_s = max(0.0, now - self._answered_s)
@@ -221,7 +245,7 @@ class Announcer:
         if self._current != 0 and self._failures == 0 and now >= self._first_tracker_s:
             self._current = 0
             self._first_tracker_s = now + FIRST_TRACKER_EVERY_S
-        self._due_s = None
+        self._due_s, self._news_s = None, math.inf
         self._answer_by_s = now + ANSWER_WITHIN_S
         self._sent_follows = self._announce.follows
         seen = self._seen.get(self._tracker, 0)

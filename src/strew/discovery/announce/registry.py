@@ -191,9 +191,9 @@ class Registry:
         nodes = view.node_count()
         interval_s = ANNOUNCE_EVERY_S
         if not more:
-            is_busy = bool(news or announce.wants) or _is_fetching(announce)
+            is_busy = bool(news or announce.wants) or is_fetching(announce)
             interval_s = _interval_of(nodes, is_busy=is_busy, listens=event.listens)
-            if _is_fetching(announce) and not announce.wants:
+            if is_fetching(announce) and not announce.wants:
                 interval_s = max(interval_s, event.least_interval_s)
             if event.listens and not is_busy and _is_at_rest(announce, known, view, now):
                 interval_s = LISTENING_INTERVAL_MAX_S
@@ -352,7 +352,8 @@ def _news_for(
     return tuple(news), last, False
 
 
-def _is_fetching(announce: Announce) -> bool:
+def is_fetching(announce: Announce) -> bool:
+    """Whether a node downloads anything."""
     return any(holding.state == "fetching" for holding in announce.holdings)
 
 
@@ -360,7 +361,7 @@ def _fetches_with_site(announce: Announce) -> bool:
     """Whether a node downloads with enough links in its site. It then needs no nearby machines,
     which are half of an answer's bytes."""
     near = announce.site_links.near if announce.site_links is not None else ()
-    return _is_fetching(announce) and not announce.wants and len(near) >= NEARBY_MAX
+    return is_fetching(announce) and not announce.wants and len(near) >= NEARBY_MAX
 
 
 def _is_at_rest(

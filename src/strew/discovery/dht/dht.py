@@ -78,6 +78,9 @@ SELF_LOOKUP_S = 300.0
 """Maximum interval at which a node looks up its own id, so that new nodes near it know it. The
 interval grows with the time since it joined. Each lookup costs 10 kB of traffic."""
 
+SELF_LOOKUP_GROWTH = 6.0
+"""The interval as a multiple of the time since joining: three lookups in the first five minutes."""
+
 FINDS_PARALLEL_MAX = 16
 """Simultaneous searches for providers; further ones wait."""
 
@@ -423,7 +426,8 @@ class Dht:
 
     def _schedule_self_lookup(self, now: float) -> None:
         """Set when this node looks up its own id again."""
-        wait_s = min(SELF_LOOKUP_S, max(SETTLE_S, now - self._joined_s) * self._queries.slowness)
+        wait_s = max(SETTLE_S, SELF_LOOKUP_GROWTH * (now - self._joined_s))
+        wait_s = min(SELF_LOOKUP_S, wait_s * self._queries.slowness)
         self._self_lookup_s = now + wait_s * self._rng.uniform(0.5, 1.0)
 
     def _publish_due(self, now: float) -> None:

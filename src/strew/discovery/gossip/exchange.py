@@ -55,6 +55,10 @@ from strew.protocol.messages import Action, Event
 PERIOD_S = 30.0
 """Interval between exchanges. Lower: missed rumours are repaired sooner, for 1 kB each time."""
 
+TRACKED_PERIOD_S = 180.0
+"""The interval while a tracker answers, if the last exchange found nothing to repair. Each
+exchange needs a new TLS connection, which costs as much as a minute of probes."""
+
 SECOND_S = 5.0
 """Delay of the second exchange: when a whole fleet starts, the first partner knows few members
 yet."""
@@ -73,7 +77,7 @@ BACKOFF = Backoff(1.0, 30.0)
 """Pauses after failed exchanges."""
 
 SILENCE_S = 5.0
-"""Time without any datagram after which an exchange starts; normally two arrive per second."""
+"""Time without any datagram after which an exchange starts; normally two arrive in 3 s."""
 
 SEED_EVERY = 4
 """Every fourth exchange goes to a seed that is not a living member, if there is one."""
@@ -150,6 +154,20 @@ class Schedule:
         """Partners to try without a pause, until one answers."""
         self.is_up_to_date = False
         """Whether an exchange has succeeded since the start or the last `catch_up`."""
+        self.has_agreed = False
+        """Whether the last exchange found nothing to repair."""
+        self._is_tracked = False
+
+    def set_tracked(self, now: float, *, is_tracked: bool) -> None:
+        """Record whether a tracker answers. Its loss ends a long interval."""
+        self._is_tracked = is_tracked
+        if not is_tracked:
+            self.hasten(now)
+
+    def hasten(self, now: float) -> None:
+        """Shorten a long interval to the usual one."""
+        if self._due_s > now + PERIOD_S * (1 + JITTER_RATIO):
+            self._due_s = now + PERIOD_S * self._rng.uniform(JITTER_RATIO, 1.0)
 
     def next_s(self) -> float:
         """When `advance` must be called."""
@@ -250,7 +268,8 @@ class Schedule:
 
     def done(self, now: float) -> None:
         """End a successful exchange, and schedule the next."""
-        pause_s = PERIOD_S if self.joined else SECOND_S
+        period_s = TRACKED_PERIOD_S if self._is_tracked and self.has_agreed else PERIOD_S
+        pause_s = period_s if self.joined else SECOND_S
         self._untried = self._not_members([s for s in self._untried if s != self._partner])
         self._partner = None
         self.joined = self.is_up_to_date = True

@@ -57,6 +57,7 @@ from strew.discovery.gossip.protocol import (
     PingRequest,
     Rumours,
     Summary,
+    Tidings,
     encoded_follows,
     named,
 )
@@ -149,6 +150,13 @@ class Evicted(Event, frozen=True):
     since_ms: int
 
 
+class Tracked(Event, frozen=True):
+    """Whether a tracker gets this node's progress and sends it names. Gossip then saves traffic on
+    both."""
+
+    is_tracked: bool
+
+
 class Sponsored(Event, frozen=True):
     """This node rests with a sponsor. Without one it wakes, and turns to `partners` first."""
 
@@ -183,6 +191,7 @@ class News(Action, frozen=True):
 
 GossipEvent = (
     DatagramReceived
+    | Tracked
     | Sponsored
     | Relayed
     | Unheard
@@ -301,8 +310,7 @@ class Gossip:
             case PublicationAdded(publication=publication, holders=holders):
                 self._rumour_handler.apply_named(named(publication, holders), own=True)
             case HoldingsUpdated(holdings=holdings):
-                for held in self._own.update(holdings, self._membership.living, now):
-                    self._rumour_handler.send_own(held)
+                self._on_holdings(holdings, now)
             case TrustChanged():
                 self._rumour_handler.check_trust()
                 self._compared = None
@@ -318,14 +326,27 @@ class Gossip:
                 self._schedule.returned((host, port), now)
             case Evicted(peer=peer, since_ms=since_ms):
                 self._rumour_handler.evict(peer, since_ms)
+            case Tracked(is_tracked=is_tracked):
+                self._own.is_tracked = is_tracked
+                self._schedule.set_tracked(now, is_tracked=is_tracked)
+                self._due_s = min(self._due_s, now)
             case Leaving():
                 return self._leave()
             case _:
                 self._on_rest(event, now)
-        if now >= self._due_s:
+        if now >= min(self._due_s, self._ping_dead_s):
             self._advance(now)
         self._due_s = self._next_s(now)
         return self._take()
+
+    def _on_holdings(self, holdings: Sequence[Held], now: float) -> None:
+        changed = self._own.update(holdings, self._membership.living, now)
+        for held in changed:
+            was = self._holdings.by_node.get(held.id, {}).get(held.swarm)
+            has_ended = held.whole and was is not None and was.state == "fetching"
+            self._rumour_handler.send_own(held, to_all=has_ended and len(changed) == 1)
+            if held.state != "fetching":
+                self._schedule.hasten(now)
 
     def _take(self) -> list[Action]:
         if news := self._queue.news:
@@ -485,9 +506,11 @@ class Gossip:
             return now
         if self.me.sponsor:
             return min(self._schedule.next_s(), self._own.next_s(self._membership.living))
+        has_work = len(self._queue) or len(self._suspicions) or self._health.score
+        self._prober.set_calm(now, is_calm=not has_work)
         return min(
             self._send_s,
-            self._ping_dead_s,
+            self._ping_dead_s if self._membership.tombstones else math.inf,
             self._prober.next_s(),
             self._suspicions.next_s(),
             self._schedule.next_s(),
@@ -593,6 +616,7 @@ class Gossip:
         if self._membership.is_evicted(sender):
             return
         self._schedule.reset_silence(now)
+        self._prober.hear(sender.id, now)
         membership = self._membership
         rumours = message.rumours
         if host != sender.host and self._is_unplaced(sender):  # its exchange will admit it
@@ -601,8 +625,12 @@ class Gossip:
             self._update_sender(sender, (host, port), now)
         if sender.id in membership.strangers and (host, port) == (sender.host, sender.port):
             membership.meet(sender.id)
-        for rumour in rumours:
-            self._rumour_handler.apply(rumour, now)
+        match message:
+            case Tidings(rumours=[Held() as held]) if held.id == sender.id:
+                self._rumour_handler.apply_held(held, all_know=True)
+            case _:
+                for rumour in rumours:
+                    self._rumour_handler.apply(rumour, now)
         match message:
             case Ping():
                 self._outbox.ack(host, port, message.number, sender)
@@ -665,6 +693,11 @@ class Gossip:
         if isinstance(message, Differences) and self._schedule.is_seed(source):
             self._locate(source, message.sender, event.nat)
         self._update_sender(message.sender, source, now)
+        if isinstance(message, Differences):
+            # holdings always differ during a transfer, so they are repaired after it
+            is_fetching = any(held.state == "fetching" for held in self._own.sent.values())
+            differs = message.members or message.names or (message.holdings and not is_fetching)
+            self._schedule.has_agreed = not differs
         if isinstance(message, Summary):
             self._schedule.failed(source, now)
         elif isinstance(message, Differences) and not message.none:

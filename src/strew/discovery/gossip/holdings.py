@@ -30,6 +30,10 @@ PROGRESS_PER_MEMBER_S = 0.03
 """The interval grows with the fleet, so that each node receives at most 33 reports (2.5 kB) per
 second."""
 
+TRACKED_PER_MEMBER_S, TRACKED_MAX_S = 2.0, 120.0
+"""While a tracker gets the progress, each node receives a report every 2 s. The limit is well
+below the time after which a push gives up a machine without progress."""
+
 LEAP_MAX = 1 << 36
 """Maximum lead of a sequence number that others claim, as for incarnations."""
 
@@ -129,6 +133,8 @@ class OwnHoldings:
         """The artifacts reported last, oldest first. Others keep `HELD_PER_NODE_MAX` of them."""
         self._is_known = False
         """Whether `update` was called."""
+        self.is_tracked = False
+        """Whether a tracker gets this node's progress."""
 
     def update(self, holdings: Sequence[Held], members: int, now: float) -> list[Held]:
         """Set the node's holdings, newest last; only the last `OWN_MAX` count. Returns what to send
@@ -148,7 +154,7 @@ class OwnHoldings:
 
     def due(self, members: int, now: float) -> list[Held]:
         """Reports that are due: of progress, and of what others would drop otherwise."""
-        pause_s = _pause_s(members)
+        pause_s = progress_pause_s(members, is_tracked=self.is_tracked)
         # the same sum as in next_s: with another one, rounding could delay a report forever
         ready = [h for h in self._waiting.values() if self._sent_s[h.swarm] + pause_s <= now]
         return [self._report(held, now) for held in ready] + self._repeat_oldest(now)
@@ -194,7 +200,7 @@ class OwnHoldings:
         """When `due` has something to return; infinity if nothing waits."""
         if not self._waiting:
             return math.inf
-        pause_s = _pause_s(members)
+        pause_s = progress_pause_s(members, is_tracked=self.is_tracked)
         return min(self._sent_s[swarm] + pause_s for swarm in self._waiting)
 
     def _report(self, held: Held, now: float) -> Held:
@@ -222,6 +228,7 @@ class OwnHoldings:
         return msgspec.structs.replace(held, id=self._me, sequence=sequence)
 
 
-def _pause_s(members: int) -> float:
+def progress_pause_s(members: int, *, is_tracked: bool) -> float:
     """Interval between progress reports."""
-    return max(PROGRESS_S, PROGRESS_PER_MEMBER_S * members)
+    tracked_s = min(TRACKED_MAX_S, TRACKED_PER_MEMBER_S * members) if is_tracked else 0.0
+    return max(PROGRESS_S, PROGRESS_PER_MEMBER_S * members, tracked_s)

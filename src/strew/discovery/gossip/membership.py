@@ -169,6 +169,8 @@ class Membership:
         """A heap of strangers, the farthest first. Some may be outdated. None until needed."""
         self._met = Rotation(list(self.table), rng, self._find_met)
         self._unmet = Rotation([], rng, self._find_stranger)
+        self._ring: tuple[PeerId, ...] | None = None
+        """The result of `ring`. None until it is needed."""
         self.seeds_nat = ""
         """The address behind which the site of the seeds is hidden from this node, if it is."""
         self._apart: set[PeerId] = set()
@@ -214,6 +216,7 @@ class Membership:
 
     def _sort(self, member: Member) -> None:
         """Decide whether a member is apart."""
+        self._ring = None
         sponsor = self.me if member.by == self.me.id else self.table.get(PeerId(member.by))
         rests = bool(member.sponsor) and sponsor is not None and sponsor.state < GONE
         if rests or (self.me.nat and not self.reaches(member)):
@@ -238,7 +241,7 @@ class Membership:
 
     def _on_entry(self, peer: PeerId, before: Member | None) -> None:
         """Update sums and indexes after a member's entry was changed or removed."""
-        after = self.table.get(peer)
+        after, self._ring = self.table.get(peer), None
         self._count(before, after)
         if before is not None:
             self._index(before, -1)
@@ -463,6 +466,18 @@ class Membership:
             if self._rng.random() < share:
                 return self._unmet, self._met
         return self._met, self._unmet
+
+    def ring(self) -> tuple[PeerId, ...]:
+        """The next and the previous member in the order of ids, among those that are probed. The
+        result is empty while there are strangers or NAT, because others may see another ring."""
+        if self.me.nat or not self.strangers.keys() <= self._apart:
+            return ()
+        if self._ring is None:
+            probed = [member for member in self.alive() if member.id not in self._apart]
+            places = [(member.id < self.me.id, member.id) for member in probed]
+            is_shared = probed and not any(member.nat for member in probed)
+            self._ring = (min(places)[1], max(places)[1]) if is_shared else ()
+        return self._ring
 
     def next_to_probe(self) -> Member | None:
         """The next living member of the probing round."""

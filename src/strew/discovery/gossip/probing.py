@@ -5,6 +5,10 @@ the timeout, it is pinged again, and three other members are asked to ping it, u
 there is still no answer, it becomes suspect. With 5 % packet loss, one probe in ten lacks its first
 answer, and one in a hundred million fails for a living member; with 20 % loss, one in ten thousand.
 
+*Calm.* Random probes spread rumours and confirm suspicions. While a node has neither, it watches
+only its two neighbours in the ring of ids, and probes one that has been silent for some seconds.
+That takes a third of the datagrams, and bounds the time until a dead member is first probed.
+
 Each ping has its own number. So late answers, too, measure the round-trip time, like timestamps in
 TCP (RFC 7323, section 4). Otherwise the timeout would never grow for overloaded machines, and
 repeated pings would load them further.
@@ -34,6 +38,10 @@ from strew.protocol.messages import PeerId
 
 PERIOD_S = 1.0
 """Interval between probes. Lower: faster detection, and proportionally more idle traffic."""
+
+CALM_SILENCES_S = (3.0, 3.5)
+"""The silences after which a calm node probes the next and the previous member of the ring. The
+second is longer, so that only one of two neighbours pings."""
 
 REPETITIONS = 3
 """How often a member that does not answer is pinged again, each time with other relays."""
@@ -264,6 +272,28 @@ class Prober:
         self._starts_s = now + rng.random() * PERIOD_S
         self._relayed: dict[int, _Relayed] = {}
         """Pings for other members by number, oldest first."""
+        self._watched: dict[PeerId, float] = {}
+        """When each neighbour in the ring was last heard or probed. Empty unless calm."""
+
+    def set_calm(self, now: float, *, is_calm: bool) -> None:
+        """Watch only the neighbours in the ring, or probe all members in turn."""
+        ring = self._membership.ring() if is_calm else ()
+        if self._watched and tuple(self._watched) != tuple(dict.fromkeys(ring)):
+            self._starts_s = max(self._starts_s, now)  # a time long past would look like a pause
+        self._watched = {peer: self._watched.get(peer, -math.inf) for peer in ring}
+
+    def hear(self, peer: PeerId, now: float) -> None:
+        """Record that a member has sent a datagram."""
+        if peer in self._watched:
+            self._watched[peer] = now
+
+    def _next_probe(self) -> tuple[float, PeerId | None]:
+        """When the next probe starts, and its target if that is a neighbour in the ring."""
+        if not self._watched:
+            return self._starts_s, None
+        watched = zip(self._watched.items(), CALM_SILENCES_S, strict=False)
+        due_s, peer = min((heard_s + silence_s, peer) for (peer, heard_s), silence_s in watched)
+        return max(due_s, self._starts_s), peer
 
     @property
     def timeout_s(self) -> float:
@@ -278,7 +308,7 @@ class Prober:
     def next_s(self) -> float:
         """When `advance` must be called."""
         probe = self._probe
-        due_s = self._starts_s if probe is None else probe.next_s
+        due_s = self._next_probe()[0] if probe is None else probe.next_s
         if self._relayed:
             due_s = min(due_s, next(iter(self._relayed.values())).due_s)
         return due_s
@@ -303,7 +333,7 @@ class Prober:
             else:
                 failed = self._fail(probe)
                 probe = None
-        if probe is None and now >= self._starts_s:
+        if probe is None and now >= self._next_probe()[0]:
             self._start(now)
         return failed
 
@@ -312,8 +342,10 @@ class Prober:
         self._starts_s = now + max(
             PERIOD_S * self._health.multiplier, timeout_s * (REPETITIONS + 1)
         )
-        target = self._membership.next_to_probe()
+        _, peer = self._next_probe()
+        target = self._membership.table.get(peer) if peer else self._membership.next_to_probe()
         if target is not None:
+            self.hear(target.id, now)
             number = self.number()
             self._probe = _Probe(target, number, now, timeout_s, self._starts_s)
             self._outbox.ping(target, number)

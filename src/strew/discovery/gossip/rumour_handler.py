@@ -182,8 +182,9 @@ class RumourHandler:
         """Delete publications that are no longer trusted."""
         self._names.keep_only(self._admits)
 
-    def apply_held(self, held: Held, *, forward: bool = True) -> None:
-        """Apply a member's holding; ignored for unknown and dead members."""
+    def apply_held(self, held: Held, *, forward: bool = True, all_know: bool = False) -> None:
+        """Apply a member's holding; ignored for unknown and dead members. `all_know` means that it
+        was probably sent to all members. One that missed it spreads it as urgent again."""
         if held.id == self._membership.me.id:
             if self._holdings.is_newer(held):
                 self._correct(held)
@@ -192,7 +193,7 @@ class RumourHandler:
         if member is None or member.state >= GONE:
             return
         if self._holdings.apply(held) and forward:
-            self._queue_held(held)
+            self._queue_held(held, all_know=all_know)
 
     def _correct(self, claimed: Held) -> None:
         """Correct a holding of this node that others know, but this run has not reported."""
@@ -202,13 +203,18 @@ class RumourHandler:
         elif corrected is not None:
             self.send_own(corrected)
 
-    def send_own(self, held: Held) -> None:
-        """Send a change of this node's own holdings."""
+    def send_own(self, held: Held, *, to_all: bool = False) -> None:
+        """Send a change of this node's own holdings. With `to_all`, each member of a small fleet
+        gets it directly, which takes a fifth of the datagrams of an urgent rumour."""
+        membership = self._membership
         self._holdings.apply(held)
-        self._queue_held(held)
+        to_all = to_all and membership.living <= HELD_AT_ONCE_MAX and not membership.me.nat
+        if to_all:
+            self._outbox.send(membership.pick_many(HELD_AT_ONCE_MAX), (held,))
+        self._queue_held(held, all_know=to_all)
 
-    def _queue_held(self, held: Held) -> None:
-        ends = held.whole or held.is_deleted
+    def _queue_held(self, held: Held, *, all_know: bool) -> None:
+        ends = (held.whole or held.is_deleted) and not all_know
         few = self._membership.living <= HELD_AT_ONCE_MAX
         priority = SendOrder.SOON if ends and few else SendOrder.LAZY
         self._queue.push(f"{held.id}{held.swarm:x}", held, priority)

@@ -25,6 +25,7 @@ from strew.api.server.loop_turns import LongWorkQueue
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follower_of
 from strew.discovery.announce.records import NodeRecord
+from strew.discovery.gossip.holdings import progress_pause_s
 from strew.errors import NotFoundError
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
@@ -138,6 +139,8 @@ class Observer:
         self._followers.on_replaced = self._on_replaced
         self._history = TransferHistory(fleet.recordings)
         self._kept: dict[ArtifactId, _Kept] = {}
+        self._has_boards = asyncio.Event()
+        """Set with the first board. Most nodes are never asked for one."""
         self._new = NewBoards(clock)
         self._reporting = ReportingNodes()
         self._budgets = Budgets(TELEMETRY_PER_S, TELEMETRY_BURST)
@@ -216,6 +219,11 @@ class Observer:
             kept.board.mark_left(peer, now)
             kept.needs_members |= is_member
 
+    def on_stream_end(self, peer: PeerId) -> None:
+        """The event stream of a node has ended, perhaps with its process."""
+        for board in self._boards():
+            board.doubt(peer, self._clock())
+
     def _on_replaced(self, peer: PeerId) -> None:
         now = self._clock()
         for artifact, kept in self._kept.items():
@@ -266,14 +274,17 @@ class Observer:
             rates = (telemetry.rate_down_bytes_per_s, telemetry.rate_up_bytes_per_s)
             for swarm in telemetry.swarms:
                 if swarm.received_bytes_per_s and not swarm.origin:
-                    self._interval.note_rate(swarm.received_bytes_per_s)
+                    # on a slow link, one whole chunk in the last second overstates the rate
+                    fastest = swarm.fastest_received_bytes_per_s
+                    self._interval.note_rate(fastest or swarm.received_bytes_per_s)
                 kept = self._open(swarm.artifact)
                 if kept is not None and swarm.artifact == kept.board.facts.reported_as:
                     self._new.put(kept.board, telemetry.node)
                     kept.board.add_telemetry(telemetry.node, swarm, now, rates=rates)
             if self._fleet.recordings is not None:
                 self._fleet.recordings.add(record, telemetry, now)
-        return TelemetryWanted(round(self._interval.next_s(now), 3))
+        is_origin = any(swarm.origin for swarm in telemetry.swarms[:1])
+        return TelemetryWanted(round(self._interval.next_s(now, is_origin=is_origin), 3))
 
     # --- boards ----------------------------------------------------------------------------------
 
@@ -286,6 +297,7 @@ class Observer:
             if facts is None:
                 return None
             self._free_capacity()
+            self._has_boards.set()
             kept = self._new_board(facts)
         self._kept[artifact] = kept  # the one moved last is the last to go
         kept.board.away = self._followers.away_count(kept.board.facts.references)
@@ -356,6 +368,8 @@ class Observer:
 
     async def _keep_updating(self) -> None:
         while True:
+            if self._only_watched:
+                await self._has_boards.wait()
             await self.update(await next_beat(TICK_S))
 
     async def update(self, late_s: float = 0.0) -> None:
@@ -387,6 +401,7 @@ class Observer:
                 continue
             kept.diagnose_due_s = now + DIAGNOSE_S_PER_ROW * len(board.rows)
             board.announce_s = self.announce_s
+            board.gossip_s = progress_pause_s(len(board.rows), is_tracked=True)
             await self._long_work.take(board.diagnose(now, self.wait_s, bans))
             for row in board.silent_rows(now, self.wait_s):
                 if len(self._probing) >= PROBES_WAITING_MAX:
@@ -421,11 +436,12 @@ class Observer:
     async def _keep_recordings(self, recordings: Recordings) -> None:
         while True:
             await next_beat(TICK_S)
-            await recordings.save_finished(self._clock())
+            await recordings.save_finished(self._clock(), self.wait_s)
 
     async def _keep_sending(self) -> None:
         while True:
-            await next_beat(FRAME_EVERY_S if self._kept else TICK_S)
+            await self._feed.until_wanted(BOARD)
+            await next_beat(FRAME_EVERY_S)
             await self.send_changes()
 
     async def send_changes(self) -> None:

@@ -6,8 +6,9 @@ import math
 from typing import Final
 
 from strew.discovery.announce.registry import IDLE_INTERVAL_S
+from strew.telemetry.protocol import giving_way_s
 
-NEXT_MIN_S: Final = 0.5
+NEXT_MIN_S: Final = 1.0
 """Shortest interval of one node."""
 
 NEXT_MAX_S: Final = 300.0
@@ -21,15 +22,8 @@ TELEMETRY_SHARE: Final = 0.022
 search for stragglers take the rest of 0.05. Lower: less is seen of large fleets; higher: less is
 left for announces."""
 
-ANSWER_BYTES: Final = 600
-LINK_SHARE: Final = 0.01
-"""What one message costs the tracker's uplink, and the share of the payload's rate that all may
-take: the tracker is usually the origin too."""
-
-GIVING_WAY_EACH_S: Final = 0.4
-GIVING_WAY_MAX_S: Final = 20.0
-FEW_MACHINES: Final = 6
-"""Slow payload makes the interval at most this long for each machine beyond a few, and in all."""
+ORIGIN_MAX_S: Final = 3.0
+"""Slow payload makes the interval of an origin at most this long, because origins are few."""
 
 FORGOTTEN_S: Final = 0.25
 """`wait_s` falls by at most this at each update, so a node with such an interval is not silent."""
@@ -77,7 +71,8 @@ class TelemetryInterval:
 
     def note_rate(self, bytes_per_s: float) -> None:
         """Add the rate at which a node receives payload to the average."""
-        self._bytes_per_s += RATE_MEMORY * (bytes_per_s - self._bytes_per_s)
+        weight = RATE_MEMORY if self._bytes_per_s else 1.0
+        self._bytes_per_s += weight * (bytes_per_s - self._bytes_per_s)
 
     def update(self, machines: int, late_s: float) -> None:
         """Adapt the interval to the number of machines that report, and to how late this process
@@ -91,16 +86,13 @@ class TelemetryInterval:
         added_s = max(self._given_way_s, fleet_s - fleet_s / strain)
         self.announce_s = min(IDLE_INTERVAL_S, ANNOUNCE_RATIO * added_s)
 
-    def _giving_way_s(self) -> float:
-        """The interval that leaves a slow link to the payload."""
-        each_s = min(GIVING_WAY_EACH_S, ANSWER_BYTES / (LINK_SHARE * max(1.0, self._bytes_per_s)))
-        return min(GIVING_WAY_MAX_S, (self._machines - FEW_MACHINES) * each_s)
-
-    def next_s(self, now: float) -> float:
+    def next_s(self, now: float, *, is_origin: bool = False) -> float:
         """Seconds until the next report of the node that sent one just now."""
         self._answered += 1
         turn = self._answered * GOLDEN % 1.0
-        giving_way_s = self._giving_way_s()
-        self._given_way_s = max(self._given_way_s, giving_way_s)
-        due_s = now + max(self._affordable_s, giving_way_s) * (1.0 + SPREAD * (turn - 0.5))
+        slow_s = giving_way_s(self._machines, self._bytes_per_s)
+        if is_origin:
+            slow_s = min(slow_s, ORIGIN_MAX_S)
+        self._given_way_s = max(self._given_way_s, slow_s)
+        due_s = now + max(self._affordable_s, slow_s) * (1.0 + SPREAD * (turn - 0.5))
         return math.ceil(due_s / TOGETHER_S) * TOGETHER_S - now

@@ -128,10 +128,10 @@ class Recordings:
 
     # --- the end ---------------------------------------------------------------------------------
 
-    async def save_finished(self, now: float) -> None:
-        """Save recordings of transfers that are over."""
+    async def save_finished(self, now: float, interval_s: float = 0.0) -> None:
+        """Save recordings of transfers that are over. `interval_s` is that of telemetry."""
         for artifact, running in list(self._running.items()):
-            partial = self._over(artifact, running, now)
+            partial = self._over(artifact, running, now, max(QUIET_S, 2 * interval_s))
             if partial is None:
                 continue
             if not running.recorder.is_empty:  # else nobody fetched: a later one may
@@ -146,12 +146,14 @@ class Recordings:
     def _keep(self, snapshot: Snapshot) -> None:
         self._files.keep(snapshot.recording())
 
-    def _over(self, artifact: ArtifactId, running: _Running, now: float) -> str | None:
+    def _over(
+        self, artifact: ArtifactId, running: _Running, now: float, quiet_s: float
+    ) -> str | None:
         """What is missing in the recording of a transfer that is over, empty if nothing is. None
         while the transfer goes on."""
         silent_s, ended_s = now - running.heard_s, now - running.ended_s
         # negative if the clock was set back
-        if not (0.0 <= silent_s < QUIET_S and 0.0 <= ended_s < LINGER_S):
+        if not (0.0 <= silent_s < quiet_s and 0.0 <= ended_s < LINGER_S):
             left = running.recorder.under_way
             return f"{left} machines were not done when it was closed" if left else ""
         if running.recorder.is_empty or running.recorder.under_way:

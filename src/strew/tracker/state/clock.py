@@ -65,8 +65,10 @@ def follow(clock: SteadyClock, date_s: float, state: StateStore | None = None) -
     return True
 
 
-async def follow_system(clock: SteadyClock, state: StateStore | None = None) -> None:
+async def follow_system(
+    clock: SteadyClock, state: StateStore | None = None, every_s: float = 0.0
+) -> None:
     """Follow the system's date, until cancelled."""
     while True:
-        await next_beat(LOOK_EVERY_S)
+        await next_beat(every_s or LOOK_EVERY_S)
         follow(clock, clocks.unix_s(), state)
