@@ -148,7 +148,7 @@ class Trackers:
         self.addresses = tuple(Address(*address) for address in addresses)
         """The configured trackers, and the one in this process."""
         self._own: Address | None = None
-        self._clients: dict[str, NodeClient] = {}
+        self._clients: dict[tuple[str, bool], NodeClient] = {}
         self._announcing: dict[str, asyncio.Task[None]] = {}
         """The latest announce to each tracker."""
         self._streams: dict[str, asyncio.Task[None]] = {}
@@ -205,12 +205,13 @@ class Trackers:
         return any(name != str(self._own) for name in self._stream_ids)
 
     def client(self, name: str) -> NodeClient:
-        """The client of one tracker."""
-        client = self._clients.get(name)
+        """The client of one tracker. A resting node announces too rarely to keep a connection."""
+        lasting = self._resting_with is None
+        client = self._clients.get((name, lasting))
         if client is None:
             address = next(a for a in self.addresses if str(a) == name)
-            client = self._connections.at(address, named=address != self._own)
-            self._clients[name] = client
+            client = self._connections.at(address, named=address != self._own, lasting=lasting)
+            self._clients[name, lasting] = client
         return client
 
     def start(self) -> None:

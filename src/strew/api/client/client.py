@@ -10,6 +10,7 @@ import secrets
 import ssl
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
+from functools import partial
 from itertools import accumulate
 from typing import TYPE_CHECKING, Protocol
 from urllib.parse import quote, unquote, urlencode
@@ -161,8 +162,8 @@ ENVELOPE_BYTES_MAX = MANIFEST_BYTES_MAX * 4 // 3 + (64 << 10)
 """Largest envelope: a manifest in base64, and signatures."""
 
 KEPT_OPEN_S = 50.0
-"""How long an idle connection is kept: longer than the interval of announces, each of which would
-need a TLS handshake, and shorter than servers keep it (strew.net.ports.web.IDLE_S)."""
+"""How long a lasting connection may be idle: longer than the interval of announces, each of which
+would need a TLS handshake, and shorter than servers allow (strew.net.ports.web.IDLE_S)."""
 
 STREAM_SILENCE_S = 3 * HEARTBEAT_S
 """Without an event or heartbeat for this time, a stream is dead."""
@@ -874,28 +875,31 @@ class Clients:
         self._signed_only = signed_only
         self._servers = Servers()
         self.session: aiohttp.ClientSession | None = None
+        self._lasting: aiohttp.ClientSession | None = None
 
     def open(self, *, connections_max: int = 100) -> None:
         """Create the session, inside the event loop. A `connections_max` of 0 means no limit."""
-        connector = aiohttp.TCPConnector(
-            socket_factory=small_socket, limit=connections_max, keepalive_timeout=KEPT_OPEN_S
+        connector = partial(
+            aiohttp.TCPConnector, socket_factory=small_socket, limit=connections_max
         )
-        self.session = aiohttp.ClientSession(connector=connector)
+        self.session = aiohttp.ClientSession(connector=connector())
+        self._lasting = aiohttp.ClientSession(connector=connector(keepalive_timeout=KEPT_OPEN_S))
 
     async def close(self) -> None:
         """Close all connections."""
-        if self.session is not None:
-            await self.session.close()
+        for session in filter(None, (self.session, self._lasting)):
+            await session.close()
 
-    def at(self, address: Address, *, named: bool = False) -> NodeClient:
+    def at(self, address: Address, *, named: bool = False, lasting: bool = False) -> NodeClient:
         """A client of the process at an address: one that a machine reported, or, with `named`,
-        one that a person configured."""
-        assert self.session is not None
+        one that a person configured. A `lasting` one keeps its connection for regular requests."""
+        session = self._lasting if lasting else self.session
+        assert session is not None
         tls = None
         if self._security is not None:
             tls = self._security.for_named if named else self._security.for_met
         return NodeClient(
-            self.session,
+            session,
             address,
             self._key,
             self._token,
