@@ -131,7 +131,7 @@ class Parents:
         if stream is not None and stream.parent is not None:
             state.send(stream.parent, Unsubscribe(state.key, route.tree, route.plan, route.version))
         self._streams.setdefault(1 - route.tree, _Stream(state.all ^ chunks, now))
-        self._begin(route.tree, _Stream(chunks, now, sender, route.version), now)
+        self._begin(route.tree, _Stream(chunks, now, sender, version=route.version), now)
         return True
 
     def on_source(self, source: Neighbour, now: float) -> None:
