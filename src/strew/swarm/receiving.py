@@ -147,7 +147,7 @@ class Receiving:
             twice_bytes = sum([state.lengths[index] for index in indexes_of(chunks ^ new)])
             state.duplicate_bytes += twice_bytes
             new_bytes -= twice_bytes
-        self._push.relay.on_stored(now)
+        self._push.relay.send_all(now)
         if not new:
             return
         state.received_bytes += new_bytes
@@ -197,5 +197,5 @@ class Receiving:
             self._pull.on_stored(None, index, now)
             self._importing.on_stored(None, index, now)
         self._haves.add(new, now)
-        self._push.relay.on_stored(now)
+        self._push.relay.send_all(now)
         self._tell_parents(bits_of(new, len(state.lengths)))

@@ -15,6 +15,7 @@ from strew.agent.links.storing import SLOW_BESIDE_S, StoreThread, Work
 from strew.agent.observe.metrics import AgentMetrics
 from strew.agent.observe.sampling import Sampler
 from strew.agent.packs.receiving import UnfitRecordError, Unpacking
+from strew.content.bitfield import bits_of_run
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, IntegrityError, NotFoundError, ProtocolError
@@ -488,14 +489,14 @@ class Arrivals:
         source = ChunkSource.FAR
         if neighbour is not None and (neighbour.publishes or neighbour.near):
             source = ChunkSource.ORIGIN if neighbour.publishes else ChunkSource.NEAR
-        total_bytes = 0
-        for index in indexes:
-            length_bytes = arrival.manifest.wire_length(index)
-            total_bytes += length_bytes
-            if part is None or index not in part.swarm.have:
-                self._sampler.chunk_received(
-                    arrival.artifact, index, source, length_bytes, saved_bytes
-                )
+        total_bytes, new = arrival.manifest.wire_bytes(indexes), [indexes]
+        if part is not None and part.swarm.have.bits & bits_of_run(indexes):
+            new = [range(index, index + 1) for index in indexes if index not in part.swarm.have]
+        for run in new:
+            length_bytes = arrival.manifest.wire_bytes(run)
+            self._sampler.chunk_received(
+                arrival.artifact, run.start, source, length_bytes, saved_bytes, len(run)
+            )
         self._metrics.chunk_received(source, total_bytes - saved_bytes, saved_bytes)
 
 

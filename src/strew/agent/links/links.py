@@ -211,14 +211,16 @@ class Links:
     def _send_chunk(self, action: SendChunk) -> None:
         link = self.port.links.get(action.peer)
         manifest = self._swarms.manifests.get(action.swarm)
-        if link is not None and manifest is not None:
-            if action.role != Role.STREAMED or self._has(action.swarm, action.index):
-                self._sending.send(link, manifest, action)
-                return
+        is_streamed = action.role == Role.STREAMED
+        if link is None or manifest is None:
+            if not is_streamed:  # a stream would try again at once; it ends with its link
+                self._driver.tell(action.not_sent())
+        elif not is_streamed or self._has(action.swarm, action.index):
+            self._sending.send(link, manifest, action)
+        else:
             passing = self._arrivals.passing.get((action.swarm, action.index))
-            if passing is not None and self._sending.pass_on(link, action, passing):
-                return
-        self._driver.tell(action.not_sent())
+            if passing is None or not self._sending.pass_on(link, action, passing):
+                self._driver.tell(action.not_sent())
 
     def _has(self, swarm: int, index: int) -> bool:
         part = self._driver.participation(swarm)
@@ -386,13 +388,17 @@ class Links:
         )
 
     def _recheck_missing(self, manifest: Manifest, header: ChunkHeader) -> None:
-        """Check whether the store has lost a chunk of a send that did not finish. The send may also
-        have been cancelled."""
+        """Check whether the store has lost a chunk of a send that did not finish, or cannot read it.
+        The send may also have been cancelled."""
         try:
-            stored = self._store.bitfield(manifest.id)
+            stored = self._store.bitfield(manifest.id).bits
         except NotFoundError:
-            return
-        for index in header.indexes:
-            if index not in stored and self._has(header.swarm, index):
+            if header.role != Role.STREAMED:
+                return
+            stored = 0
+        for index in [index for index in header.indexes if self._has(header.swarm, index)]:
+            is_lost = not stored >> index & 1
+            if is_lost:
                 self._driver.tell(ChunkRotten(header.swarm, index))  # else it is retried at once
+            if is_lost or header.role == Role.STREAMED:
                 self._recheck(Recheck(header.swarm, index))

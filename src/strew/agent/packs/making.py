@@ -67,6 +67,11 @@ class RecordMaker:
         found = (self._packs.records.find(RecordKey(swarm, index, base.key)) for base in bases)
         return next(filter(None, found), None)
 
+    def may_patch(self, swarm: int, bases: Sequence[OfferedBase]) -> bool:
+        """Whether one of these bases may be on this machine."""
+        pack = self._packs.by_swarm.get(swarm)
+        return bool(bases if pack is None else _usable(pack, bases))
+
     def is_settled(self, swarm: int, index: int, bases: Sequence[OfferedBase]) -> bool:
         """Whether a chunk has a kept record for these bases, or is known to have none."""
         pack = self._packs.by_swarm.get(swarm)

@@ -106,7 +106,8 @@ class PackedSending:
             pack = self._packs.by_swarm.get(action.swarm)
             is_fit = pack is not None and {base.key for base in taken.bases} == set(pack.bases)
         else:
-            is_fit = bool(header.form) or not self._may_be_slow(link, taken)
+            is_tried = bool(header.form) and not self._maker.may_patch(action.swarm, taken.bases)
+            is_fit = is_tried or not self._may_be_slow(link, taken)
         if is_fit:
             link.send_passing(header, chunk, action.slices)
         return is_fit

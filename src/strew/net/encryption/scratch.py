@@ -10,6 +10,9 @@ PIECE_BYTES = 256 << 10
 fifth slower). Higher: longer iterations of the event loop, and more memory for each connection
 whose socket is full."""
 
+FRAME_BYTES = 3 * PIECE_BYTES
+"""A slice of up to this length is encrypted in one call, which costs less than several."""
+
 
 class _Scratch(threading.local):
     """The buffers of one thread. What a buffer holds is valid only until its thread turns to
@@ -17,8 +20,18 @@ class _Scratch(threading.local):
 
     def __init__(self) -> None:
         self.received = _memory(PIECE_BYTES)
-        self.plain = _memory(PIECE_BYTES + mmap.PAGESIZE)  # with room for headers and tags
-        self.encrypted = _memory(PIECE_BYTES + mmap.PAGESIZE)
+        self.plain = _memory(FRAME_BYTES + mmap.PAGESIZE)  # with room for headers and tags
+        self.encrypted = _memory(FRAME_BYTES + mmap.PAGESIZE)
+        self._spare: list[memoryview] = []
+
+    def take_encrypted(self) -> memoryview:
+        """Keep `encrypted` until `give_back`. A copy of a long frame would need new pages."""
+        taken = self.encrypted
+        self.encrypted = self._spare.pop() if self._spare else _memory(len(taken))
+        return taken
+
+    def give_back(self, buffer: memoryview) -> None:
+        self._spare = [*self._spare[-1:], buffer]
 
 
 def _memory(size_bytes: int) -> memoryview:

@@ -15,7 +15,7 @@ import socket
 from collections import deque
 from collections.abc import Callable
 
-from strew.net.encryption.scratch import PIECE_BYTES, scratch
+from strew.net.encryption.scratch import FRAME_BYTES, PIECE_BYTES, scratch
 from strew.net.encryption.secured import SecuredTransport
 from strew.net.encryption.slice_cipher import SliceEncryptor
 from strew.net.payload.sending import ChunkSender
@@ -40,6 +40,8 @@ class SecuredChunkSender(ChunkSender):
         self._cipher = cipher
         self._encrypted: deque[memoryview] = deque()
         """Encrypted data that the socket has not taken yet."""
+        self._taken: memoryview | None = None
+        """The buffer that holds it."""
         if isinstance(cipher, SecuredTransport):
             cipher.divert(lambda data: self._encrypted.append(memoryview(data)))
 
@@ -56,7 +58,8 @@ class SecuredChunkSender(ChunkSender):
         view = scratch.plain
         head_bytes = len(self._pending)
         view[:head_bytes] = self._pending
-        end = head_bytes + min(wanted, PIECE_BYTES)
+        is_whole = head_bytes and wanted <= FRAME_BYTES and type(self._cipher) is SliceEncryptor
+        end = head_bytes + (wanted if is_whole else min(wanted, PIECE_BYTES))
         try:
             count = os.preadv(fd, (view[head_bytes:end],), offset)
         except OSError:
@@ -91,7 +94,8 @@ class SecuredChunkSender(ChunkSender):
         except BlockingIOError:
             sent_bytes = 0
         if sent_bytes < encrypted_bytes:
-            self._encrypted.append(memoryview(bytes(encrypted[sent_bytes:encrypted_bytes])))
+            self._taken = scratch.take_encrypted()
+            self._encrypted.append(self._taken[sent_bytes:encrypted_bytes])
 
     def _flush(self) -> None:
         """Write encrypted data to the socket. Raises BlockingIOError if it does not take all."""
@@ -102,3 +106,6 @@ class SecuredChunkSender(ChunkSender):
                 self._encrypted.popleft()
             else:
                 self._encrypted[0] = data[count:]
+        if self._taken is not None:
+            scratch.give_back(self._taken)
+            self._taken = None

@@ -422,7 +422,10 @@ class ChunkSender:
         if not self._pending:
             self._broken, self._slice_left = False, 0
             self._end(outgoing)
-            self._loop.call_soon(self._sent, outgoing.header, False)
+            is_retried = outgoing.header.role == Role.STREAMED and outgoing.passing is None
+            self._loop.call_later(
+                is_retried * UNREADABLE_PAUSE_S, self._sent, outgoing.header, False
+            )
         return 0
 
     def _send_bytes(self, data: bytes) -> int:

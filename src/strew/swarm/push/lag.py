@@ -17,11 +17,11 @@ from strew.swarm.push.relay import Relay, Subscriber
 from strew.swarm.state.state import SwarmState
 from strew.swarm.state.timing import UNTIMED_S
 
-INFLOW_RATIO, SIBLING_RATIO = 0.75, 0.45
+INFLOW_RATIO, SIBLING_RATIO = 0.7, 0.45
 """A child must take this share of a stream that enters this node, or this share of what its sibling
 takes if the chunks come from the file. Higher: an uneven division of the uplink seems a fault."""
 
-LAG_S, LAG_RUNS, LAG_RATIO = 0.2, 2.0, 0.005
+LAG_S, LAG_RUNS, LAG_RATIO = 0.12, 2.0, 0.005
 """A child may lag for this time, by this many runs, and by this share of the file. Lower: a lost
 packet costs a machine its place."""
 
@@ -36,6 +36,8 @@ class _Lag:
     waiting: int = 0
     """The chunks that waited for it at the last look."""
     lag_bytes: float = 0.0
+    due_bytes: float = 0.0
+    """What it should have taken since it began to lag."""
 
 
 class LagWatch:
@@ -65,25 +67,29 @@ class LagWatch:
         }
         if state.origin or state.have.complete:
             due_bytes = SIBLING_RATIO * max(taken.values(), default=0)
-        excess = {each: self._add(each, due_bytes - taken[each], now) for each in lags}
+        excess = {each: self._add(each, due_bytes, taken[each], now) for each in lags}
         if max(excess.values(), default=0.0) < 1.0:
             return Finding.BEHIND, ()
         behind = tuple([each.neighbour.id for each in lags if excess[each] > 0.4])
         return Finding.SLOW if len(behind) < len(lags) else Finding.BEHIND, behind[:TREES]
 
-    def _add(self, subscriber: Subscriber, missed_bytes: float, now: float) -> float:
+    def _add(
+        self, subscriber: Subscriber, due_bytes: float, taken_bytes: float, now: float
+    ) -> float:
         """Add to a child's lag. Returns it as a multiple of what is allowed."""
         state, lag = self._state, self._lags[subscriber]
         waiting = (subscriber.wanted | subscriber.sending) & state.have.bits
-        lag.lag_bytes += missed_bytes
+        lag.lag_bytes += due_bytes - taken_bytes
+        lag.due_bytes += due_bytes
         if lag.lag_bytes < 0.0 or not lag.waiting & waiting:
-            lag.lag_bytes, lag.since_s = 0.0, now
+            lag.lag_bytes, lag.due_bytes, lag.since_s = 0.0, 0.0, now
         lag.waiting, lag.sent_bytes = waiting, subscriber.sent_bytes
         allowed_bytes = max(
             LAG_RUNS * self._relay.run_bytes(subscriber),
             LAG_RATIO * state.average_bytes * len(state.lengths),
         )
-        lag_s, still_s = now - lag.since_s, now - max(lag.since_s, subscriber.moved_s)
+        lag_s = (now - lag.since_s) * lag.lag_bytes / max(lag.due_bytes, lag.lag_bytes, 1.0)
+        still_s = now - max(lag.since_s, subscriber.moved_s)
         still_max_s = max(STILL_S, 2 * state.hop.silence_s) if state.hop.known else 2 * UNTIMED_S
         excess = min(lag.lag_bytes / allowed_bytes, lag_s / (LAG_S + state.hop.busy_s))
         return max(excess, still_s / still_max_s)

@@ -234,13 +234,14 @@ class Parents:
             self._relay.on_broken(arrival.chunks)
 
     def _drop_stale(self, now: float) -> None:
-        """Stop waiting for late chunks from former parents, and from stalled streams."""
+        """Stop waiting for late chunks from former parents or stalled streams, and for those that
+        have come from elsewhere."""
         before_s = now - ORPHANED_S - self._state.hop.seconds
         for key, arrival in list(self._arrivals.items()):
             if arrival.since_s < before_s and not any(
                 s.parent and s.parent.id == key[0] and s.chunks & arrival.chunks
                 for s in self._streams.values()
-                if not s.is_stalled
+                if not s.is_stalled and arrival.chunks & self._state.missing
             ):
                 self.on_failed(*key)
 

@@ -13,19 +13,26 @@ from dataclasses import dataclass
 from strew.content.bitfield import bits_of_run, indexes_of, lowest_index
 from strew.protocol.codec import CHUNK_BYTES_MAX, RUN_CHUNKS_MAX
 from strew.protocol.messages import CancelSend, ChunkNotSent, ChunkSent, PeerId, Role, SendChunk
+from strew.protocol.streams import TREES
 from strew.swarm.push.trees import slice_bytes_for
+from strew.swarm.push.turns import Turns
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
 
 RUN_S = 0.2
 """A run has at most what its subscriber took in about this time. Higher: progress shows late."""
 
-CHEAP_S, CHEAP_BYTES = 0.02, 256 << 10
-"""Whatever the plan says, a slice may have what flows in this time, up to this size. Shorter ones
-would cost the processor more time than they save."""
+CHEAP_S, CHEAP_BYTES = 0.06, 256 << 10
+"""Whatever the plan says, a slice may have what flows in this time, up to `cheap_bytes`. Shorter
+ones would cost the processor more time than they save."""
 
 QUEUED_RUNS = 1.5
 """What is queued for a subscriber, at least. The second run fills the gap after the first."""
+
+
+def cheap_bytes(slice_bytes: int) -> int:
+    """The length to which the slices of a plan may grow on a fast link."""
+    return min(max(2 * slice_bytes, CHEAP_BYTES), 2 * CHEAP_BYTES)
 
 
 @dataclass(slots=True, eq=False)
@@ -57,6 +64,7 @@ class Relay:
         self._passing = 0
         """The chunks that may be sent while they arrive."""
         self._faded_s = 0.0
+        self._turns = Turns()
 
     @property
     def wanted(self) -> int:
@@ -97,13 +105,14 @@ class Relay:
             subscriber.recent_bytes *= kept
             if not (subscriber.wanted or subscriber.sending):
                 del self.subscribers[peer]
+        self.send_all(now)
 
     # --- chunks ----------------------------------------------------------------------------------
 
     def on_passing(self, index: int, now: float) -> None:
         """A chunk has begun to arrive in slices."""
         self._passing |= 1 << index
-        self.on_stored(now)
+        self.send_all(now)
 
     def on_passed(self, chunks: int) -> None:
         """These chunks have arrived in a stream, and are read from the file from now on."""
@@ -115,8 +124,8 @@ class Relay:
         for subscriber in self.subscribers.values():
             self._cancel(subscriber, subscriber.sending & chunks)
 
-    def on_stored(self, now: float) -> None:
-        """More chunks are here."""
+    def send_all(self, now: float) -> None:
+        """Send what can be sent, as when more chunks are here."""
         for subscriber in self.subscribers.values():
             self._send(subscriber, now)
 
@@ -125,10 +134,12 @@ class Relay:
         it is stored here."""
         state, subscriber = self._state, self.subscribers.get(event.peer)
         run = range(event.index, event.index + event.count)
-        bits = bits_of_run(run)
-        if subscriber is None or subscriber.sending & bits != bits:
+        bits = bits_of_run(run) & subscriber.sending if subscriber is not None else 0
+        if subscriber is None or not bits:
             return
         length_bytes = state.bytes_of(run)
+        if bits.bit_count() < event.count:  # it was sent before the subscriber joined again
+            length_bytes = sum([state.lengths[index] for index in indexes_of(bits)])
         subscriber.sending ^= bits
         subscriber.sending_bytes -= length_bytes
         state.streaming_bytes -= length_bytes
@@ -136,16 +147,17 @@ class Relay:
             subscriber.neighbour.count_sent(length_bytes, now - subscriber.moved_s)
             subscriber.sent_bytes += length_bytes
             subscriber.recent_bytes += length_bytes
+            if state.origin:
+                state.hop.on_push(now)
+                self._turns.count(length_bytes, now - max(self.moved_s, subscriber.moved_s))
             subscriber.moved_s = self.moved_s = now
             self.sent_bytes += length_bytes
             state.sent_bytes += length_bytes
             state.sent_saved_bytes += event.saved_bytes
-            if state.origin:
-                state.hop.on_push(now)
         else:
             subscriber.wanted |= bits & ~subscriber.neighbour.have.bits
             self.on_passed(bits)
-        self._send(subscriber, now)
+        self.send_all(now)
 
     def run_bytes(self, subscriber: Subscriber) -> float:
         """The usual length of a subscriber's next run."""
@@ -153,13 +165,18 @@ class Relay:
         return max(length_bytes, self._state.average_bytes)
 
     def _slice_bytes(self, subscriber: Subscriber) -> float:
-        return max(self.slice_bytes, min(subscriber.recent_bytes * CHEAP_S / RUN_S, CHEAP_BYTES))
+        return max(
+            self.slice_bytes,
+            min(subscriber.recent_bytes * CHEAP_S / RUN_S, cheap_bytes(self.slice_bytes)),
+        )
 
     def _send(self, subscriber: Subscriber, now: float) -> None:
         state = self._state
         while ready := subscriber.wanted & (state.have.bits | self._passing):
             run_bytes = self.run_bytes(subscriber)
             if subscriber.sending_bytes >= QUEUED_RUNS * run_bytes:
+                return
+            if state.origin and not self._has_turn(subscriber, run_bytes, now):
                 return
             ready = ready & subscriber.first or ready
             index = lowest_index(ready)
@@ -177,13 +194,28 @@ class Relay:
             peer = subscriber.neighbour.id
             state.actions.append(SendChunk(peer, state.key, index, Role.STREAMED, count, slices))
 
+    def _has_turn(self, subscriber: Subscriber, run_bytes: float, now: float) -> bool:
+        state = self._state
+        waiting = [
+            (each.wanted & state.have.bits).bit_count() for each in self.subscribers.values()
+        ]
+        if (
+            len(waiting) != TREES
+            or (max(waiting) - min(waiting)) * state.average_bytes <= run_bytes
+        ):
+            self._turns.on_level()
+            return True
+        is_behind = (subscriber.wanted & state.have.bits).bit_count() == max(waiting)
+        return is_behind or self._turns.take(run_bytes, now)
+
     def _run_from(self, index: int, stored: int, run_bytes: float) -> tuple[int, int]:
         """The chunks and bytes of a run. It ends at the chunk that is nearest to `run_bytes`."""
         lengths, stored = self._state.lengths, stored >> index & (1 << RUN_CHUNKS_MAX) - 1
         count, length_bytes = 1, lengths[index]
         while stored & 1 and stored >> count & 1 and run_bytes > self._state.average_bytes:
             following = lengths[index + count]
-            if length_bytes + following / 2 > run_bytes:
+            is_last = not stored >> count + 1 & 1  # it would be a run of its own
+            if length_bytes + following / 2 > run_bytes * (1.25 if is_last else 1.0):
                 break
             if length_bytes + following > CHUNK_BYTES_MAX:
                 break

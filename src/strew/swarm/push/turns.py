@@ -1,0 +1,49 @@
+"""Keeps the two streams of an origin level.
+
+TCP divides an uplink unevenly. What one tree gets beyond half of it only waits at the next machine,
+while the other tree idles and can never catch up. So the stream that is ahead is limited to half of
+the recent rate. It does not simply wait for the other, because that would hide a slow machine.
+"""
+
+from __future__ import annotations
+
+import math
+
+MEASURE_S, MEASURE_RUNS, MEMORY_S, MEMORY_RUNS = 0.02, 8, 1.0, 32
+"""The rate is known after this time and this many runs, and follows a change within both the next
+time and this many runs."""
+
+SHARE = 0.47
+"""The part of that rate for the stream that is ahead."""
+
+
+class Turns:
+    """Measures what an origin sends, and says whether the leading stream may send."""
+
+    def __init__(self) -> None:
+        self._runs = 0
+        self._bytes = self._seconds = 0.0
+        self._due_s: float | None = None
+        """When the leading stream may go on; None while the streams are level."""
+
+    def count(self, length_bytes: int, seconds: float) -> None:
+        """Count a run that has left this long after the one before."""
+        kept = math.exp(-min(seconds / MEMORY_S, 1 / MEMORY_RUNS))
+        self._runs += 1
+        self._bytes = kept * self._bytes + length_bytes
+        self._seconds = kept * self._seconds + seconds
+
+    def on_level(self) -> None:
+        self._due_s = None
+
+    def take(self, length_bytes: float, now: float) -> bool:
+        """Whether the leading stream may send a run now."""
+        if self._runs < MEASURE_RUNS or self._seconds < MEASURE_S:
+            return True
+        run_s = length_bytes * self._seconds / (SHARE * self._bytes)
+        if self._due_s is None:
+            self._due_s = now + run_s
+        if now < self._due_s:
+            return False
+        self._due_s += run_s
+        return True
