@@ -116,10 +116,15 @@ class Dialler:
             (MESH_AFTER_S, MESH_OTHER_DIALS_S) if key == MESH else (0.0, OTHER_DIALS_S)
         )
         invites = part is not None and part.invites and (part.origin or not part.listed)
+        plans = part is not None and part.origin
         for peer in peers[:NAMED_MAX]:
             if peer.id == self._me:
                 continue
-            dials_first = invites or (not seeding and (peer.complete or self._me < peer.id))
+            dials_first = (
+                invites
+                or (plans and not peer.complete)
+                or (not seeding and (peer.complete or self._me < peer.id))
+            )
             due_s = now + (first_s if dials_first else second_s)
             address = (peer.host, peer.port)
             self.book.learn(

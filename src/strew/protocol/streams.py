@@ -20,9 +20,16 @@ MEMBERS_MAX = 10_000
 SLICE_BYTES_MIN, RUN_BYTES_MAX = 8 << 10, 4 << 20
 """The bounds of `Route.slice_bytes`."""
 
+ID_CHARS = 32
+
 Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 Tree = Annotated[int, msgspec.Meta(ge=0, lt=TREES)]
-Id = Annotated[str, msgspec.Meta(max_length=32)]
+Id = Annotated[str, msgspec.Meta(max_length=ID_CHARS)]
+
+
+def is_dialable(member: PlanMember) -> bool:
+    """Whether a machine can have a place in a route."""
+    return len(member.id) <= ID_CHARS and 0 < member.port < 1 << 16
 
 
 class Route(Wire, frozen=True, array_like=True, gc=False):

@@ -78,7 +78,8 @@ class Receiving:
             is_wanted = self._on_near(sender, index, event.role, now)
         if not is_wanted:
             state.actions.append(Discard(event.peer, state.key, index))
-            self._acknowledge(event)
+            if sender is None or not sender.streams:  # a probe would seem quick
+                self._acknowledge(event)
 
     def _acknowledge(self, event: ChunkArriving | ChunkStored) -> None:
         """Answer a probe (`probe`), or let an origin of an earlier release send its next chunk."""

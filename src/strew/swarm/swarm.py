@@ -92,6 +92,9 @@ from strew.telemetry.timeline import LinkStates
 RECHECK_EVERY_S = 0.5
 """A neighbour can make this node hash a stored chunk again this often."""
 
+STREAM_TICK_S = 0.1
+"""The least time between two ticks of a node that gets everything by streams."""
+
 
 class Swarm:
     """Decides which chunks of one artifact this node requests and sends.
@@ -410,6 +413,8 @@ class Swarm:
         Those of plans, gateways, readers and a hand-over do not."""
         state = self._state
         has_more = state.origin or state.far or state.is_leaving or self._planning.election.is_busy
+        if state.expected and not (has_more or state.incoming.senders()):
+            return max(STREAM_TICK_S, state.tick_s)
         return TICK_S if has_more or self._pull.readers.positions else state.tick_s
 
     def _on_tick(self, event: Tick, now: float) -> None:

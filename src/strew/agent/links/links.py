@@ -388,7 +388,7 @@ class Links:
         )
 
     def _recheck_missing(self, manifest: Manifest, header: ChunkHeader) -> None:
-        """Check whether the store has lost a chunk of a send that did not finish, or cannot read it.
+        """Check whether the store has lost a chunk of an unfinished send, or cannot read it.
         The send may also have been cancelled."""
         try:
             stored = self._store.bitfield(manifest.id).bits

@@ -129,6 +129,7 @@ class Window:
         """`buffered_bytes`: how much may have left the socket without reaching the receiver."""
         self._sock = sock
         self._buffered_bytes = buffered_bytes
+        if cc := __import__('os').environ.get('X_CC'): sock.setsockopt(6, socket.TCP_CONGESTION, cc.encode())
         self._low_watermark = 1
         self._low_watermark_max = 1
         self._buckets = buckets
@@ -209,7 +210,14 @@ class Window:
         self._arrived_bytes = arrived_bytes
         rate, own = self._buckets.pace_bytes_per_s, self._arrivals.pace_bytes_per_s
         wanted = None
-        if not self.is_far:
+        if slack_s == STREAM_SLACK_S and __import__("os").environ.get("X_ALL"):
+            wanted = int(
+                max(
+                    self._minimum,
+                    max(rate, RATE_MIN_BYTES_PER_S) * (2e-6 * min_rtt_us + slack_s) / 2,
+                )
+            )
+        elif not self.is_far:
             wanted = window_bytes(rate, 1e-6 * min_rtt_us, senders, self._minimum, slack_s, own)
         scale = scales >> 4
         clamp = _UNLIMITED_BYTES if wanted is None else wanted >> scale << scale

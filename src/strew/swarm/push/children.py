@@ -9,10 +9,17 @@ from dataclasses import dataclass
 
 from msgspec import structs
 
-from strew.errors import ProtocolError
 from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import Meet, PeerId, PlanMember
-from strew.protocol.streams import TREES, Finding, Route, Subscribe, Unroute, Unsubscribe
+from strew.protocol.streams import (
+    TREES,
+    Finding,
+    Route,
+    Subscribe,
+    Unroute,
+    Unsubscribe,
+    is_dialable,
+)
 from strew.swarm.push.lag import LagWatch
 from strew.swarm.push.relay import Relay
 from strew.swarm.state.neighbour import Neighbour
@@ -43,21 +50,19 @@ class _Child:
     is_gone: bool = False
 
 
-def branches(route: Route, me: str) -> list[tuple[PlanMember, Route]]:
-    """The children that a route names, each with its own route. Raises ProtocolError unless they
-    are at most two other machines."""
+def branches(route: Route, me: str) -> list[tuple[PlanMember, Route]] | None:
+    """The children that a route names, each with its own route. None unless they are at most two
+    other machines; the sender has not checked that, and is not to blame."""
     found: list[tuple[PlanMember, Route]] = []
     below, sizes, start = route.below, route.sizes, 0
     while start < len(below) == len(sizes) and len(found) < TREES:
         member, end = below[start], start + sizes[start]
-        if end <= start or member.id == me or not 0 < member.port < 1 << 16:
+        if end <= start or member.id == me or not is_dialable(member):
             break
         own = structs.replace(route, below=below[start + 1 : end], sizes=sizes[start + 1 : end])
         found.append((member, own))
         start = end
-    if start != len(below):
-        raise ProtocolError("route that is no tree")
-    return found
+    return found if start == len(below) else None
 
 
 class Children:
@@ -116,7 +121,7 @@ class Children:
         if route.plan != self.plan:
             self.dismiss_all()
         self.plan, self._relay.slice_bytes = route.plan, route.slice_bytes
-        new = {(route.tree, PeerId(each[0].id)): each for each in branches(route, state.me)}
+        new = {(route.tree, PeerId(each[0].id)): each for each in branches(route, state.me) or ()}
         for key in [key for key in self._children if key[0] == route.tree and key not in new]:
             self._dismiss(*key)
         for key, (member, own) in new.items():
@@ -161,6 +166,9 @@ class Children:
         for child in self._places_of(neighbour.id):
             child.is_gone = False
             self._tell(child, now)
+        self._on_back(neighbour, now)
+
+    def _on_back(self, neighbour: Neighbour, now: float) -> None:
         if neighbour.id in self._missed and neighbour.takes_streams:
             del self._missed[neighbour.id]
             if not neighbour.have.complete:
@@ -189,6 +197,7 @@ class Children:
         for child in self._places_of(sender.id):
             child.has_subscribed, child.is_gone = True, False
             allowed |= child.chunks
+        self._on_back(sender, now)
         if allowed:
             relay.subscribe(sender, chunks & allowed, first, now)
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from strew.limits.backoff import Backoff
 from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import PlanMember
-from strew.protocol.streams import MEMBERS_MAX
+from strew.protocol.streams import MEMBERS_MAX, is_dialable
 from strew.swarm.push.trees import Trees, alone
 
 LEFT_OUT = Backoff(15.0, 240.0)
@@ -27,6 +27,7 @@ class _Known:
     zone: str
     batch: list[str] | None = None
     """None until a plan gives it a place."""
+    place: int = 0
     failures: int = 0
 
 
@@ -73,6 +74,8 @@ class PlanMembers:
         peer = member.id
         if peer in self._present or peer in ("", self._me) or (peer in self._away and not seen):
             return
+        if not is_dialable(member):
+            return
         known = self._away[peer] = self._away.get(peer) or _Known(member, zone)
         known.member, known.zone = member, zone
         self.restore(peer)
@@ -94,7 +97,9 @@ class PlanMembers:
             return
         self._away[peer] = known
         if known.batch is not None:
-            _replace_by_last(known.batch, peer)
+            last = known.batch.pop()
+            if last != peer:
+                known.batch[known.place], self._present[last].place = last, known.place
             known.batch, self.changed = None, True
 
     def leave_out(self, peer: str, now: float, failures: int = 1) -> None:
@@ -137,7 +142,8 @@ class PlanMembers:
             batches[:] = filter(None, batches)
             if not batches and zone != self._zone:
                 del self._batches[zone]
-                _replace_by_last(self._other_zones, zone)
+                self._other_zones[self._other_zones.index(zone)] = self._other_zones[-1]
+                self._other_zones.pop()
         trees = Trees()
         groups = {
             zone: [trees.in_parallel(list(map(alone, batch))) for batch in batches]
@@ -156,10 +162,5 @@ class PlanMembers:
         if not self._open.get(zone):
             self._open[zone] = []
             self._batches[zone].append(self._open[zone])
-        known.batch = self._open[zone]
+        known.batch, known.place = self._open[zone], len(self._open[zone])
         known.batch.append(known.member.id)
-
-
-def _replace_by_last(items: list[str], item: str) -> None:
-    items[items.index(item)] = items[-1]
-    items.pop()

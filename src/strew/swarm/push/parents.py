@@ -263,7 +263,7 @@ class Parents:
         missing, arriving = state.missing, self.arriving
         again = self._unasked & missing & ~(arriving | state.incoming.in_flight)
         self._unasked &= missing ^ again
-        elsewhere = state.held | state.at_sources | state.offered_by_origins
+        elsewhere = state.obtainable
         next_count = self._next_count(now)
         for stream in self._streams.values():
             wanted = stream.chunks & missing

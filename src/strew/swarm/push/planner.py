@@ -234,6 +234,7 @@ class Planner:
             self._begin(depth)
         self.version += 1
         self._due_s, self._planned_s = None, now
+        routes = []
         for tree in range(TREES):
             machines, sizes = self._trees.below(state.me, tree)
             route = Route(
@@ -243,6 +244,8 @@ class Planner:
                 below=[members[machine] for machine in machines],
                 sizes=sizes,
             )
+            routes.append(route)
+        for route in routes:  # this may remove members
             self._children.follow(route, now)
 
     def _begin(self, depth: int) -> None:

@@ -57,16 +57,17 @@ class Push:
                 self.planner.on_joined(neighbour)
 
     def on_route(self, sender: Neighbour, route: Route, now: float) -> None:
-        """Follow a route, also one of a new plan. Raises ProtocolError if it is invalid."""
+        """Follow a route, also one of a new plan. Raises ProtocolError for an invalid bitfield."""
         state = self._state
         chunks = state.from_wire(route.chunks)
-        branches(route, state.me)
-        if state.origin or state.is_leaving or route.plan in self._left:
+        is_left = route.plan in self._left and self.parents.is_fed
+        if state.origin or state.is_leaving or is_left or branches(route, state.me) is None:
             own = (state.me,)
             state.send(sender, Report(state.key, route.tree, route.plan, own[0], Finding.GONE, own))
             return
-        if route.plan != self.children.plan:
+        if route.plan != self.children.plan or not self.origin:
             self.leave_plan(now)
+        self._left.pop(route.plan, None)
         self.origin = PeerId(route.origin)
         if self.parents.on_route(sender, route, chunks, now):
             self.children.follow(route, now)

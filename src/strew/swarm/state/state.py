@@ -285,11 +285,11 @@ class SwarmState:
         return 1.0 - bisect_left(counts, len(self.lengths)) / len(counts) if counts else 0.0
 
     @property
-    def offered_by_origins(self) -> int:
-        """What origins have that serve requests at the moment, as a bit set."""
-        bits = 0
+    def obtainable(self) -> int:
+        """What neighbours have, but for origins that serve no requests now, as a bit set."""
+        bits = self.held | self.at_sources
         for neighbour in self.neighbours.values():
-            if neighbour.origin and neighbour.offers:
+            if neighbour.offers if neighbour.origin else neighbour.unreliable:
                 bits |= neighbour.have.bits
         return bits
 
