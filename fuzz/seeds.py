@@ -32,17 +32,7 @@ from strew.fleet_key import FleetKey, Role
 from strew.packing import records
 from strew.protocol import codec
 from strew.protocol.gateways import Enrol, Gateway
-from strew.protocol.messages import (
-    Gone,
-    Have,
-    Join,
-    PeerId,
-    Plan,
-    PlanMember,
-    Request,
-    Unfit,
-    swarm_key_of,
-)
+from strew.protocol.messages import Have, Join, PeerId, PlanMember, Request, swarm_key_of
 from strew.protocol.packing import Form, OfferedBase, Unpacks
 from strew.protocol.publication import Publication
 from strew.security.access import signing

@@ -15,24 +15,7 @@ from strew.node.discovery import EARLY_JOINS_MAX
 from strew.node.invitations import ANSWER_S, DECLINED_S, PER_LINK_MAX, PER_LINK_PER_S
 from strew.node.participation import STARVED_AFTER_S
 from strew.protocol import codec
-from strew.protocol.messages import (
-    NOTICE_BYTES_MAX,
-    Action,
-    BecameOrigin,
-    Closed,
-    Declined,
-    DialFailed,
-    Invited,
-    Join,
-    Leave,
-    MessageReceived,
-    NoticeChanged,
-    Plan,
-    Request,
-    Send,
-    StateChanged,
-    swarm_key_of,
-)
+from strew.protocol.messages import NOTICE_BYTES_MAX, Action, BecameOrigin, Closed, Declined, DialFailed, Invited, Join, Leave, MessageReceived, NoticeChanged, Request, Send, StateChanged, swarm_key_of
 from tests.node.test_node import (
     CHUNKS,
     FILE,

@@ -30,43 +30,9 @@ from strew.node.participation import (
 )
 from strew.node.peers import FAILURES_MAX, IGNORED_S
 from strew.node.sources import PeerSources
-from strew.protocol.messages import (
-    Action,
-    Ban,
-    Banned,
-    ChunkArriving,
-    ChunkCorrupt,
-    ChunkStored,
-    Closed,
-    Dial,
-    DialDone,
-    DialFailed,
-    Discard,
-    Disconnect,
-    Event,
-    Have,
-    Join,
-    Leave,
-    Leaving,
-    LinkLost,
-    LinkUp,
-    MessageReceived,
-    Offer,
-    Opened,
-    PeerFault,
-    PeerId,
-    Plan,
-    PlanMember,
-    Role,
-    Send,
-    SendChunk,
-    StateChanged,
-    Tick,
-    swarm_key_of,
-)
+from strew.protocol.messages import Action, Ban, Banned, ChunkArriving, ChunkCorrupt, ChunkStored, Closed, Dial, DialDone, DialFailed, Discard, Disconnect, Event, Have, Join, Leave, Leaving, LinkLost, LinkUp, MessageReceived, Offer, Opened, PeerFault, PeerId, PlanMember, Role, Send, SendChunk, StateChanged, Tick, swarm_key_of
 from strew.protocol.publication import Publication
 from strew.protocol.releases import HOOK_RUNS
-from strew.swarm.layout import FANOUT, STAR_MAX
 from strew.swarm.misbehaviour import DUPLICATES_MAX
 from strew.swarm.swarm import Swarm
 

@@ -6,17 +6,7 @@ import pytest
 
 from strew.discovery.gossip.protocol import Member
 from strew.node.mesh import Mesh
-from strew.protocol.messages import (
-    Distance,
-    DistanceChanged,
-    LinkUp,
-    MessageReceived,
-    PeerId,
-    Plan,
-    PlanMember,
-    RoundTripFell,
-    Send,
-)
+from strew.protocol.messages import Distance, DistanceChanged, LinkUp, MessageReceived, PeerId, PlanMember, RoundTripFell, Send
 from strew.protocol.sites import APART_S, Sites
 from strew.protocol.zones import canonical
 from tests.node.test_node import HIGHER, KEY, LOWER, Play, peer

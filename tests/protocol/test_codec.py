@@ -28,27 +28,9 @@ from strew.protocol.codec import (
     pack_chunk_header,
     unpack_chunk_header,
 )
-from strew.protocol.messages import (
-    BadChunk,
-    Cancel,
-    Close,
-    Gone,
-    Have,
-    Join,
-    Leave,
-    Nack,
-    Offer,
-    Passed,
-    Plan,
-    PlanMember,
-    Renew,
-    Request,
-    Unfit,
-    Wire,
-)
+from strew.protocol.messages import BadChunk, Cancel, Close, Have, Join, Leave, Nack, Offer, Passed, PlanMember, Renew, Request, Wire
 from strew.swarm.haves import INDEXES_MAX
-from strew.swarm.push.planner import GROUP_MIN, MEMBERS_MAX
-from strew.swarm.push.upkeep import UNFIT_MAX
+from strew.swarm.push.planner import MEMBERS_MAX
 
 key = st.integers(0, (1 << 64) - 1)
 index = st.integers(0, (1 << 32) - 1)

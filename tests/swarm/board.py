@@ -6,13 +6,15 @@ It returns the swarm's actions, written as short lines:
     "a: Have 1 2"                                    "unsend a 3"     take it out of a's queue
     "discard a 3"      throw away what arrives       "drop a"         disconnect, with a ban
     "recheck 3"        hash the stored chunk again   "meet b c"       be connected with these
-    "completed"                                      "a << 3-5 owned" send it this run
+    "completed"                                      "a << 3-5 streamed"   send it this run
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Iterable, Sequence
+
+from msgspec import structs
 
 from strew.content.bitfield import Bitfield
 from strew.protocol.messages import (
@@ -33,7 +35,6 @@ from strew.protocol.messages import (
     Discard,
     Drop,
     Event,
-    Gone,
     Have,
     Leave,
     Meet,
@@ -45,7 +46,6 @@ from strew.protocol.messages import (
     Offer,
     Passed,
     PeerId,
-    Plan,
     PlanMember,
     Recheck,
     Renew,
@@ -54,36 +54,25 @@ from strew.protocol.messages import (
     Send,
     SendChunk,
     Tick,
-    Unfit,
     Wire,
 )
-from strew.swarm.layout import FANOUT
+from strew.protocol.streams import SLICE_BYTES_MIN, Finding, Report, Route, Subscribe
 from strew.swarm.state.neighbour import Neighbour
-from strew.swarm.state.slots import PUSH_SLOTS_MIN, UploadSlots
+from strew.swarm.state.slots import UploadSlots
 from strew.swarm.swarm import Swarm
 
 KEY = 7
 CHUNK_BYTES = 1000
 ALL = "all"
+PLAN = 5
+FINDINGS = {number: name for name, number in vars(Finding).items() if name.isupper()}
 
 
 def member(name: str) -> PlanMember:
     return PlanMember(name, "10.0.0.1", 7301)
 
 
-def plan(
-    *groups: Sequence[str],
-    version: int = 1,
-    origin: str = "origin",
-    fanout: int = FANOUT,
-    me: str = "m",
-) -> Plan:
-    """The plan as `me` is told it. Groups as words of members: plan("ab", "cm")."""
-    group, place = next(
-        ((g, members.index(me)) for g, members in enumerate(groups) if me in members), (-1, -1)
-    )
-    named = [[member(m) for m in g] for g in groups]
-    return Plan(KEY, version, origin, fanout, named, group, place)
+
 
 
 def action_text(action: Action) -> str:
@@ -111,12 +100,12 @@ def action_text(action: Action) -> str:
 def message_text(message: Wire) -> str:
     name = type(message).__name__
     match message:
-        case Have(_, named) | Passed(_, named) | Unfit(_, named) | Gone(_, named):
+        case Have(_, named) | Passed(_, named):
             return " ".join([name, *map(str, named)])
         case Request() | Renew() | Nack() | Cancel() | BadChunk():
             return f"{name} {message.index}"
-        case Plan():
-            return f"Plan v{message.version}"
+        case Report():
+            return " ".join([name, FINDINGS[message.finding], *message.peers])
     return name
 
 
@@ -138,7 +127,6 @@ class Board:
         zone: str = "",
         fit: bool = True,
         slots: int = 3,
-        push_slots: int = PUSH_SLOTS_MIN,
         credit: int = 3,
         me: str = "m",
         chunk_bytes: int = CHUNK_BYTES,
@@ -146,7 +134,6 @@ class Board:
         self.now = 100.0
         self.chunks = chunks
         self.slots = UploadSlots(slots)
-        self.slots.push_limit = push_slots
         self.swarm = Swarm(
             KEY,
             PeerId(me),
@@ -160,8 +147,8 @@ class Board:
             credit=credit,
         )
         self.drops: list[tuple[str, Ban]] = []
-        self.plans: list[Plan] = []
-        """The plans that the swarm sent to neighbours."""
+        self.queued: dict[str, list[SendChunk]] = {}
+        """The runs of streams that have not left yet, by subscriber."""
         self.targets: list[str] = []
         """The machines that it wanted to be connected with."""
         self.messages: list[tuple[str, Wire]] = []
@@ -180,6 +167,10 @@ class Board:
         """The chunks that are requested from a neighbour and not yet arriving."""
         return [request.index for request in self.swarm.incoming.requests(self.neighbour(name))]
 
+    def last(self, name: str, kind: type[Wire]):
+        """The last message of a type that a neighbour was sent."""
+        return [m for peer, m in self.messages if peer == name and type(m) is kind][-1]
+
     # --- moves -----------------------------------------------------------------------------------
 
     def play(self, event: Event) -> list[str]:
@@ -189,8 +180,8 @@ class Board:
             match action:
                 case Drop():
                     self.drops.append((action.peer, action.ban))
-                case Send(_, Plan() as sent) if sent.groups:
-                    self.plans.append(sent)
+                case SendChunk(role=Role.STREAMED):
+                    self.queued.setdefault(action.peer, []).append(action)
                 case Meet():
                     self.targets += [target.id for target in action.members]
         return [action_text(action) for action in actions]
@@ -206,9 +197,29 @@ class Board:
         zone: str = "",
         origin: bool = False,
         fit: bool = True,
+        streams: bool = False,
     ) -> list[str]:
-        event = NeighbourJoined(PeerId(name), self.bits(ALL if origin else have), zone, origin, fit)
-        return self.play(event)
+        """Without `streams` the neighbour takes no part in push, like a released node."""
+        terms = (PeerId(name), self.bits(ALL if origin else have), zone, origin, fit)
+        return self.play(NeighbourJoined(*terms, host="10.0.0.1", port=7301, streams=streams))
+
+    def routes(self, name: str, tree: int = 0, below: Sequence[str] = (), **fields) -> list[str]:
+        """A neighbour becomes the parent for the even chunks, or in tree 1 for the odd ones."""
+        chunks = self.bits(range(tree, self.chunks, 2)).to_wire()
+        members = [member(each) for each in below]
+        route = Route(KEY, tree, PLAN, 1, "origin", False, chunks, SLICE_BYTES_MIN, members, [1] * len(below))
+        return self.receives(name, structs.replace(route, **fields))
+
+    def subscribes(self, name: str, chunks: Iterable[int] | str = ALL, first: Iterable[int] = ()) -> list[str]:
+        return self.receives(name, Subscribe(KEY, self.bits(chunks).to_wire(), self.bits(first).to_wire()))
+
+    def streams(self, name: str, index: int, count: int = 1) -> list[str]:
+        return self.brings(name, index, Role.STREAMED, count)
+
+    def takes(self, name: str) -> list[str]:
+        """The oldest run that is queued for a subscriber leaves."""
+        run = self.queued[name].pop(0)
+        return self.play(ChunkSent(run.peer, KEY, run.index, 0, run.count, run.role))
 
     def leaves(self, name: str) -> list[str]:
         return self.play(NeighbourLeft(PeerId(name), "gone"))
@@ -246,14 +257,14 @@ class Board:
     def begins(self, name: str, index: int, role: Role = Role.SERVED, count: int = 1) -> list[str]:
         return self.play(ChunkArriving(PeerId(name), KEY, index, role, count))
 
-    def stores(self, name: str, index: int, count: int = 1) -> list[str]:
-        return self.play(ChunkStored(PeerId(name), KEY, index, 0, count))
+    def stores(self, name: str, index: int, count: int = 1, role: Role = Role.SERVED) -> list[str]:
+        return self.play(ChunkStored(PeerId(name), KEY, index, 0, count, role))
 
     def brings(self, name: str, index: int, role: Role = Role.SERVED, count: int = 1) -> list[str]:
         """A chunk's header comes, and all of it at once."""
         begun = self.begins(name, index, role, count)
         assert f"discard {name} {index}" not in begun
-        return begun + self.stores(name, index, count)
+        return begun + self.stores(name, index, count, role)
 
     def corrupts(self, name: str, index: int) -> list[str]:
         return self.play(ChunkCorrupt(PeerId(name), KEY, index))
@@ -264,14 +275,14 @@ class Board:
     def rots(self, index: int) -> list[str]:
         return self.play(ChunkRotten(KEY, index))
 
-    def sent(self, name: str, index: int, run_rate: float = 0.0) -> list[str]:
-        return self.play(ChunkSent(PeerId(name), KEY, index, 0, run_rate))
+    def sent(self, name: str, index: int) -> list[str]:
+        return self.play(ChunkSent(PeerId(name), KEY, index))
 
     def not_sent(self, name: str, index: int) -> list[str]:
         return self.play(ChunkNotSent(PeerId(name), KEY, index))
 
-    def names(self, *members: str, zone: str = "", seen: bool = False) -> list[str]:
-        return self.play(MembersNamed(tuple((member(m), zone) for m in members), seen))
+    def names(self, *members: str, zone: str = "") -> list[str]:
+        return self.play(MembersNamed(tuple((member(m), zone) for m in members)))
 
     def wait(self, seconds: float) -> list[str]:
         """Time passes; the swarm gets the ticks it asked for."""

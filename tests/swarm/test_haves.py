@@ -13,9 +13,6 @@ from strew.swarm.haves import (
     INDEXES_MAX,
     TO_SEED_S,
 )
-from strew.swarm.layout import STAR_MAX
-from strew.swarm.state.frontier import INNER_RATIO, LAG_RATIO, LAG_SPARE
-from strew.swarm.state.state import PUSHING_MAX_S
 from strew.swarm.state.timing import TICK_S
 from tests.swarm.board import ALL, KEY, Board, containing
 

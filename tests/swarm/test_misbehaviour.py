@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from strew.protocol.messages import Ban, Role
 from strew.swarm.pull.pull import IDLE_AFTER_S, REFUSALS_MAX, UNRESTRICTED_S
-from strew.swarm.push.assignment import HELD_RATIO
 from tests.swarm.board import ALL, Board
-from tests.swarm.push.test_assignment import assigned
 
 
 def test_bad_chunks_before_the_senders_join_count() -> None:

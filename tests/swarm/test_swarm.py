@@ -4,18 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from strew.protocol.messages import (
-    Ban,
-    ChunksFound,
-    Plan,
-    Role,
-)
+from strew.protocol.messages import Ban, ChunksFound, Role
 from strew.swarm.misbehaviour import DUPLICATES_CORRECTED, DUPLICATES_MAX
-from strew.swarm.push.planner import PLAN_PERIOD_S
 from strew.swarm.state.timing import TICK_S
 from strew.telemetry.protocol import Downlink, Uplink
 from strew.telemetry.timeline import LinkStates
-from tests.swarm.board import ALL, KEY, Board, containing, member, plan
+from tests.swarm.board import ALL, KEY, Board, containing, member
 
 # --- neighbours and their haves -------------------------------------------------------------------
 

@@ -11,9 +11,8 @@ from strew.protocol.messages import (
     Role,
     SourceFound,
 )
-from strew.swarm.pull.filling import TOGETHER_MIN
 from strew.swarm.state.slots import SOURCE_PIPELINE_MAX
-from tests.swarm.board import ALL, KEY, Board, containing, plan
+from tests.swarm.board import ALL, KEY, Board, containing
 
 BECAME_ORIGIN = BecameOrigin(ArtifactId("blake3:" + "1" * 64))
 OPEN_MAX = SOURCE_PIPELINE_MAX - 1

@@ -5,14 +5,12 @@ from __future__ import annotations
 import pytest
 
 from strew.protocol.messages import Ban, Role
-from strew.swarm.layout import STAR_MAX
 from strew.swarm.pull.pull import (
     FAR_AHEAD_MAX,
     STALL_DEFAULT_S,
     STALLS_MAX,
 )
 from strew.swarm.pull.serving import NO_OFFER_S, STREAK_MAX
-from strew.swarm.state.frontier import LAG_RATIO, LAG_SPARE
 from strew.swarm.state.timing import REQUEST, SECOND_REQUEST, TICK_MAX_S, TICK_S, TIMED_MIN
 from tests.swarm.board import ALL, Board
 

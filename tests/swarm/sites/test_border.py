@@ -10,7 +10,6 @@ from strew.swarm.pull.pull import STALL_DEFAULT_S
 from strew.swarm.sites.importing import REQUESTS_MAX, SMALL_BYTES, START_BYTES, UNTIMED_BYTES
 from strew.swarm.sites.sourcing import FEEDERS_MAX
 from tests.swarm.board import ALL, KEY, Board, containing
-from tests.swarm.push.test_assignment import assigned
 from tests.swarm.sites.test_sites import (
     CHUNK_BYTES,
     CLAIMED_S,

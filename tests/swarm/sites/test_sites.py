@@ -5,21 +5,11 @@ from __future__ import annotations
 from msgspec import structs
 
 from strew.protocol.gateways import Enrol, Fetching, Gateway, Inlet, InletIsSlow
-from strew.protocol.messages import (
-    MessageReceived,
-    NeighbourJoined,
-    PeerId,
-    PlanMember,
-    Retiring,
-    Role,
-    Scope,
-    Send,
-    Tick,
-)
+from strew.protocol.messages import MessageReceived, NeighbourJoined, PeerId, PlanMember, Retiring, Role, Send, Tick
 from strew.swarm.sites.election import SILENT_S, TERM_MAX
 from strew.swarm.sites.ranking import PROBE_MIN_S, Probing
 from strew.swarm.state.slots import FAR_PIPELINE_MAX
-from tests.swarm.board import ALL, KEY, Board, containing, member, plan
+from tests.swarm.board import ALL, KEY, Board, containing, member
 
 RTT_S = 0.1
 CHUNKS, CHUNK_BYTES = 4000, 8000

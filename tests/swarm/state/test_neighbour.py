@@ -6,7 +6,7 @@ import pytest
 
 from strew.content.bitfield import Bitfield
 from strew.protocol.messages import PeerId
-from strew.swarm.state.neighbour import RECENT_SENDS, Neighbour
+from strew.swarm.state.neighbour import Neighbour
 
 
 def new_neighbour() -> Neighbour:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from strew.swarm.state.slots import DETACHED_MAX_RATIO, PUSH_SLOTS_MIN, Slot, UploadSlots
+from strew.swarm.state.slots import DETACHED_MAX_RATIO, Slot, UploadSlots
 
 USED = (Slot.PUSHING, Slot.SERVING)
 

@@ -10,17 +10,10 @@ from hypothesis import strategies as st
 
 from strew.content.bitfield import Bitfield
 from strew.protocol.messages import PeerId, Role
-from strew.swarm.state.neighbour import PUSH_PAUSE_S, RECENT_SENDS, Neighbour
+from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.slots import Slot, UploadSlots
-from strew.swarm.state.state import PUSHING_ARRIVALS, PUSHING_MAX_S, PUSHING_MIN_S, SwarmState
-from strew.swarm.state.timing import (
-    MEASURE_ROUNDS,
-    SEND,
-    SILENT_HOPS,
-    SLOW_SHARES,
-    TIMED_MIN,
-    UNTIMED_S,
-)
+from strew.swarm.state.state import SwarmState
+from strew.swarm.state.timing import SEND, SILENT_HOPS, TIMED_MIN, UNTIMED_S
 
 CHUNKS = 40
 

@@ -6,13 +6,7 @@ from itertools import accumulate
 
 import pytest
 
-from strew.swarm.state.timing import (
-    LATE_MAX_S,
-    TIMED_MIN,
-    UNEXPLAINED_GAP_MAX_S,
-    ChunkTimes,
-    HopTime,
-)
+from strew.swarm.state.timing import LATE_MAX_S, TIMED_MIN, ChunkTimes, HopTime
 
 
 def test_the_pace_starts_as_a_mean_and_then_follows_the_last_chunks() -> None:
