@@ -1,6 +1,7 @@
 """The seeds of the fuzzer: valid input of every kind, made by strew's own encoders."""
 
 import datetime
+import random
 import zlib
 
 import msgspec
@@ -30,7 +31,7 @@ from strew.discovery.dht.contact import Contact, Key, NodeId
 from strew.discovery.gossip import protocol as gossip
 from strew.fleet_key import FleetKey, Role
 from strew.packing import records
-from strew.protocol import codec
+from strew.protocol import codec, streams
 from strew.protocol.gateways import Enrol, Gateway
 from strew.protocol.messages import Have, Join, PeerId, PlanMember, Request, swarm_key_of
 from strew.protocol.packing import Form, OfferedBase, Unpacks
@@ -227,9 +228,13 @@ def _frames() -> list[bytes]:
         Join(SWARM, ARTIFACT, have.to_wire(), 9),
         Have(SWARM, [1, 2, 3]),
         Request(SWARM, 5),
-        Plan(SWARM, 1, NODE, 8, [[(NODE, "10.0.0.1", 7301)]], 0, 0),
-        Unfit(SWARM, [NODE]),
-        Gone(SWARM, [NODE]),
+        streams.Route(
+            SWARM, 0, 1, 1, NODE, False, have.to_wire(), 1 << 16, [PlanMember(NODE, "h", 1)], [1]
+        ),
+        streams.Unroute(SWARM, 1),
+        streams.Subscribe(SWARM, have.to_wire(), have.to_wire()),
+        streams.Unsubscribe(SWARM, 0, 1, 2),
+        streams.Report(SWARM, 0, 1, NODE, streams.Finding.GONE, (NODE,)),
         Gateway(SWARM, 1, False, NODE),
         Enrol(SWARM, [(PlanMember(NODE, "", 0), "eu/fra")]),
         Unpacks(SWARM, (OfferedBase(7, ARTIFACT),), frozenset((1, 4)), 1000),
@@ -439,6 +444,7 @@ def seeds() -> dict[str, list[bytes]]:
             b"neighbours = 50\n",
             "\ufeffzone = 'a'\r\n".encode("utf-16-le"),
         ],
+        "streams": [bytes([seed]) + random.Random(seed).randbytes(400) for seed in range(8)],
         "table": _table(),
         "telemetry": [encode_telemetry(telemetry)],
     }

@@ -20,6 +20,7 @@ import msgspec
 from cryptography import x509
 
 from fuzz import seeds
+from fuzz.streams import streams
 from strew.agent.artifacts.versions import VERSIONS_FILE, Versions
 from strew.api.formats.problem import error_of_answer
 from strew.api.formats.values import (
@@ -568,6 +569,7 @@ TARGETS: dict[str, Target] = {
         sealed,
         settings,
         signature,
+        streams,
         table,
         telemetry,
     )

@@ -15,7 +15,26 @@ from strew.node.discovery import EARLY_JOINS_MAX
 from strew.node.invitations import ANSWER_S, DECLINED_S, PER_LINK_MAX, PER_LINK_PER_S
 from strew.node.participation import STARVED_AFTER_S
 from strew.protocol import codec
-from strew.protocol.messages import NOTICE_BYTES_MAX, Action, BecameOrigin, Closed, Declined, DialFailed, Invited, Join, Leave, MessageReceived, NoticeChanged, Request, Send, StateChanged, swarm_key_of
+from strew.protocol.messages import (
+    NOTICE_BYTES_MAX,
+    Action,
+    BecameOrigin,
+    Closed,
+    Declined,
+    DialFailed,
+    Invited,
+    Join,
+    Leave,
+    MessageReceived,
+    NoticeChanged,
+    Request,
+    Send,
+    StateChanged,
+    swarm_key_of,
+)
+from strew.protocol.streams import (
+    Subscribe,
+)
 from tests.node.test_node import (
     CHUNKS,
     FILE,
@@ -26,6 +45,7 @@ from tests.node.test_node import (
     dialled,
     of_type,
     peer,
+    planned,
     receivers,
 )
 
@@ -160,16 +180,15 @@ def test_an_origin_dials_named_peers_at_once_and_plans_without_its_source() -> N
     assert sorted(dialled(play.do(named))) == ["10.0.0.2", "10.0.0.3", "10.0.0.9"]
     to_source = joins_of(play.links(LOWER))[LOWER]
     assert (to_source.origin, to_source.fit, to_source.notice) == (False, False, b"")
-    assert set(receivers(play.joins(LOWER, CHUNKS), Request)) == {LOWER}
+    assert set(receivers(play.joins(LOWER, CHUNKS), Subscribe)) == {LOWER}
     play.links(HIGHER)
-    [plan] = [a.message for a in of_type(Send, play.joins(HIGHER)) if isinstance(a.message, Plan)]
-    assert [member.host for member in plan.groups[0]] == ["10.0.0.2", "10.0.0.9"]
+    assert planned(play.joins(HIGHER) + play.wait(0.2)) == {peer(2).id, HIGHER}
 
 
 def test_a_neighbour_becomes_a_source_when_it_is_named() -> None:
     play = linked()
     play.opens(origin=True)
-    assert not receivers(play.joins(LOWER, CHUNKS), Request)
+    assert not receivers(play.joins(LOWER, CHUNKS), Subscribe)
     assert set(receivers(play.do(SourceNamed(FILE, SOURCE)), Request)) == {LOWER}
 
 

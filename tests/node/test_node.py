@@ -30,9 +30,46 @@ from strew.node.participation import (
 )
 from strew.node.peers import FAILURES_MAX, IGNORED_S
 from strew.node.sources import PeerSources
-from strew.protocol.messages import Action, Ban, Banned, ChunkArriving, ChunkCorrupt, ChunkStored, Closed, Dial, DialDone, DialFailed, Discard, Disconnect, Event, Have, Join, Leave, Leaving, LinkLost, LinkUp, MessageReceived, Offer, Opened, PeerFault, PeerId, PlanMember, Role, Send, SendChunk, StateChanged, Tick, swarm_key_of
+from strew.protocol.messages import (
+    Action,
+    Ban,
+    Banned,
+    ChunkArriving,
+    ChunkCorrupt,
+    ChunkStored,
+    Closed,
+    Dial,
+    DialDone,
+    DialFailed,
+    Discard,
+    Disconnect,
+    Event,
+    Have,
+    Join,
+    Leave,
+    Leaving,
+    LinkLost,
+    LinkUp,
+    MessageReceived,
+    Offer,
+    Opened,
+    PeerFault,
+    PeerId,
+    PlanMember,
+    Request,
+    Role,
+    Send,
+    SendChunk,
+    StateChanged,
+    Tick,
+    swarm_key_of,
+)
 from strew.protocol.publication import Publication
 from strew.protocol.releases import HOOK_RUNS
+from strew.protocol.streams import (
+    SLICE_BYTES_MIN,
+    Route,
+)
 from strew.swarm.misbehaviour import DUPLICATES_MAX
 from strew.swarm.swarm import Swarm
 
@@ -68,7 +105,7 @@ class Play:
 
     def joins(self, name: PeerId, have: int = 0, **fields: Any) -> list[Action]:
         field = Bitfield(CHUNKS, (1 << have) - 1)
-        message = Join(KEY, FILE, field.to_wire(), CHUNKS, **fields)
+        message = Join(KEY, FILE, field.to_wire(), CHUNKS, **{"streams": True, **fields})
         return self.do(MessageReceived(name, message))
 
     def handed(self, *peers: Peer, publications: tuple[Publication, ...] = ()) -> list[Action]:
@@ -178,7 +215,7 @@ def test_an_origin_dials_the_peers_of_a_handout_and_plans_with_them() -> None:
     assert dialled(play.handed(peer(9)) + play.wait(1.0)) == ["10.0.0.9"]
     lines = play.links(HIGHER, dialled=True)
     assert receivers(lines, Join) == [HIGHER], "a named follower hears of the swarm from its origin"
-    assert play.node.participations[KEY].swarm.snapshot()["plan_version"] == 1
+    assert planned(play.joins(HIGHER) + play.wait(0.2)) == {HIGHER}
 
 
 def test_a_node_does_not_dial_itself() -> None:
@@ -230,11 +267,21 @@ def test_a_node_with_enough_neighbours_dials_no_more() -> None:
     assert dialled(play.handed(peer(7), peer(8)) + play.wait(3.0)) == []
 
 
+def route_to(*children: Peer) -> Route:
+    below = [PlanMember(p.id, p.host, p.port) for p in children]
+    chunks = Bitfield.full(CHUNKS).to_wire()
+    return Route(KEY, 0, 1, 1, HIGHER, False, chunks, SLICE_BYTES_MIN, below, [1] * len(below))
+
+
+def planned(actions: list[Action]) -> set[str]:
+    """The machines of the last route, with its receiver."""
+    last = [send for send in of_type(Send, actions) if isinstance(send.message, Route)][-1]
+    return {last.peer, *(member.id for member in last.message.below)}
+
+
 def dialled_for_plan(play: Play, members: list[Peer]) -> list[str]:
-    """The hosts that the node dials when the origin sends a plan in which it comes first."""
-    named = [PlanMember(p.id, p.host, p.port) for p in (peer(5), *members)]
-    plan = Plan(KEY, 1, HIGHER, FANOUT, [named], 0, 0)
-    return dialled(play.do(MessageReceived(HIGHER, plan)))
+    """The hosts that the node dials when the origin gives it these children."""
+    return dialled(play.do(MessageReceived(HIGHER, route_to(*members))))
 
 
 def with_origin(neighbours: int = 40) -> Play:
@@ -245,17 +292,16 @@ def with_origin(neighbours: int = 40) -> Play:
     return play
 
 
-def test_of_two_mates_of_a_star_the_lower_dials_and_the_other_waits() -> None:
-    play = with_origin()
-    assert dialled_for_plan(play, [peer(1), peer(7)]) == ["10.0.0.7"]
-    assert dialled(play.wait(OTHER_DIALS_S)) == ["10.0.0.1"]
+def test_a_parent_dials_its_children_at_once() -> None:
+    assert set(dialled_for_plan(with_origin(), [peer(1), peer(7)])) == {"10.0.0.1", "10.0.0.7"}
 
 
-def test_inner_nodes_of_a_large_group_dial_at_once() -> None:
-    """The receivers of its chunks do not know of it."""
+def test_only_the_last_run_of_a_stream_needs_a_decision() -> None:
     play = with_origin()
-    crowd = [Peer(PeerId(f"{number:032x}"), f"10.1.0.{number}", 7301) for number in range(STAR_MAX)]
-    assert len(dialled_for_plan(play, crowd)) == FANOUT
+    dialled_for_plan(play, [])
+    for index in range(CHUNKS):
+        play.node.handle(ChunkStored(HIGHER, KEY, index, role=Role.STREAMED), play.now)
+        assert play.node.needs_decision == (index == CHUNKS - 1)
 
 
 def test_machines_of_a_plan_are_dialled_despite_enough_neighbours() -> None:
@@ -284,9 +330,8 @@ def test_an_origin_with_neighbours_enough_tells_a_linked_machine_that_its_plan_n
     play = Play(neighbours=1)
     play.links(HIGHER)
     play.opens(CHUNKS, origin=True)
-    for name in (LOWER, peer(7).id):
-        play.links(name)
-        play.joins(name)
+    play.links(LOWER)
+    play.joins(LOWER)
     assert receivers(play.handed(peer(9)) + play.wait(1.0), Join) == [HIGHER]
 
 
@@ -671,10 +716,11 @@ def test_a_lost_link_ends_the_neighbour_and_its_sends() -> None:
     play = Play()
     play.opens(CHUNKS, origin=True)
     play.links(LOWER)
-    assert of_type(SendChunk, play.joins(LOWER))
+    play.joins(LOWER, streams=False)
+    assert of_type(SendChunk, play.do(MessageReceived(LOWER, Request(KEY, 0))))
     play.do(LinkLost(LOWER, "gone"))
     assert play.neighbours == set()
-    assert play.node.slots.pushing == 0
+    assert play.node.slots.serving == 0
 
 
 # --- announces ------------------------------------------------------------------------------------
@@ -720,13 +766,12 @@ def test_a_node_that_many_peers_push_to_asks_for_no_more(
         play.links(name)
         play.joins(name)
     if has_plan:
-        members = [PlanMember(ME, "10.0.0.5", 7301)]
-        play.do(MessageReceived(names[0], Plan(KEY, 1, names[0], 8, [members], 0, 0)))
+        play.do(MessageReceived(names[0], route_to()))
     play.do(MessageReceived(names[-1], Have(KEY, list(range(others_have)))))
     for index in range(22):
         if pushes:
-            play.do(ChunkArriving(names[0], KEY, index, Role.COPIED))
-            play.do(ChunkStored(names[0], KEY, index))
+            play.do(ChunkArriving(names[0], KEY, index, Role.STREAMED))
+            play.do(ChunkStored(names[0], KEY, index, role=Role.STREAMED))
         sent += announces(play.wait(0.5))
     assert sent[-1].announce.wants == ((FILE,) if asks else ())
 

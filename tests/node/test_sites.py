@@ -6,10 +6,19 @@ import pytest
 
 from strew.discovery.gossip.protocol import Member
 from strew.node.mesh import Mesh
-from strew.protocol.messages import Distance, DistanceChanged, LinkUp, MessageReceived, PeerId, PlanMember, RoundTripFell, Send
+from strew.protocol.messages import (
+    Distance,
+    DistanceChanged,
+    LinkUp,
+    MessageReceived,
+    PeerId,
+    PlanMember,
+    RoundTripFell,
+    Send,
+)
 from strew.protocol.sites import APART_S, Sites
 from strew.protocol.zones import canonical
-from tests.node.test_node import HIGHER, KEY, LOWER, Play, peer
+from tests.node.test_node import HIGHER, KEY, LOWER, Play, peer, planned
 
 LAN_S, WAN_S = 0.0002, 0.06
 
@@ -134,10 +143,6 @@ def test_an_origin_plans_for_its_own_site_and_for_a_peer_that_turns_out_near():
         play.do(MessageReceived(name, Distance(0, False)))
     play.opens(have=40, origin=True)
     play.handed(peer(1), peer(9))
-
-    def planned(actions):
-        plans = [a.message for a in actions if isinstance(a, Send) and isinstance(a.message, Plan)]
-        return {member.id for group in plans[-1].groups for member in group}
 
     assert planned(play.joins(LOWER) + play.joins(HIGHER) + play.wait(0.5)) == {LOWER}
     assert planned(play.do(RoundTripFell(HIGHER, LAN_S)) + play.wait(0.5)) == {LOWER, HIGHER}

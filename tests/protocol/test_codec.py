@@ -28,15 +28,40 @@ from strew.protocol.codec import (
     pack_chunk_header,
     unpack_chunk_header,
 )
-from strew.protocol.messages import BadChunk, Cancel, Close, Have, Join, Leave, Nack, Offer, Passed, PlanMember, Renew, Request, Wire
+from strew.protocol.messages import (
+    BadChunk,
+    Cancel,
+    Close,
+    Have,
+    Join,
+    Leave,
+    Nack,
+    Offer,
+    Passed,
+    PlanMember,
+    Renew,
+    Request,
+    Wire,
+)
+from strew.protocol.streams import (
+    MEMBERS_MAX,
+    RUN_BYTES_MAX,
+    SLICE_BYTES_MIN,
+    TREES,
+    Report,
+    Route,
+    Subscribe,
+    Unroute,
+    Unsubscribe,
+)
 from strew.swarm.haves import INDEXES_MAX
-from strew.swarm.push.planner import MEMBERS_MAX
 
 key = st.integers(0, (1 << 64) - 1)
 index = st.integers(0, (1 << 32) - 1)
 indexes = st.lists(index, max_size=50)
 zones = st.text(st.characters(min_codepoint=ord("!"), max_codepoint=ord("~")), max_size=64)
 members = st.builds(PlanMember, st.text(max_size=40), st.text(max_size=40), st.integers(0, 65535))
+tree, ids = st.integers(0, TREES - 1), st.text(max_size=32)
 
 messages = st.one_of(
     st.builds(Join, key, st.text(), st.binary(), index, zones, st.booleans(), st.booleans()),
@@ -44,17 +69,14 @@ messages = st.one_of(
     *(st.builds(kind, key, index) for kind in (Request, Renew, Nack, Cancel, BadChunk)),
     *(st.builds(kind, key, indexes) for kind in (Have, Passed)),
     st.builds(
-        Plan,
-        key,
-        index,
-        st.text(),
-        st.integers(0, 64),
-        st.lists(st.lists(members, max_size=4), max_size=4),
-        st.integers(-1, 4),
-        st.integers(-1, 4),
+        Route,
+        *(key, tree, index, index, ids, st.booleans(), st.binary()),
+        *(st.integers(SLICE_BYTES_MIN, RUN_BYTES_MAX), st.lists(members, max_size=4), indexes),
     ),
-    st.builds(Unfit, key, st.lists(st.text(max_size=40), max_size=16)),
-    st.builds(Gone, key, st.lists(st.text(max_size=40), max_size=16)),
+    st.builds(Unroute, key, tree),
+    st.builds(Subscribe, key, st.binary(), st.binary()),
+    st.builds(Unsubscribe, key, tree, index, index),
+    st.builds(Report, key, tree, index, ids, index, st.tuples(ids, ids)),
 )
 
 
@@ -127,12 +149,39 @@ def test_no_bytes_raise_anything_but_protocol_errors(kind: int, body: bytes) -> 
         assert "\n" not in error.message
 
 
+ID, NUMBER, BITS = "f" * 32, (1 << 63) - 1, bytes((1 << 20) // 8 + 1)
+BELOW = [PlanMember(ID, ":".join(["ffff"] * 8), 65535)] * MEMBERS_MAX
+SIZES = [MEMBERS_MAX] * MEMBERS_MAX
+ROUTE = Route(NUMBER, 1, NUMBER, NUMBER, ID, True, BITS, RUN_BYTES_MAX, BELOW, SIZES)
+
+
+@pytest.mark.parametrize(
+    ("valid", "beyond"),
+    [
+        (ROUTE, {"tree": TREES, "plan": NUMBER + 1, "version": -1, "origin": ID + "f"}),
+        (ROUTE, {"slice_bytes": RUN_BYTES_MAX + 1, "sizes": [*SIZES, 1]}),
+        (ROUTE, {"slice_bytes": SLICE_BYTES_MIN - 1, "below": [*BELOW, BELOW[0]], "sizes": [-1]}),
+        (Unroute(1, 0), {"tree": -1}),
+        (Subscribe(1, BITS, BITS), {"first": None}),
+        (Unsubscribe(1, 1, NUMBER, NUMBER), {"tree": TREES, "plan": -1, "version": NUMBER + 1}),
+        (Report(1, 1, 0, ID, NUMBER, (ID,) * TREES), {"peers": (ID,) * (TREES + 1), "tree": TREES}),
+        (Report(1, 1, 0, ID, 0, ()), {"peers": (ID + "f",), "reporter": ID + "f", "finding": -1}),
+    ],
+)
+def test_the_messages_of_streams_fit_a_frame_and_have_limits(valid: Wire, beyond: dict) -> None:
+    assert decode(*frames(encode(valid))[0]) == valid
+    for field, value in beyond.items():
+        [found] = frames(encode(msgspec.structs.replace(valid, **{field: value})))
+        with pytest.raises(ProtocolError, match=type(valid).__name__):
+            decode(*found)
+
+
+@pytest.mark.parametrize("kind", [0x19, 0x1C, 0x1D])
+def test_the_plans_and_reports_of_released_versions_are_skipped(kind: int) -> None:
+    assert decode(kind, msgspec.msgpack.encode([1, [ID]])) is None
+
+
 def test_the_largest_messages_fit_into_a_frame() -> None:
-    member = PlanMember("f" * 32, "255.255.255.255", 65535)
-    groups = [[member] * GROUP_MIN] * (MEMBERS_MAX // GROUP_MIN)
-    encode_fits(Plan((1 << 64) - 1, 1 << 40, "f" * 32, 20, groups, len(groups) - 1, MEMBERS_MAX))
-    encode_fits(Unfit((1 << 64) - 1, ["f" * 32] * UNFIT_MAX))
-    encode_fits(Gone((1 << 64) - 1, ["f" * 32] * UNFIT_MAX))
     encode_fits(Have((1 << 64) - 1, [1 << 20] * INDEXES_MAX))
     encode_fits(Join((1 << 64) - 1, "blake3:" + "f" * 64, bytes((1 << 20) // 8 + 1), 1 << 20, "z"))
 

@@ -57,22 +57,22 @@ from strew.protocol.messages import (
     Wire,
 )
 from strew.protocol.streams import SLICE_BYTES_MIN, Finding, Report, Route, Subscribe
+from strew.swarm.push.planner import GATHER_S, PERIOD_S
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.slots import UploadSlots
+from strew.swarm.state.timing import TICK_S
 from strew.swarm.swarm import Swarm
 
 KEY = 7
 CHUNK_BYTES = 1000
 ALL = "all"
 PLAN = 5
+PLANNED_S = max(GATHER_S, PERIOD_S) + 2 * TICK_S
 FINDINGS = {number: name for name, number in vars(Finding).items() if name.isupper()}
 
 
 def member(name: str) -> PlanMember:
     return PlanMember(name, "10.0.0.1", 7301)
-
-
-
 
 
 def action_text(action: Action) -> str:
@@ -207,11 +207,17 @@ class Board:
         """A neighbour becomes the parent for the even chunks, or in tree 1 for the odd ones."""
         chunks = self.bits(range(tree, self.chunks, 2)).to_wire()
         members = [member(each) for each in below]
-        route = Route(KEY, tree, PLAN, 1, "origin", False, chunks, SLICE_BYTES_MIN, members, [1] * len(below))
+        route = Route(
+            KEY, tree, PLAN, 1, "origin", False, chunks, SLICE_BYTES_MIN, members, [1] * len(below)
+        )
         return self.receives(name, structs.replace(route, **fields))
 
-    def subscribes(self, name: str, chunks: Iterable[int] | str = ALL, first: Iterable[int] = ()) -> list[str]:
-        return self.receives(name, Subscribe(KEY, self.bits(chunks).to_wire(), self.bits(first).to_wire()))
+    def subscribes(
+        self, name: str, chunks: Iterable[int] | str = ALL, first: Iterable[int] = ()
+    ) -> list[str]:
+        return self.receives(
+            name, Subscribe(KEY, self.bits(chunks).to_wire(), self.bits(first).to_wire())
+        )
 
     def streams(self, name: str, index: int, count: int = 1) -> list[str]:
         return self.brings(name, index, Role.STREAMED, count)
@@ -296,3 +302,33 @@ class Board:
             assert rounds < 2 + seconds * 100, "the swarm asks for ticks without end"
         self.now = until_s
         return lines
+
+
+def fed(chunks: int = 100, below: Sequence[str] = (), **terms) -> Board:
+    """A node that gets the even chunks from p and the odd ones from q. Those `below` have
+    subscribed to the even ones."""
+    board = Board(chunks, **terms)
+    for name in ("p", "q", *below):
+        board.joins(name, streams=True)
+    board.routes("p", 0, below)
+    board.routes("q", 1)
+    for name in below:
+        board.subscribes(name)
+    return board
+
+
+def planning(names: Sequence[str], board: Board | None = None) -> Board:
+    """An origin that has made its first plan, for these neighbours."""
+    board = board or Board(origin=True)
+    board.names(*names)
+    for name in names:
+        board.joins(name, streams=True)
+    board.wait(PLANNED_S)
+    return board
+
+
+def planned(board: Board) -> set[str]:
+    """The machines of an origin's plan, once the version that is due was made."""
+    board.wait(PLANNED_S)
+    root, route = [each for each in board.messages if isinstance(each[1], Route)][-1]
+    return {root, *(each.id for each in route.below)}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from strew.protocol.messages import ChunksFound, Role
+from strew.protocol.messages import ChunksFound
 from strew.swarm.haves import (
     BATCH_MAX,
     BATCH_S,
@@ -12,9 +12,11 @@ from strew.swarm.haves import (
     BATCH_S_PER_NEIGHBOUR,
     INDEXES_MAX,
     TO_SEED_S,
+    TURN_S,
 )
+from strew.swarm.state.state import FLOWING_S
 from strew.swarm.state.timing import TICK_S
-from tests.swarm.board import ALL, KEY, Board, containing
+from tests.swarm.board import ALL, KEY, Board, containing, fed
 
 
 def test_an_offer_is_preceded_by_all_news() -> None:
@@ -42,39 +44,32 @@ def test_a_new_neighbour_gets_only_new_haves() -> None:
     assert containing(board.brings("b", 2) + board.wait(1.0), "c: Have") == ["c: Have 2"]
 
 
-def pushed(neighbours: int, chunks: int, chunk_s: float) -> tuple[Board, list[str]]:
-    """A machine to which an origin pushes the first chunks, and the Haves that it sends."""
-    board = Board(1000, slots=0)
-    board.joins("o", origin=True)
+def pushed(neighbours: int, chunks: int) -> tuple[Board, list[str]]:
+    """A machine that is streamed a chunk at each tick, and the Haves that it sends."""
+    board = fed(1000, slots=0)
+    board.joins("released")
+    board.joins("asking", streams=True)
     for number in range(neighbours):
-        board.joins(f"n{number}")
+        board.joins(f"n{number}", streams=True)
     lines = []
     for chunk in range(chunks):
-        lines += board.brings("o", chunk, Role.COPIED) + board.wait(chunk_s)
+        lines += board.requests("asking", 999)
+        lines += board.streams("pq"[chunk % 2], chunk) + board.wait(TICK_S)
     return board, containing(lines, "Have")
 
 
-PERIOD = int(INNER_RATIO * (LAG_RATIO * STAR_MAX + LAG_SPARE))
-"""The chunks after which a neighbour has its turn, without a plan."""
-
-
-@pytest.mark.parametrize("chunk_s", [0.05, 0.5])
-def test_the_haves_for_pushed_chunks_do_not_grow_with_their_time(chunk_s: float) -> None:
-    _, haves = pushed(40, 5 * PERIOD, chunk_s)
-    assert all(4 <= len(containing(haves, f"n{number}: ")) <= 5 for number in range(40))
-    longest = PERIOD + BATCH_S_MAX / chunk_s + 2
-    assert all(len(line.split()) - 2 <= longest for line in haves)
-    assert len(containing(haves, "o: ")) >= 5 * PERIOD * chunk_s / TO_SEED_S / 2
-
-
-def test_neighbours_take_turns_so_that_some_always_have_news() -> None:
-    _, haves = pushed(40, PERIOD // 2, 0.5)
-    assert 15 <= len({line.split(":")[0] for line in haves}) <= 25
+@pytest.mark.parametrize("neighbours", [20, 60])
+def test_while_streams_flow_only_those_that_request_get_every_batch(neighbours: int) -> None:
+    _, haves = pushed(neighbours, 100)
+    turns = [line.split(":")[0] for line in haves if line.startswith("n")]
+    assert 1 < len(set(turns)) == len(turns) <= 100 * TICK_S / TURN_S + 1
+    for name in ("released", "asking"):
+        assert len(containing(haves, name)) >= 100 * TICK_S / BATCH_S_MAX
 
 
 def test_all_neighbours_hear_of_all_chunks_when_push_has_ended() -> None:
-    board, haves = pushed(40, 10, 0.5)
-    haves += containing(board.wait(PUSHING_MAX_S + BATCH_S_MAX), "Have")
+    board, haves = pushed(40, 10)
+    haves += containing(board.wait(FLOWING_S + board.swarm.silence_s + BATCH_S_MAX), "Have")
     for number in range(40):
         told = [word for line in containing(haves, f"n{number}: ") for word in line.split()[2:]]
         assert told == [str(chunk) for chunk in range(10)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from strew.protocol.messages import Ban, Role
+from strew.protocol.messages import Ban
 from strew.swarm.pull.pull import IDLE_AFTER_S, REFUSALS_MAX, UNRESTRICTED_S
 from tests.swarm.board import ALL, Board
 
@@ -38,31 +38,6 @@ def test_reconnecting_does_not_reset_the_count() -> None:
 # --- claims ---------------------------------------------------------------------------------------
 
 
-def test_a_chunk_that_few_claim_to_have_is_given() -> None:
-    """Also if they came first."""
-    board = Board(4, origin=True)
-    lines = board.joins("l", ALL)
-    for name in "wxyz":
-        lines += board.joins(name)
-    assert HELD_RATIO * 5 >= 1
-    lines += board.names(*"lwxyz")
-    chunks: set[int] = set()
-    while batch := assigned(lines):
-        chunks.update(chunk for _, chunk in batch)
-        lines = []
-        for owner, chunk in batch:
-            lines += board.sent(owner, chunk) + board.passed(owner, chunk)
-    assert chunks == {0, 1, 2, 3}
-
-
-def test_a_chunk_that_many_claim_to_have_is_not_given() -> None:
-    board = Board(4, origin=True)
-    for name in "ab":
-        board.joins(name, {0, 1})
-    lines = board.joins("c") + board.names(*"abc") + board.wait(1.0)
-    assert {chunk for _, chunk in assigned(lines)} <= {2, 3}
-
-
 def test_false_claims_keep_no_chunk_from_being_requested_at_the_origin() -> None:
     board = Board(credit=1)
     board.joins("l", ALL)
@@ -88,19 +63,3 @@ def test_a_neighbour_that_keeps_refusing_is_unreliable() -> None:
 
 
 # --- pushes of those that do not give -------------------------------------------------------------
-
-
-def test_an_origin_passes_on_nothing_that_it_is_sent() -> None:
-    board = Board(10, origin=True, push_slots=8)
-    for name in "ab":
-        board.joins(name)
-    assert board.begins("a", 9, Role.OWNED) == ["discard a 9"]
-
-
-def test_in_a_star_only_origins_give_chunks_to_pass_on() -> None:
-    board = Board(10)
-    board.joins("a")
-    board.joins("b")
-    board.joins("origin", origin=True)
-    assert "<<" not in " ".join(board.brings("a", 1, Role.OWNED))
-    assert "b << 2 copied" in board.brings("origin", 2, Role.OWNED)

@@ -6,10 +6,11 @@ import pytest
 
 from strew.protocol.messages import Ban, ChunksFound, Role
 from strew.swarm.misbehaviour import DUPLICATES_CORRECTED, DUPLICATES_MAX
+from strew.swarm.push.parents import SILENT_S
 from strew.swarm.state.timing import TICK_S
 from strew.telemetry.protocol import Downlink, Uplink
 from strew.telemetry.timeline import LinkStates
-from tests.swarm.board import ALL, KEY, Board, containing, member
+from tests.swarm.board import ALL, KEY, Board, containing, fed
 
 # --- neighbours and their haves -------------------------------------------------------------------
 
@@ -150,7 +151,7 @@ def test_a_peer_that_sends_duplicates_is_told_what_is_here() -> None:
     board.joins("b", ALL)
     for chunk in range(10):
         board.brings("a", chunk)
-    answers = [board.begins("b", chunk, Role.OWNED) for chunk in range(DUPLICATES_CORRECTED + 1)]
+    answers = [board.begins("b", chunk, Role.COPIED) for chunk in range(DUPLICATES_CORRECTED + 1)]
     assert answers[-2:] == [
         ["b: Have 0 1 2 3 4 5 6 7 8 9", f"discard b {DUPLICATES_CORRECTED - 1}"],
         [f"discard b {DUPLICATES_CORRECTED}"],
@@ -166,120 +167,6 @@ def test_a_useful_chunk_forgives_duplicates() -> None:
             board.begins("a", 1)
         board.brings("a", chunk, Role.COPIED)
     assert board.drops == []
-
-
-# --- the pusher of a stripe -----------------------------------------------------------------------
-
-
-def striped_board() -> Board:
-    """Of 32 machines in 8 stripes; p sends m stripe 1 (chunks 1, 9, 17 ...), q stripe 2."""
-    others = [f"x{place}" for place in range(29)]
-    board = Board(slots=0)
-    for name in "pqs":
-        board.joins(name)
-    board.joins("o", origin=True)
-    board.receives("o", plan([*others[:1], "p", "q", *others[1:], "m"]))
-    board.brings("p", 1, Role.COPIED)
-    board.brings("q", 2, Role.COPIED)
-    return board
-
-
-def test_the_pusher_of_a_stripe_is_told_at_once_of_a_chunk_from_elsewhere() -> None:
-    board = striped_board()
-    assert containing(board.brings("s", 9), "Have") == ["p: Have 1 2 9"]
-    assert containing(board.brings("s", 10), "Have") == ["q: Have 1 2 9 10"]
-
-
-def test_a_pusher_is_not_told_of_its_own_chunk() -> None:
-    board = striped_board()
-    assert containing(board.brings("p", 9, Role.COPIED), "Have") == []
-    assert containing(board.brings("p", 17), "Have") == []
-
-
-def test_a_pusher_that_left_is_not_told() -> None:
-    board = striped_board()
-    board.leaves("p")
-    assert containing(board.brings("s", 9), "Have") == []
-
-
-# --- the plan -------------------------------------------------------------------------------------
-
-
-def test_the_origin_makes_its_first_plan_at_once() -> None:
-    board = Board(origin=True, slots=1)
-    board.joins("a")
-    board.joins("b")
-    lines = board.names("a", "b")
-    assert containing(lines, "Plan") == ["a: Plan v1", "b: Plan v1"]
-
-
-def test_machines_that_join_together_make_one_new_plan() -> None:
-    board = Board(origin=True, slots=1)
-    board.joins("a")
-    board.names("a")
-    lines = []
-    for name in "bcd":
-        lines += board.names(name)
-        lines += board.wait(PLAN_PERIOD_S / 10)
-    assert containing(lines, "v2") == []
-    assert containing(board.wait(PLAN_PERIOD_S), "v2") == ["a: Plan v2"]
-
-
-def test_a_plan_names_machines_to_connect_to() -> None:
-    board = Board()
-    board.joins("o", origin=True)
-    assert board.receives("o", plan("mab")) == ["meet a b"]
-    assert board.receives("o", plan("mabc")) == [], "an old version says nothing"
-    assert board.receives("o", plan("mabc", version=2)) == ["meet a b c"]
-
-
-def test_a_later_neighbour_gets_the_plan_from_the_node_before_it() -> None:
-    board = Board()
-    board.joins("o", origin=True)
-    board.receives("o", plan("ma", "xy"))
-    assert containing(board.joins("a"), "Plan") == ["a: Plan v1"]
-    assert containing(board.joins("x"), "Plan") == ["x: Plan v1"], "an entry of the group below"
-    assert containing(board.joins("b"), "Plan") == [], "not in the plan"
-    assert containing(board.receives("a", plan("ma", "xy")), "Plan") == [], (
-        "it does not go in circles"
-    )
-
-
-def test_a_node_unfit_for_push_ignores_plans() -> None:
-    board = Board(fit=False)
-    board.joins("o", origin=True)
-    assert board.receives("o", plan("mab")) == []
-
-
-def test_the_origin_ignores_other_plans() -> None:
-    board = Board(origin=True, slots=1)
-    board.joins("a")
-    assert board.receives("a", plan("ax", version=9, origin="x")) == []
-    assert board.swarm.snapshot()["plan_version"] == 0
-
-
-@pytest.mark.parametrize(
-    "bad",
-    [
-        plan("m", "", version=3),
-        plan("mmm", version=3),
-        plan("ma", "b", version=3, fanout=1 << 40),
-        plan("ma", ["b"] * 30, version=3, fanout=1000),
-        plan("mab", version=3, origin="m"),
-        plan("ab", version=3),
-        Plan(KEY, -1, "", 0, [], -1, -1),
-        Plan(KEY, 1 << 62, "x", -8, [[member("m")]], 0, 0),
-        Plan(KEY, 1, "o", 8, [[member("m")]], -1, -1),
-    ],
-)
-def test_an_invalid_plan_does_no_harm(bad: Plan) -> None:
-    board = Board()
-    board.joins("a")
-    board.receives("a", bad)
-    board.joins("o", origin=True)
-    for chunk in range(5):
-        assert board.brings("o", chunk, Role.OWNED) is not None
-    assert board.wait(1.0) is not None
 
 
 # --- clocks ---------------------------------------------------------------------------------------
@@ -357,13 +244,11 @@ def test_the_downlink_from_offer_to_chunk() -> None:
 
 
 def test_expected_chunks_cannot_be_requested() -> None:
-    board = Board()
-    board.joins("o", origin=True)
+    board = fed()
     board.joins("a", {3})
-    board.brings("o", 2, Role.COPIED)
     assert link_states(board).down is Downlink.NOWHERE
-    board.wait(1.05)
-    assert link_states(board).down is Downlink.UNOFFERED, "pushing is over"
+    board.wait(1.5 * SILENT_S)
+    assert link_states(board).down is Downlink.UNOFFERED, "the stream stands still"
 
 
 def test_a_complete_node_is_finishing() -> None:

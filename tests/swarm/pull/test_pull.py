@@ -274,82 +274,6 @@ def test_pushed_chunks_are_not_renewed() -> None:
     assert requests_in(board.begins("a", 1, Role.COPIED)) == []
 
 
-def test_expected_chunks_are_not_requested() -> None:
-    board = Board()
-    board.joins("a")
-    board.joins("b")
-    board.joins("o", origin=True)
-    board.brings("o", 1, Role.COPIED)  # pushing has begun
-    board.has("a", 2)
-    assert requests_in(board.offers("a")) == [], "it is on its way by push"
-    assert ("a", 2) in requests_in(board.wait(2.0)), "or is it not?"
-
-
-def test_chunks_that_push_left_behind_are_requested_at_once() -> None:
-    board = Board(400)
-    board.joins("a")
-    board.joins("o", origin=True)
-    board.brings("o", 1, Role.COPIED)
-    board.has("a", 2)
-    assert requests_in(board.offers("a")) == []
-    assert requests_in(board.brings("o", 399, Role.COPIED)) == [("a", 2)]
-
-
-def expecting_board() -> Board:
-    """Chunks come by push; a offers 2, which may come that way as well."""
-    board = Board()
-    board.joins("a")
-    board.joins("o", origin=True)
-    board.brings("o", 1, Role.COPIED)
-    board.has("a", 2)
-    assert requests_in(board.offers("a")) == []
-    return board
-
-
-def test_expected_chunks_are_requested_while_an_origin_offers() -> None:
-    """It gives nothing by its plan then."""
-    board = expecting_board()
-    assert requests_in(board.offers("o")) == [("a", 2)]
-
-
-def test_when_an_origin_withdraws_its_offer_chunks_are_expected_again() -> None:
-    board = expecting_board()
-    board.offers("o")
-    board.closes("o")
-    board.has("a", 3)
-    assert requests_in(board.offers("a")) == []
-
-
-def test_expected_chunks_are_requested_while_an_origin_serves() -> None:
-    board = expecting_board()
-    assert requests_in(board.begins("o", 5)) == [("a", 2)]
-
-
-@pytest.mark.parametrize("push_is_late", [False, True])
-def test_chunks_as_late_as_a_late_push_are_not_requested(push_is_late: bool) -> None:
-    late = 500 - LAG_SPARE - LAG_RATIO * STAR_MAX - 10
-    board = Board(600, have={late})
-    board.joins("a")
-    board.joins("o", origin=True)
-    board.brings("o", 500, Role.COPIED)
-    if push_is_late:
-        assert f"discard o {late}" in board.begins("o", late, Role.COPIED)
-    board.has("a", late + 1)
-    assert requests_in(board.offers("a")) == ([] if push_is_late else [("a", late + 1)])
-
-
-def test_chunks_that_most_neighbours_have_are_requested() -> None:
-    """Nothing may come here by push though it goes on elsewhere."""
-    board = Board(400)
-    board.joins("o", origin=True)
-    for name in "abc":
-        board.joins(name, range(300))
-    board.brings("o", 1, Role.COPIED)
-    assert requests_in(board.offers("a")) == []
-    [(name, index)] = requests_in(board.wait(TICK_S))
-    assert name == "a" and index < 300 - LAG_SPARE - LAG_RATIO * STAR_MAX
-
-
 def test_a_chunk_arriving_by_push_is_cancelled_elsewhere() -> None:
     board = Board()
     board.joins("a", {1})
@@ -386,14 +310,6 @@ def test_the_origin_is_asked_only_for_what_nobody_else_has() -> None:
     board.joins("o", origin=True)
     board.joins("n", {0, 1, 2})
     assert requests_in(board.offers("o")) == [("o", 3)]
-
-
-def test_a_pushing_origin_is_asked_for_nothing() -> None:
-    board = Board()
-    board.joins("o", origin=True)
-    board.brings("o", 1, Role.OWNED)
-    assert requests_in(board.offers("o")) == []
-    assert requests_in(board.wait(1.5)), "the pushing has ended: what is missing is asked for"
 
 
 # --- slow, stalled, vanished ----------------------------------------------------------------------

@@ -9,7 +9,7 @@ from strew.protocol.messages import Ban, ChunksFound, ChunksWanted, PeerId, Role
 from strew.swarm.pull.pull import STALL_DEFAULT_S
 from strew.swarm.sites.importing import REQUESTS_MAX, SMALL_BYTES, START_BYTES, UNTIMED_BYTES
 from strew.swarm.sites.sourcing import FEEDERS_MAX
-from tests.swarm.board import ALL, KEY, Board, containing
+from tests.swarm.board import ALL, KEY, Board, containing, planning
 from tests.swarm.sites.test_sites import (
     CHUNK_BYTES,
     CLAIMED_S,
@@ -365,19 +365,11 @@ def test_a_node_owes_nothing_to_a_site_that_does_not_fetch():
 def test_an_origin_offers_to_other_sites_only_while_its_uplink_has_room():
     board = Board(1000, origin=True)
     assert "x: Offer" in joins(board, "x", far=True)
-    lines = board.names(*"abc", seen=True) + board.wait(0.1)
-    lines += [line for name in "abc" for line in joins(board, name)] + board.wait(0.1)
-    assert containing(lines, "x: ") == ["x: Close"]
-    for _ in range(40):
-        given, lines = assigned(lines), []
-        for owner, index in given:
-            lines += board.sent(owner, index) + board.passed(owner, index)
-            lines += [line for name in "abc" for line in board.has(name, index)]
-        lines += board.wait(0.05)
-        assert not containing(lines, "x: ")
-    for owner, index in assigned(lines):
-        board.slots.push_limit = 0
-        board.sent(owner, index)
+    planning("a", board).subscribes("a", range(41))
+    while board.queued["a"]:
+        board.takes("a")
+        board.wait(0.05)
+        assert not board.neighbour("x").offered
     assert containing(board.wait(1.0), "x: ") == ["x: Offer"]
 
 

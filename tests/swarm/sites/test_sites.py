@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
-from msgspec import structs
-
 from strew.protocol.gateways import Enrol, Fetching, Gateway, Inlet, InletIsSlow
-from strew.protocol.messages import MessageReceived, NeighbourJoined, PeerId, PlanMember, Retiring, Role, Send, Tick
+from strew.protocol.messages import (
+    MessageReceived,
+    NeighbourJoined,
+    PeerId,
+    PlanMember,
+    Retiring,
+    Role,
+    Send,
+    Tick,
+)
+from strew.protocol.streams import Route
 from strew.swarm.sites.election import SILENT_S, TERM_MAX
 from strew.swarm.sites.ranking import PROBE_MIN_S, Probing
 from strew.swarm.state.slots import FAR_PIPELINE_MAX
-from tests.swarm.board import ALL, KEY, Board, containing, member
+from tests.swarm.board import ALL, KEY, PLAN, Board, containing, member
 
 RTT_S = 0.1
 CHUNKS, CHUNK_BYTES = 4000, 8000
@@ -18,7 +26,9 @@ CLAIMED_S = 0.4
 
 def joins(board, name, have=(), *, far=False, zone="", origin=False):
     address = {"host": "10.0.0.2", "port": 7301, "is_far": far, "rtt_s": RTT_S * far}
-    return board.play(NeighbourJoined(PeerId(name), board.bits(have), zone, origin, **address))
+    return board.play(
+        NeighbourJoined(PeerId(name), board.bits(have), zone, origin, streams=True, **address)
+    )
 
 
 def site(board, name, have=(), *, zone="", is_origin=False):
@@ -45,14 +55,15 @@ def sent(board, name, message):
 # --- election ------------------------------------------------------------------------------------
 
 
-def test_a_site_that_lacks_chunks_elects_a_gateway_which_assigns_them():
+def test_a_site_that_lacks_chunks_elects_a_gateway_which_streams_them():
     board = Board()
     joins(board, "a")
     assert not requests(site(board, "x", ALL, is_origin=True), "x")
     lines = board.wait(CLAIMED_S)
-    assert {"a: Gateway", "x: Gateway", "a: Plan v1", "x: Request 0"} <= set(lines)
-    assert board.plans[-1].scope == Scope.GATEWAY
-    assert "a << 0 owned" in board.brings("x", 0) + board.wait(0.2)
+    assert {"a: Gateway", "x: Gateway", "a: Route", "x: Request 0"} <= set(lines)
+    assert board.last("a", Route).is_gateway
+    board.subscribes("a")
+    assert "a << 0 streamed" in board.brings("x", 0) + board.wait(0.2)
 
 
 def test_a_site_that_has_everything_needs_no_gateway():
@@ -123,27 +134,17 @@ def test_only_the_plan_of_the_present_gateway_is_followed():
     joins(board, "g"), joins(board, "h")
     board.receives("g", Gateway(KEY, 2, False, "g"))
     for origin, is_followed in (("h", False), ("g", True)):
-        own = structs.replace(plan("ma", origin=origin), scope=Scope.GATEWAY)
-        assert ("meet a" in board.receives(origin, own)) == is_followed
+        lines = board.routes(origin, 0, "a", origin=origin, is_gateway=True)
+        assert ("meet a" in lines) == is_followed
 
 
 def test_the_first_plan_of_a_gateway_that_has_become_the_origin_is_followed():
     board = Board()
     joins(board, "g")
     board.receives("g", Gateway(KEY, 1, False, "g"))
-    board.receives("g", structs.replace(plan("ma", origin="g", version=5), scope=Scope.GATEWAY))
+    board.routes("g", 0, "a", origin="g", version=5, is_gateway=True)
     board.receives("g", Gateway(KEY, 2, True, "g"))
-    first = structs.replace(plan("mb", origin="g"), scope=Scope.ORIGIN)
-    assert "meet b" in board.receives("g", first)
-
-
-def test_a_gateway_gives_way_to_the_plan_of_an_earlier_release():
-    board = Board()
-    site(board, "x", ALL, is_origin=True)
-    board.wait(CLAIMED_S)
-    joins(board, "a")
-    assert "meet a" in board.receives("a", plan("am"))
-    assert not board.swarm.assigns
+    assert "meet b" in board.routes("g", 0, "b", origin="g", plan=PLAN + 1)
 
 
 def test_machines_enrol_along_the_way_of_the_claim():
@@ -161,7 +162,7 @@ def test_a_gateway_plans_for_those_that_enrol():
     site(board, "x", ALL, is_origin=True)
     board.wait(CLAIMED_S)
     board.receives("a", Enrol(KEY, [(member("b"), "")]))
-    assert "meet a b" in board.wait(0.5)
+    assert "meet b" in board.wait(0.5)
 
 
 def takes(board, name, indexes, seconds):
@@ -339,7 +340,7 @@ def test_far_requests_take_no_slot_and_have_a_limit():
 def test_an_origin_pushes_nothing_to_another_site():
     board = Board(origin=True)
     lines = joins(board, "x", far=True) + board.names("x") + board.wait(1.0)
-    assert not containing(lines, "<<") and not board.plans
+    assert not containing(lines, "<<") and not containing(lines, "Route")
     assert {"x: Gateway", "x: Offer"} <= set(lines)
 
 

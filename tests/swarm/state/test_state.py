@@ -13,7 +13,7 @@ from strew.protocol.messages import PeerId, Role
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.slots import Slot, UploadSlots
 from strew.swarm.state.state import SwarmState
-from strew.swarm.state.timing import SEND, SILENT_HOPS, TIMED_MIN, UNTIMED_S
+from strew.swarm.state.timing import SEND, TIMED_MIN, UNTIMED_S
 
 CHUNKS = 40
 
@@ -94,53 +94,6 @@ def test_availability_is_the_sum_of_what_neighbours_have(
 # --- what comes by push ---------------------------------------------------------------------------
 
 
-def test_chunks_behind_a_pushed_one_are_expected_while_push_lasts() -> None:
-    state = new_state(have=(5,))
-    state.on_push(range(1), 1.0)
-    assert state.expected(1.0) >> 5 & 1 and not state.offerable(1.0)
-    over_s = 1.0 + PUSHING_MAX_S
-    assert not state.expected(over_s) and state.offerable(over_s) == 1 << 5
-
-
-def test_push_lasts_for_some_of_its_usual_gaps() -> None:
-    state = new_state()
-    for turn in range(100):
-        state.on_push(range(1), 1.0 + 0.001 * turn)
-    assert lasts_s(state, 1.099) == pytest.approx(PUSHING_MIN_S)
-    for turn in range(100):
-        state.on_push(range(1), 2.0 + 0.5 * turn)
-    assert lasts_s(state, 51.5) == pytest.approx(PUSHING_MAX_S)
-
-
-def test_push_that_is_slow_from_its_start_lasts_for_some_hops() -> None:
-    state = new_state()
-    for turn in range(100):
-        state.on_push(range(1), 2.0 + 0.5 * turn)
-    assert lasts_s(state, 51.5) == pytest.approx(SILENT_HOPS * 0.5)
-
-
-def test_over_a_thin_link_push_may_pause_for_longer() -> None:
-    state = new_state()
-    for turn in range(100):
-        state.arrival_pace.add_sample(1000, 5.0)
-        state.on_push(range(1), 6.0 + 5.0 * turn)
-    assert lasts_s(state, 501.0) == pytest.approx(PUSHING_ARRIVALS * 5.0)
-
-
-def lasts_s(state: SwarmState, since_s: float) -> float:
-    """How long pushing is taken to go on after this, to the millisecond."""
-    return next(ms / 1000 for ms in range(1_000_000) if not state.pushing(since_s + ms / 1000))
-
-
-def test_an_origin_that_lacks_a_chunk_does_not_show_how_far_push_is() -> None:
-    state = new_state()
-    state.on_push(range(1), 1.0)
-    state.remove_claim(meet(state, "o", tuple(range(CHUNKS)), origin=True), 5)  # it sent a bad one
-    meet(state, "a", tuple(range(CHUNKS)))
-    state.update_frontier(1.0)
-    assert state.expected(1.0) == 0, "the other neighbour has everything"
-
-
 # --- sending --------------------------------------------------------------------------------------
 
 
@@ -173,11 +126,11 @@ def test_the_timeout_of_a_send_grows_with_its_usual_time() -> None:
     assert slow.send_timeout_s(1000) == pytest.approx(SEND.seconds(1.0))
 
 
-def test_before_sends_were_timed_the_timeout_grows_with_their_number() -> None:
+def test_before_sends_were_timed_the_timeout_is_long() -> None:
     state = new_state()
     for name in "abc":
         state.send_chunk(meet(state, name), 1, 1.0, Role.COPIED)
-    assert state.send_timeout_s(1000) == 3 * UNTIMED_S
+    assert state.send_timeout_s(1000) == UNTIMED_S
 
 
 def used_to(state: SwarmState, neighbour: Neighbour, seconds: float) -> None:
@@ -187,97 +140,15 @@ def used_to(state: SwarmState, neighbour: Neighbour, seconds: float) -> None:
         state.end_send(neighbour, turn, seconds, done=True)
 
 
-def pushes(state: SwarmState, paces: dict[str, float], rounds: int, now: float = 1.0) -> float:
-    """Push a chunk of 1000 bytes to each of them at once, so many times; when all has left."""
-    for turn in range(rounds):
-        for name in paces:
-            state.send_chunk(state.neighbours[PeerId(name)], turn, now, Role.COPIED)
-        ends = sorted((now + seconds, name) for name, seconds in paces.items())
-        for at_s, name in ends:
-            state.end_send(state.neighbours[PeerId(name)], turn, at_s, done=True)
-        now = ends[-1][0]
-    return now
-
-
-def test_a_receiver_far_slower_than_its_share_gets_no_pushes() -> None:
-    state = new_state(have=tuple(range(CHUNKS)))
-    for name in "abcd":
-        meet(state, name)
-    now = 1.0
-    for _ in range(2):  # before the first there was nothing to send
-        now = pushes(state, dict.fromkeys("abc", 0.1), 3 * MEASURE_ROUNDS, now)
-        state.pause_slow_receivers(now)
-    now = pushes(state, {"d": 0.1}, 1, now)
-    for name, seconds in (("c", 0.08 * SLOW_SHARES), ("d", 0.12 * SLOW_SHARES)):
-        for _ in range(RECENT_SENDS):
-            state.neighbours[PeerId(name)].count_sent(1000, seconds, pushed=True)
-    state.pause_slow_receivers(now)
-    assert [n.id for n in state.neighbours.values() if n.no_push_until_s > now] == ["d"]
-
-
-def test_a_slow_receiver_that_is_being_sent_to_is_detached() -> None:
-    """Its patience need not end first: it has shown often enough how it takes chunks."""
-    state = new_state(have=tuple(range(CHUNKS)))
-    for name in "abcd":
-        meet(state, name)
-    now = 1.0
-    for _ in range(2):
-        now = pushes(state, dict.fromkeys("abc", 0.1), 3 * MEASURE_ROUNDS, now)
-        state.pause_slow_receivers(now)
-    slow, quick = state.neighbours[PeerId("d")], state.neighbours[PeerId("a")]
-    for _ in range(RECENT_SENDS):
-        slow.count_sent(1000, 0.12 * SLOW_SHARES, pushed=True)
-    state.send_chunk(slow, 39, now, Role.COPIED)
-    state.send_chunk(quick, 39, now, Role.COPIED)
-    state.pause_slow_receivers(now)
-    assert (slow.slot, quick.slot) == (Slot.DETACHED, Slot.PUSHING)
-    state.end_send(slow, 39, now + 0.1, done=True)
-    assert slow.no_push_until_s == now + PUSH_PAUSE_S, "it is no quicker than before"
-
-
-def test_a_thinner_uplink_does_not_make_receivers_slow_forever() -> None:
-    state = new_state(have=tuple(range(CHUNKS)))
-    for name in "abc":
-        meet(state, name)
-    now, skipped = 1.0, []
-    for seconds, periods in ((0.1, 3), (1.0, 80)):
-        for _ in range(periods):
-            now = pushes(state, dict.fromkeys("abc", seconds), MEASURE_ROUNDS, now)
-            state.pause_slow_receivers(now)
-            skipped.append(any(n.no_push_until_s > now for n in state.neighbours.values()))
-    assert not any(skipped[:3]) and any(skipped) and not any(skipped[-10:])
-
-
-def test_equal_receivers_are_never_slow() -> None:
-    state = new_state(have=tuple(range(CHUNKS)))
-    paces = dict.fromkeys("abcdefgh", 3.0)
-    for name in paces:
-        meet(state, name)
-    now = pushes(state, paces, 2 * RECENT_SENDS)
-    state.pause_slow_receivers(now)
-    assert all(n.no_push_until_s == 0.0 for n in state.neighbours.values())
-
-
-def test_requested_chunks_do_not_make_a_receiver_slow() -> None:
-    """Few are served at once, each with more of the uplink than it would be pushed with."""
-    state = new_state(have=tuple(range(CHUNKS)))
-    neighbour = meet(state, "a")
-    for role, push_pace in ((Role.SERVED, 0.0), (Role.COPIED, 0.001)):
-        for turn in range(RECENT_SENDS):
-            state.send_chunk(neighbour, turn, 1.0, role)
-            state.end_send(neighbour, turn, 2.0, done=True)
-        assert neighbour.push_pace == pytest.approx(push_pace)
-
-
-def test_a_receiver_with_room_again_gets_pushes() -> None:
+def test_a_slow_send_goes_on_without_its_slot() -> None:
     state = new_state()
     neighbour = meet(state, "a")
     used_to(state, neighbour, 0.001)
-    state.send_chunk(neighbour, 1, 1.0, 0)
-    state.pause_slow_receivers(2.0)
-    assert neighbour.no_push_until_s == 2.0 + PUSH_PAUSE_S
+    state.send_chunk(neighbour, 1, 1.0)
+    state.detach_slow_receivers(2.0)
+    assert neighbour.slot is Slot.DETACHED and not state.slots.serving
     state.end_send(neighbour, 1, 2.5, done=True)
-    assert neighbour.no_push_until_s <= 2.5
+    assert not state.slots.detached
 
 
 def test_a_pause_of_this_process_does_not_count() -> None:

@@ -34,7 +34,6 @@ from tests.swarm.board import ALL, KEY, Board
 TABLES = {
     "chunks": tables.CHUNK_STATES,
     "sending": tables.SENDING_STATES,
-    "assignment": tables.ASSIGNMENT_STATES,
     "peers": tables.PEER_STATES,
     "neighbours": tables.NEIGHBOUR_STATES,
 }

@@ -6,7 +6,7 @@ from itertools import accumulate
 
 import pytest
 
-from strew.swarm.state.timing import LATE_MAX_S, TIMED_MIN, ChunkTimes, HopTime
+from strew.swarm.state.timing import LATE_MAX_S, TIMED_MIN, UNTIMED_S, ChunkTimes, HopTime
 
 
 def test_the_pace_starts_as_a_mean_and_then_follows_the_last_chunks() -> None:
@@ -39,21 +39,17 @@ def test_more_chunks_at_once_than_usual_take_longer() -> None:
     assert pace.seconds(1000, at_once=9) == pytest.approx(3.0)
 
 
-def hop_after(gaps_s: list[float], stripes: int = 4) -> HopTime:
+def hop_after(gaps_s: list[float]) -> HopTime:
     hop = HopTime()
-    hop.on_plan(stripes, 0.0)
+    hop.on_push(0.0)
     for now in accumulate(gaps_s):
-        hop.on_push(now, 0.0)
+        hop.on_push(now)
     return hop
 
 
-def test_a_hop_takes_a_round_of_the_stripes_also_if_they_deliver_together() -> None:
-    assert hop_after([0.5] * 40).seconds == pytest.approx(2.0)
-    assert hop_after([2.0, 0.0, 0.0, 0.0] * 10).seconds == pytest.approx(2.0, rel=0.2)
-
-
-def test_the_wait_for_the_first_push_is_a_hop() -> None:
-    assert hop_after([3.0], stripes=24).seconds == 3.0
+def test_a_hop_takes_a_round_of_the_streams_also_if_they_deliver_together() -> None:
+    assert hop_after([1.0] * 40).seconds == pytest.approx(2.0)
+    assert hop_after([2.0, 0.0] * 20).seconds == pytest.approx(2.0, rel=0.2)
 
 
 def test_a_pause_of_the_source_is_no_rate() -> None:
@@ -61,7 +57,7 @@ def test_a_pause_of_the_source_is_no_rate() -> None:
 
 
 def test_a_source_that_begins_late_is_no_slow_link() -> None:
-    assert hop_after([3600.0]).seconds == UNEXPLAINED_GAP_MAX_S
+    assert hop_after([3600.0]).gap_s == UNTIMED_S
 
 
 def test_a_process_that_is_always_late_allows_its_peers_the_same() -> None:
@@ -76,4 +72,4 @@ def test_a_late_process_is_patient_for_a_while() -> None:
     hop.on_tick(60.0, 100.0)
     assert hop.seconds == LATE_MAX_S
     hop.on_tick(0.0, 200.0)
-    assert hop.seconds == pytest.approx(0.004)
+    assert hop.seconds == pytest.approx(0.002)

@@ -1,0 +1,82 @@
+"""A node subscribes at its parents, and requests only what they will not bring."""
+
+from __future__ import annotations
+
+from strew.protocol.messages import (
+    ChunksFound,
+    Role,
+)
+from strew.protocol.streams import (
+    Subscribe,
+    Unroute,
+)
+from strew.swarm.push.parents import ORPHANED_S, SILENT_S
+from strew.swarm.state.timing import TICK_S
+from tests.swarm.board import (
+    KEY,
+    Board,
+    containing,
+    fed,
+)
+
+
+def test_a_new_parent_is_asked_for_what_is_neither_here_nor_arriving() -> None:
+    board = fed(8, have={0})
+    board.begins("p", 2, Role.STREAMED)
+    assert board.routes("q", 0, version=2) == ["p: Unsubscribe", "q: Subscribe"]
+    assert board.last("q", Subscribe).chunks == board.bits({4, 6}).to_wire()
+    board.wait(ORPHANED_S + 2 * TICK_S)
+    assert board.last("q", Subscribe).chunks == board.bits({2}).to_wire()
+    assert board.routes("p", 0, "a", version=1) == ["p: Unsubscribe"]
+
+
+def test_chunks_are_requested_only_when_their_stream_stands_still() -> None:
+    board = fed()
+    board.wait(5 * SILENT_S)
+    board.joins("a", {2})
+    assert not board.offers("a") + board.wait(SILENT_S / 2)
+    assert "a: Request 2" in board.wait(SILENT_S)
+
+
+def test_a_dismissed_node_says_that_it_is_alive_and_soon_requests() -> None:
+    board = fed()
+    board.joins("a", {2, 3})
+    board.offers("a")
+    assert not board.receives("a", Unroute(KEY, 0))
+    assert "p: Report BACK m" in board.receives("p", Unroute(KEY, 0))
+    assert board.wait(ORPHANED_S + 2 * TICK_S) == ["a: Request 2"]
+
+
+def test_a_dead_stream_is_not_awaited_if_only_an_unreliable_neighbour_has_its_chunks() -> None:
+    board = Board()
+    board.joins("a", {2})
+    board.offers("a")
+    board.wait(60.0)
+    assert board.neighbour("a").unreliable
+    board.joins("p", streams=True)
+    board.routes("p")
+    board.leaves("p")
+    board.has("a", 4)
+    assert containing(board.offers("a") + board.wait(60.0), "a: Request")
+
+
+def test_a_parent_that_keeps_its_chunks_or_sends_wrong_ones_is_reported() -> None:
+    board = fed()
+    board.has("p", 0)
+    assert "q: Report WRONG p" in board.wait(3 * SILENT_S)
+    assert "p: Report WRONG q" in board.corrupts("q", 1)
+
+
+def test_a_parent_hears_at_once_of_its_chunks_that_came_from_elsewhere() -> None:
+    board = fed(slots=0)
+    assert not board.streams("p", 0)
+    assert board.brings("q", 2) == ["p: Have 0 2"]
+    assert board.play(ChunksFound(KEY, (3,))) == ["q: Have 0 2 3"]
+
+
+def test_what_a_child_that_is_ahead_needs_is_asked_for_first() -> None:
+    board = fed()
+    board.routes("p", 0, "a")
+    board.joins("a", range(96), streams=True)
+    board.subscribes("a")
+    assert board.last("p", Subscribe).first == board.bits({96, 98}).to_wire()

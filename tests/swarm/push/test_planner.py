@@ -1,0 +1,122 @@
+"""The origin decides who has a place. Of the machines a to h, a is the parent of c and e."""
+
+from __future__ import annotations
+
+import pytest
+
+from strew.protocol.messages import (
+    MembersNamed,
+    PlanMember,
+)
+from strew.protocol.streams import (
+    Finding,
+    Report,
+    Route,
+)
+from strew.swarm.push.planner import WITHHELD_S
+from tests.swarm.board import (
+    ALL,
+    KEY,
+    Board,
+    planned,
+    planning,
+)
+
+CROWD = "abcdefgh"
+
+
+def reports(board: Board, reporter: str, finding: int, *peers: str) -> None:
+    board.receives(reporter, Report(KEY, 0, board.last("a", Route).plan, reporter, finding, peers))
+
+
+def test_an_origin_sends_each_chunk_into_one_tree() -> None:
+    board = planning(CROWD)
+    assert planned(board) == set(CROWD)
+    for name in CROWD:
+        board.subscribes(name)
+        while board.queued.get(name):
+            board.takes(name)
+    assert [board.neighbour(name).sent_bytes for name in "abc"] == [50_000, 50_000, 0]
+
+
+def test_machines_that_join_together_share_a_version() -> None:
+    board = planning("ab")
+    for name in CROWD[2:]:
+        board.joins(name, streams=True)
+    assert planned(board) == set(CROWD) and board.swarm.snapshot()["plan_version"] <= 3
+
+
+@pytest.mark.parametrize("terms", [{"streams": False}, {"fit": False}, {"have": ALL}])
+def test_released_unfit_and_complete_machines_lose_their_place(terms: dict) -> None:
+    board = planning("ab")
+    board.names("x")
+    assert "x" in planned(board)
+    board.joins("x", **{"streams": True, **terms})
+    board.names("x")
+    assert planned(board) == set("ab")
+
+
+def test_an_origin_serves_requests_only_while_its_streams_stand_still() -> None:
+    board = planning("ab")
+    board.joins("x")
+    assert board.requests("x", 0) == ["x: Nack 0"]
+    assert "x: Offer" in board.wait(WITHHELD_S)
+
+
+def test_an_origin_serves_a_fleet_of_mostly_released_nodes() -> None:
+    board = planning("a")
+    assert "x: Offer" in board.joins("x") + board.joins("y")
+
+
+@pytest.mark.parametrize("finding", [Finding.GONE, Finding.SLOW, Finding.WRONG])
+def test_a_report_counts_only_for_an_edge_of_the_reporter(finding: int) -> None:
+    board = planning(CROWD)
+    reports(board, "e", finding, "c")
+    assert planned(board) == set(CROWD)
+    reports(board, "a", finding, "c")
+    assert planned(board) == set(CROWD) - {"c"}
+
+
+def test_a_parent_whose_children_are_both_behind_is_left_out() -> None:
+    board = planning(CROWD)
+    reports(board, "a", Finding.BEHIND, "c", "e")
+    assert planned(board) == set(CROWD) - {"a"}
+
+
+@pytest.mark.parametrize("finding", ["GONE", "SLOW", "WRONG"])
+def test_a_machine_that_is_alive_gets_a_place_again_unless_it_was_wrong(finding: str) -> None:
+    board = planning(CROWD)
+    reports(board, "a", getattr(Finding, finding), "c")
+    assert "c" not in planned(board)
+    reports(board, "c", Finding.BACK, "c")
+    assert ("c" in planned(board)) == (finding != "WRONG")
+
+
+@pytest.mark.guard("invariant 9")
+@pytest.mark.parametrize("finding", [Finding.GONE, Finding.SLOW, Finding.BEHIND, Finding.WRONG])
+def test_no_machine_is_banned_even_if_all_others_report_it(finding: int) -> None:
+    board = planning(CROWD)
+    for witness in CROWD.replace("c", ""):
+        reports(board, witness, finding, "c")
+    assert "c" not in planned(board)
+    assert not board.drops and "c" in board.swarm.neighbours
+
+
+def test_a_machine_that_comes_after_the_end_gets_a_new_plan() -> None:
+    board = planning("a")
+    board.has("a", *range(100))
+    assert planned(planning("xy", board)) == set("xy")
+    assert board.last("x", Route).plan != board.last("a", Route).plan
+
+
+def test_a_member_that_has_become_a_publisher_does_not_replace_a_first_machine() -> None:
+    board = planning("abc")
+    board.joins("c", origin=True, streams=True)
+    board.leaves("a")
+    assert planned(board) == {"b"}
+
+
+def test_a_named_machine_without_a_port_gets_no_place() -> None:
+    board = planning("a")
+    board.play(MembersNamed(((PlanMember("x", "10.0.0.1", 0), ""),)))
+    assert planned(board) == {"a"}

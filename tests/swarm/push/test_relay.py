@@ -1,0 +1,67 @@
+"""Subscribers get their chunks once, in order, as soon as these are here."""
+
+from __future__ import annotations
+
+import pytest
+
+from strew.protocol import codec
+from strew.protocol.messages import (
+    ChunkArriving,
+    Role,
+)
+from strew.swarm.push.children import FILLED_MAX
+from tests.swarm.board import (
+    ALL,
+    KEY,
+    Board,
+    fed,
+)
+
+
+def drained(board: Board, name: str) -> list[range]:
+    runs = []
+    while queued := board.queued.get(name):
+        runs.append(range(queued[0].index, queued[0].index + queued[0].count))
+        board.takes(name)
+    return runs
+
+
+def test_a_stream_has_what_is_asked_first_and_then_the_rest_in_growing_runs() -> None:
+    board = Board(have=ALL)
+    board.joins("a", {3}, fit=False, streams=True)
+    board.subscribes("a", first={90})
+    board.has("a", 50)
+    runs = drained(board, "a")
+    assert [i for run in runs for i in run] == [90, *sorted(set(range(100)) - {3, 50, 90})]
+    assert len(runs[0]) == 1 < max(map(len, runs)) <= codec.RUN_CHUNKS_MAX
+    assert board.swarm.traffic()["sent_bytes"] == 98_000
+
+
+def test_a_child_gets_only_its_tree_and_does_not_wait_for_its_sibling() -> None:
+    board = fed(below="ab")
+    board.streams("p", 0, 20)
+    assert [run.start for run in drained(board, "a")] == list(range(0, 20, 2))
+    assert 0 < len(board.queued["b"]) < 5
+
+
+@pytest.mark.parametrize("fails", [Board.aborts, Board.corrupts])
+def test_a_chunk_is_sent_while_it_arrives_and_again_after_it_has_failed(fails) -> None:
+    board = fed(below="a")
+    assert "a << 0 streamed" in board.play(ChunkArriving("p", KEY, 0, Role.STREAMED, 1, True))
+    assert "unsend a 0" in fails(board, "p", 0)
+    assert not board.play(board.queued["a"].pop().not_sent())
+    assert "a << 0 streamed" in board.brings("q", 0)
+
+
+def test_the_sends_to_a_child_end_when_it_leaves() -> None:
+    board = fed(below="a", have={0})
+    assert "unsend a 0" in board.leaves("a") and not board.swarm.subscribed
+
+
+@pytest.mark.parametrize(("fit", "served"), [(True, 0), (False, FILLED_MAX)])
+def test_beside_children_only_a_few_uploads_may_subscribe(fit: bool, served: int) -> None:
+    board = Board(have=ALL)
+    for name in map(str, range(2 * FILLED_MAX)):
+        board.joins(name, fit=fit, streams=True)
+        board.subscribes(name)
+    assert len(board.queued) == served
