@@ -27,7 +27,6 @@ from strew.protocol.messages import (
     Leave,
     MessageReceived,
     NoticeChanged,
-    Request,
     Send,
     StateChanged,
     swarm_key_of,
@@ -189,7 +188,7 @@ def test_a_neighbour_becomes_a_source_when_it_is_named() -> None:
     play = linked()
     play.opens(origin=True)
     assert not receivers(play.joins(LOWER, CHUNKS), Subscribe)
-    assert set(receivers(play.do(SourceNamed(FILE, SOURCE)), Request)) == {LOWER}
+    assert set(receivers(play.do(SourceNamed(FILE, SOURCE)), Subscribe)) == {LOWER}
 
 
 def test_a_source_is_dialled_however_often_that_fails() -> None:

@@ -161,8 +161,8 @@ def test_a_gateway_plans_for_those_that_enrol():
     joins(board, "a")
     site(board, "x", ALL, is_origin=True)
     board.wait(CLAIMED_S)
-    board.receives("a", Enrol(KEY, [(member("b"), "")]))
-    assert "meet b" in board.wait(0.5)
+    lines = board.receives("a", Enrol(KEY, [(member("b"), "")]))
+    assert "meet b" in lines + board.wait(0.5)
 
 
 def takes(board, name, indexes, seconds):

@@ -1,0 +1,13 @@
+"""The leading stream of an origin is limited to a share of the rate."""
+
+import pytest
+
+from strew.swarm.push.turns import MEASURE_RUNS, SHARE, Turns
+
+
+def test_the_leading_stream_gets_its_share_once_the_rate_is_known() -> None:
+    turns = Turns()
+    for _ in range(MEASURE_RUNS):
+        assert turns.take(1000, 0.0)
+        turns.count(1000, 1.0)
+    assert sum(turns.take(1000, now) for now in range(100)) == pytest.approx(100 * SHARE, abs=2)
