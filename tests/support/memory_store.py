@@ -74,6 +74,15 @@ class MemoryStore:
         """See DiskStore.put."""
         return self._copy(artifact).put(index, data)
 
+    def put_run(self, artifact: ArtifactId, run: range, data: memoryview) -> bool:
+        """See DiskStore.put_run: the chunks always go one by one."""
+        self._copy(artifact)
+        return False
+
+    def run_reader(self, artifact: ArtifactId, run: range) -> None:
+        """See DiskStore.run_reader: the chunks always go one by one."""
+        self._copy(artifact)
+
     def open_writer(self, artifact: ArtifactId, index: int) -> ChunkWriter:
         """See DiskStore.open_writer."""
         return _MemoryWriter(self._copy(artifact), index)
