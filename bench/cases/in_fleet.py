@@ -1,8 +1,8 @@
 """One real node at full speed, in the place that it would have among 1000 machines.
 
-It follows a plan for that many, and has encrypted links to 40 neighbours (bench.cases.neighbours).
+It is an inner node, with encrypted links to two parents and two children (bench.cases.neighbours).
 With payload threads from the start, the main thread moves no payload. So the run gives the costs
-for `strew sim --cpu-chunk` and `--cpu-gib`. The gossip of 1000 members is not included.
+for `strew sim --cpu-chunk` and `--cpu-gib`. Gossip and other neighbours are not included.
 """
 
 import asyncio
@@ -29,11 +29,11 @@ OTHER_THREADS = "sim --cpu-gib: other threads"
 
 
 class Run(NamedTuple):
-    """One transfer. Costs are for each chunk and GiB that was received or sent."""
+    """One transfer. Costs are for each run and GiB that was received or sent."""
 
     received_gbit_per_s: float
-    sent_ratio: float
-    main_ms_per_chunk: float
+    run_mib: float
+    main_ms_per_run: float
     others_s_per_gib: float
 
 
@@ -49,8 +49,8 @@ def run(bench: Bench) -> Iterator[Figure]:
     note = f"chunks of {manifest.size_bytes / manifest.chunk_count / MIB:.2f} MiB"
     rows = (
         (RECEIVED, "Gbit/s"),
-        ("sent meanwhile, over received", "ratio"),
-        (MAIN_THREAD, "CPU ms/chunk"),
+        ("average run", "MiB"),
+        (MAIN_THREAD, "CPU ms/run"),
         (OTHER_THREADS, "CPU s/GiB"),
     )
     for (what, unit), samples in zip(rows, zip(*runs, strict=True), strict=True):
@@ -72,11 +72,11 @@ def _transfer(processes: Processes, folder: Path, manifest: Manifest) -> Run:
         processes.stop(neighbours)
         processes.stop(node)
     shutil.rmtree(folder / "data")
-    main_s, sent_ratio = after.main_s - before.main_s, result["chunks"] / manifest.chunk_count
-    moved_gib = (1 + sent_ratio) * manifest.size_bytes / GIB
+    main_s = after.main_s - before.main_s
+    moved_bytes = manifest.size_bytes + result["sent_bytes"]
     return Run(
         8e-9 * manifest.size_bytes / result["seconds"],
-        sent_ratio,
-        1000 * main_s / (manifest.chunk_count + result["chunks"]),
-        (after.all_s - before.all_s - main_s) / moved_gib,
+        moved_bytes / result["runs"] / MIB,
+        1000 * main_s / result["runs"],
+        (after.all_s - before.all_s - main_s) / (moved_bytes / GIB),
     )

@@ -1,13 +1,14 @@
 """Peers with little CPU time of their own, for bench.cases.relay: threads with the peer protocol.
 
-    python -m bench.cases.peers sources|sinks strew|bare PORT COUNT MANIFEST FILE
+    python -m bench.cases.peers sources|sinks strew|bare PORT MANIFEST FILE
 
-Sources push their chunks from a file. Sinks request chunks and let the kernel discard them. With
+Each source sends a stream from a file. Each sink takes one and lets the kernel discard it. With
 `bare` there are no messages and no encryption, only the frames of data connections.
 """
 
 import json
 import os
+import queue
 import secrets
 import select
 import signal
@@ -16,12 +17,11 @@ import ssl
 import sys
 import threading
 import time
-from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
 from bench.harness.fleet import KEY
-from strew.content.bitfield import Bitfield
+from strew.content.bitfield import Bitfield, bits_of, indexes_of
 from strew.content.manifest import Manifest
 from strew.net.encryption.secured import RECORD_BYTES_MAX
 from strew.net.encryption.slice_cipher import TAG_BYTES, Secrets, SliceDecryptor, SliceEncryptor
@@ -31,6 +31,7 @@ from strew.protocol.codec import (
     CONTROL_FRAME_BYTES_MAX,
     MUST_ENCRYPT,
     PAYLOAD_ENCRYPTED,
+    RUN_CHUNKS_MAX,
     SLICE_BYTES_MAX,
     TYPE_CHUNK,
     ChunkHeader,
@@ -41,20 +42,13 @@ from strew.protocol.codec import (
     pack_chunk_header,
     unpack_chunk_header,
 )
-from strew.protocol.messages import (
-    PROTOCOL_VERSION,
-    Close,
-    Have,
-    Join,
-    Nack,
-    Offer,
-    Renew,
-    Request,
-    Role,
-    Wire,
-    swarm_key_of,
-)
+from strew.protocol.messages import PROTOCOL_VERSION, Join, PlanMember, Role, Wire, swarm_key_of
+from strew.protocol.streams import TREES, Route, Subscribe
 from strew.security.certificates.keyring import Keyring
+from strew.swarm.push.trees import deal, slice_bytes_for
+
+DEPTH = 10
+"""The depth of the trees of 1000 machines, which decides the length of runs."""
 
 FRAME_BYTES_MAX = CHUNK_HEADER_BYTES + SLICE_BYTES_MAX + 2 * TAG_BYTES
 DROPPED = bytearray(FRAME_BYTES_MAX)
@@ -66,34 +60,52 @@ def connect(port: int) -> socket.socket:
     return connection
 
 
+def runs_of(manifest: Manifest, tree: int) -> list[range]:
+    """The runs that a tree carries."""
+    run_bytes, every = slice_bytes_for(manifest.size_bytes, DEPTH), (1 << manifest.chunk_count) - 1
+    first = deal(manifest.lengths, every, run_bytes)
+    runs: list[range] = []
+    for index in indexes_of(every ^ first if tree else first):
+        follows = runs and runs[-1].stop == index and len(runs[-1]) < RUN_CHUNKS_MAX
+        if follows and manifest.wire_bytes(runs[-1]) + manifest.lengths[index] / 2 <= run_bytes:
+            runs[-1] = range(runs[-1].start, index + 1)
+        else:
+            runs.append(range(index, index + 1))
+    return runs
+
+
 class Frames:
     """A data connection without encryption, for the bare threads that strew is compared with."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
 
-    def push(self, fd: int, manifest: Manifest, indexes: range, role: Role = Role.COPIED) -> None:
-        """Send chunks, one after the other."""
+    def push(self, fd: int, manifest: Manifest, runs: list[range]) -> None:
+        """Send runs, one after the other. A slice has whole chunks if they fit, as a node's has."""
         swarm = swarm_key_of(manifest.id)
-        for index in indexes:
-            total, start = manifest.lengths[index], manifest.offset(index)
-            for offset in range(0, total, SLICE_BYTES_MAX):
-                size = min(SLICE_BYTES_MAX, total - offset)
-                header = ChunkHeader(TYPE_CHUNK, swarm, index, offset, total, role, 0, size)
+        for run in runs:
+            total, start, offset = manifest.wire_bytes(run), manifest.offset(run.start), 0
+            header = ChunkHeader(TYPE_CHUNK, swarm, run.start, 0, total, Role.STREAMED, 0, 0)
+            while offset < total:
+                sizes = (manifest.offset(index + 1) - start - offset for index in run)
+                size = max((n for n in sizes if 0 < n <= SLICE_BYTES_MAX), default=SLICE_BYTES_MAX)
+                header = header._replace(offset=offset, slice_bytes=size, further=len(run) - 1)
                 self._send_frame(header, fd, start + offset)
+                offset += size
 
-    def drop(self, count: int, begun: Callable[[int], None]) -> None:
-        """Receive `count` chunks and discard them."""
+    def drop(self, count: int) -> int:
+        """Receive `count` chunks and discard them. Returns the number of their runs."""
+        runs = 0
         while count:
             header, left = self._receive_header()
-            if header.offset == 0:
-                begun(header.chunk)
             while left:
                 received_bytes = self._connection.recv_into(DROPPED, left, socket.MSG_TRUNC)
                 if not received_bytes:
                     raise ConnectionResetError("the relay closed the connection")
                 left -= received_bytes
-            count -= header.offset + header.slice_bytes == header.total
+            if header.offset + header.slice_bytes == header.total:
+                count, runs = count - len(header.indexes), runs + 1
+        return runs
 
     def _send_frame(self, header: ChunkHeader, fd: int, start: int) -> None:
         self._connection.sendall(pack_chunk_header(header), socket.MSG_MORE)
@@ -145,8 +157,6 @@ class Link:
         self._control, control = self._dial(port, "control")
         connection, data = self._dial(port, "data")
         assert data.peer is not None and data.peer.payload == PAYLOAD_ENCRYPTED
-        self.other = data.peer.node
-        """The id of the node."""
         keys = Secrets.of(data.own.nonce, data.peer.nonce, dialled=True)
         self.data = EncryptedFrames(socket.socket(fileno=connection.detach()), keys)
         self._using_tls = threading.Lock()
@@ -187,85 +197,76 @@ class Link:
             self._control.sendall(encode(message))
 
 
-def source(port: int, fd: int, manifest: Manifest, mine: range) -> float:
-    """A neighbour that has everything and pushes its share; returns when it began."""
-    joined = threading.Event()
+class Neighbour:
+    """A parent or a child of a node in one tree. It announces no chunk, so none is requested."""
 
-    def on_message(message: Wire) -> None:
-        if isinstance(message, Join):
-            joined.set()
+    def __init__(self, port: int, manifest: Manifest, tree: int) -> None:
+        self._manifest, self._swarm, self._tree = manifest, swarm_key_of(manifest.id), tree
+        self._runs, count = runs_of(manifest, tree), manifest.chunk_count
+        self._chunks = Bitfield(count, bits_of([i for run in self._runs for i in run], count))
+        self._nothing = Bitfield(count).to_wire()
+        self._messages: queue.SimpleQueue[Wire] = queue.SimpleQueue()
+        self.link = Link(port, self._messages.put)
 
-    link = Link(port, on_message)
-    have = Bitfield.full(manifest.chunk_count).to_wire()
-    link.send(Join(swarm_key_of(manifest.id), manifest.id, have, manifest.chunk_count))
-    joined.wait()
-    began_s = time.monotonic()
-    link.data.push(fd, manifest, mine)
-    return began_s
+    def wait_for(self, kind: type[Wire]) -> None:
+        """Skip the node's messages up to one of this kind."""
+        while not isinstance(self._messages.get(), kind):
+            pass
 
+    def join(self, *, fit: bool = True) -> None:
+        """Join the swarm after the node. One that is not `fit` may subscribe without a route."""
+        artifact, count = self._manifest.id, self._manifest.chunk_count
+        join = Join(self._swarm, artifact, self._nothing, count, fit=fit, streams=True)
+        self.link.send(join)  # a node that has joined already only answers
+        self.wait_for(Join)
+        self.link.send(join)
 
-def sink(port: int, manifest: Manifest, mine: range) -> None:
-    """A neighbour that lacks its share, and requests it from the relay."""
-    swarm = swarm_key_of(manifest.id)
-    available: deque[int] = deque()
-    requesting = threading.Lock()
-    is_offered = False
-    link: Link
+    def route(self, children: list[PlanMember]) -> None:
+        """Become the node's parent, and give it these children."""
+        plan = (self._swarm, self._tree, 1, 1, "0" * 32, False, self._chunks.to_wire())
+        slice_bytes = slice_bytes_for(self._manifest.size_bytes, DEPTH)
+        self.link.send(Route(*plan, slice_bytes, children, [1] * len(children)))
+        self.wait_for(Subscribe)
 
-    def on_message(message: Wire) -> None:
-        nonlocal is_offered
-        with requesting:
-            if isinstance(message, Have):
-                available.extend(index for index in message.indexes if index in mine)
-            elif isinstance(message, Join):
-                before = Bitfield.from_wire(message.have, manifest.chunk_count)
-                available.extend(index for index in before if index in mine)
-            elif isinstance(message, Nack):
-                available.appendleft(message.index)
-            elif isinstance(message, Offer | Close):
-                is_offered = isinstance(message, Offer)
-            if is_offered and available:
-                is_offered = False
-                link.send(Request(swarm, available.popleft()))
+    def send(self, fd: int) -> int:
+        """Send the stream. Returns the number of its runs."""
+        self.link.data.push(fd, self._manifest, self._runs)
+        return len(self._runs)
 
-    def begun(index: int) -> None:
-        with requesting:
-            if available:
-                link.send(Renew(swarm, available.popleft()))
-
-    link = Link(port, on_message)
-    have = Bitfield.full(manifest.chunk_count)
-    for index in mine:
-        have.discard(index)
-    link.send(Join(swarm, manifest.id, have.to_wire(), manifest.chunk_count))
-    link.data.drop(len(mine), begun)
+    def receive(self) -> int:
+        """Subscribe to the stream, and discard it. Returns the number of its runs."""
+        self.link.send(Subscribe(self._swarm, self._chunks.to_wire(), self._nothing))
+        return self.link.data.drop(self._chunks.count)
 
 
 def main() -> None:
-    kind, way = sys.argv[1:3]
-    port, count = map(int, sys.argv[3:5])
-    manifest = Manifest.parse(Path(sys.argv[5]).read_bytes())
-    fd = os.open(sys.argv[6], os.O_RDONLY)
-    shares = [range(first, manifest.chunk_count, count) for first in range(count)]
+    kind, way, port = sys.argv[1], sys.argv[2], int(sys.argv[3])
+    manifest = Manifest.parse(Path(sys.argv[4]).read_bytes())
+    fd = os.open(sys.argv[5], os.O_RDONLY)
 
-    def work(mine: range) -> None:
-        if way == "strew":
-            if kind == "sources":
-                began_s.append(source(port, fd, manifest, mine))
-            else:
-                sink(port, manifest, mine)
-            return
-        data = connect(port)
-        data.sendall(bytes((kind == "sources", mine.start)))
+    def with_node(tree: int) -> None:
+        neighbour = Neighbour(port, manifest, tree)
+        neighbour.join(fit=kind == "sources")
+        if kind == "sources":
+            neighbour.route([])
+            began_s.append(time.monotonic())
+            neighbour.send(fd)
+        else:
+            neighbour.receive()
+
+    def bare(tree: int) -> None:
+        data, runs = connect(port), runs_of(manifest, tree)
+        data.sendall(bytes((kind == "sources", tree)))
         data.recv(1)  # all are connected
         began_s.append(time.monotonic())
         if kind == "sources":
-            Frames(data).push(fd, manifest, mine)
+            Frames(data).push(fd, manifest, runs)
         else:
-            Frames(data).drop(len(mine), lambda index: None)
+            Frames(data).drop(sum(map(len, runs)))
 
     began_s: list[float] = []
-    threads = [threading.Thread(target=work, args=(mine,)) for mine in shares]
+    work = with_node if way == "strew" else bare
+    threads = [threading.Thread(target=work, args=(tree,)) for tree in range(TREES)]
     for thread in threads:
         thread.start()
     for thread in threads:

@@ -1,4 +1,4 @@
-"""A node that receives from some peers and forwards all to others at the same time.
+"""A node that receives two streams and forwards both at the same time.
 
 The peers (bench.cases.peers) are counted separately. The floor is the same work in bare threads,
 two for each pair of connections: one receives, hashes and writes, and one sends from the file. Its
@@ -23,7 +23,7 @@ from typing import NamedTuple, Self
 import aiohttp
 from blake3 import blake3
 
-from bench.cases.peers import Frames
+from bench.cases.peers import Frames, runs_of
 from bench.harness.figures import GIB, MIB, Figure
 from bench.harness.fleet import KEY, Fleet
 from bench.harness.processes import Process, Processes
@@ -39,14 +39,13 @@ from strew.protocol.codec import (
     ChunkHeader,
     unpack_chunk_header,
 )
+from strew.protocol.streams import TREES
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import scan
 from strew.store.system.cores import available_cores
 
 CASE = "relay"
 Written = queue.SimpleQueue[ChunkHeader]
-PAIRS = 4
-"""Peers that send to the relay, and as many that receive from it."""
 
 
 class Spent(NamedTuple):
@@ -141,7 +140,7 @@ def _figures(way: str, found: list[Run], floor: list[Run] | None) -> Iterator[Fi
 
 def _ends(processes: Processes, folder: Path, way: str, port: int) -> tuple[Process, Process]:
     """Sources and sinks."""
-    rest = (way, str(port), str(PAIRS), str(folder / "manifest"), str(folder / "source"))
+    rest = (way, str(port), str(folder / "manifest"), str(folder / "source"))
     sinks = processes.python("-m", "bench.cases.peers", "sinks", *rest)
     return processes.python("-m", "bench.cases.peers", "sources", *rest), sinks
 
@@ -164,8 +163,7 @@ def _strew(
 ) -> Run:
     """A node that fetches the artifact, with a tracker in a process of its own."""
     with running_tracker(processes, folder) as tracker:
-        slots = {"STREW_UPLOAD_SLOTS": str(PAIRS), "STREW_DOWNLOAD_CREDIT": str(PAIRS)}
-        relay = start_node(processes, folder, tracker, python, settings | slots)
+        relay = start_node(processes, folder, tracker, python, settings)
         port = relay.wait_for("listening")["port"]
         before = Spent.by(relay)
         ends = _ends(processes, folder, "strew", port)
@@ -214,21 +212,21 @@ async def fetch(manifest: Manifest, tracker: int, port: int) -> None:
 
 
 def relay_bare(manifest: Manifest, target: str) -> None:
-    """Forward all chunks from PAIRS connections to as many others."""
+    """Forward all chunks from TREES connections to as many others."""
     fd = os.open(target, os.O_RDWR | os.O_CREAT)
     os.posix_fallocate(fd, 0, manifest.size_bytes)
     ends: dict[tuple[int, int], socket.socket] = {}
-    with socket.create_server(("127.0.0.1", 0), backlog=2 * PAIRS) as server:
+    with socket.create_server(("127.0.0.1", 0), backlog=2 * TREES) as server:
         print(json.dumps({"type": "listening", "port": server.getsockname()[1]}), flush=True)
-        while len(ends) < 2 * PAIRS:
+        while len(ends) < 2 * TREES:
             connection, _ = server.accept()
             is_source, number = connection.recv(2, socket.MSG_WAITALL)
             ends[is_source, number] = connection
     for connection in ends.values():
         connection.sendall(b"!")
     threads = []
-    for number in range(PAIRS):
-        count = len(range(number, manifest.chunk_count, PAIRS))
+    for number in range(TREES):
+        count = len(runs_of(manifest, number))
         written: Written = queue.SimpleQueue()
         for work, end in ((receive, ends[1, number]), (send, ends[0, number])):
             threads.append(threading.Thread(target=work, args=(end, fd, manifest, count, written)))
@@ -240,7 +238,7 @@ def relay_bare(manifest: Manifest, target: str) -> None:
 
 
 def receive(end: socket.socket, fd: int, manifest: Manifest, count: int, written: Written) -> None:
-    """Hash and write each slice. Complete chunks are forwarded."""
+    """Hash and write each slice. Complete runs are forwarded."""
     buffer = memoryview(bytearray(SLICE_BYTES_MAX))
     while count:
         header = unpack_chunk_header(end.recv(CHUNK_HEADER_BYTES, socket.MSG_WAITALL))
@@ -257,8 +255,7 @@ def receive(end: socket.socket, fd: int, manifest: Manifest, count: int, written
 def send(end: socket.socket, fd: int, manifest: Manifest, count: int, written: Written) -> None:
     """Send what `receive` has written."""
     for _ in range(count):
-        index = written.get().chunk
-        Frames(end).push(fd, manifest, range(index, index + 1))
+        Frames(end).push(fd, manifest, [written.get().indexes])
 
 
 if __name__ == "__main__":

@@ -129,7 +129,8 @@ def _medians(samples: Samples) -> str:
 def _in_fleet(samples: Samples) -> str:
     return _paragraph(
         f"The node received {_quantity(samples, in_fleet.RECEIVED)} on cores that it shared with "
-        "its neighbours. For what it received or sent, its main thread took "
+        "its two parents and two children. For the runs of chunks that it received or sent, "
+        "its main thread took "
         f"{_quantity(samples, in_fleet.MAIN_THREAD)}, and its other threads took "
         f"{_quantity(samples, in_fleet.OTHER_THREADS)}."
     )

@@ -185,7 +185,7 @@ async def test_a_chunk_that_is_here_is_not_wanted() -> None:
     recorder.driver.stop()
 
 
-@pytest.mark.parametrize(("role", "decisions"), [(Role.COPIED, 0), (Role.SERVED, 1)])
+@pytest.mark.parametrize(("role", "decisions"), [(Role.STREAMED, 0), (Role.SERVED, 1)])
 async def test_only_a_requested_chunk_needs_a_decision_when_it_begins(
     role: Role, decisions: int
 ) -> None:

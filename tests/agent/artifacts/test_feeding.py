@@ -138,9 +138,9 @@ async def test_programs_get_bytes_in_order_while_they_are_read(
 
 @pytest.mark.parametrize(
     ("machines", "size_mib", "chunk_kib"),
-    [(9, 0, 0), (9, 32, 128), (9, 5000, 256), (24, 32, 64), (25, 5000, 0), (1, 5000, 0)],
+    [(9, 0, 0), (9, 12, 64), (9, 32, 256), (1000, 5000, 256), (1, 5000, 0)],
 )
-def test_only_small_fleets_get_long_chunks(machines: int, size_mib: int, chunk_kib: int) -> None:
+def test_a_large_file_gets_long_chunks(machines: int, size_mib: int, chunk_kib: int) -> None:
     assert long_chunk_bytes(machines, size_mib << 20) == chunk_kib << 10
 
 

@@ -20,7 +20,8 @@ from strew.protocol.messages import (
     Role,
     swarm_key_of,
 )
-from strew.swarm.push.runs import SLOW_RUN_S
+from strew.protocol.codec import SLOW_RUN_S
+from strew.protocol.packing import Form
 from strew.telemetry.protocol import ChunkSource
 from tests.store.makers import KIB, write_file
 from tests.support.memory_store import MemoryStore
@@ -83,7 +84,7 @@ class Parts:
         self.disk_errors: list[DiskError] = []
         self.released = 0
         self.now_s = self.slice_s = 0.0
-        swarm = SimpleNamespace(neighbours={PEER: SimpleNamespace(publishes=True)}, have=has)
+        swarm = SimpleNamespace(neighbours={PEER: SimpleNamespace(publishes=True)}, have=has, subscribed=0)
         self.wants = wants
         self.arriving_from: list[PeerId] = []
         self.link = Link(PEER, Main())
@@ -157,7 +158,7 @@ class Parts:
         data = bytearray(b"".join(self.full.read(self.manifest.id, index) for index in run))
         if damaged is not None:
             data[self.manifest.offset(damaged) - self.manifest.offset(run.start)] ^= 1
-        header = self.header(Role.COPIED)._replace(
+        header = self.header(Role.STREAMED)._replace(
             chunk=run.start, total=len(data), further=len(run) - 1
         )
         is_wanted = self.arrivals.begins(link, header)
@@ -234,7 +235,7 @@ def test_of_two_links_with_one_pushed_chunk_the_first_has_it(parts: Parts) -> No
     parts.comes(one)
     assert not parts.begins(other, Role.COPIED)  # stored, but the node does not know it yet
     one.data_loop.deliver()
-    assert parts.events == [ChunkStored(PEER, parts.key, 0)]
+    assert parts.events == [ChunkStored(PEER, parts.key, 0, role=Role.COPIED)]
     parts.wants = False
     other.data_loop.deliver()
     assert parts.arriving_from == [PEER, OTHER, OTHER]
@@ -301,7 +302,7 @@ SLICES = pytest.mark.parametrize("slice_bytes", [1 << 20, 100_000, 5000])
 @SLICES
 def test_a_run_is_stored_however_it_is_cut(parts: Parts, slice_bytes: int) -> None:
     assert parts.receive_run(parts.link, range(1, 5), slice_bytes)
-    assert parts.events == [ChunkStored(PEER, parts.key, 1, count=4)]
+    assert parts.events == [ChunkStored(PEER, parts.key, 1, count=4, role=Role.STREAMED)]
     assert list(parts.store.bitfield(parts.manifest.id)) == [1, 2, 3, 4]
     assert (len(parts.counted), len(parts.sampled)) == (1, 4)
 
@@ -317,14 +318,14 @@ def test_only_the_damaged_chunk_of_a_run_is_corrupt(parts: Parts, slice_bytes: i
 def test_the_chunks_of_a_slow_run_count_as_they_come(parts: Parts) -> None:
     parts.slice_s = 2 * SLOW_RUN_S
     parts.receive_run(parts.link, range(1, 5), 5000)
-    assert parts.events == [ChunkStored(PEER, parts.key, index) for index in range(1, 5)]
+    assert parts.events == [ChunkStored(PEER, parts.key, index, role=Role.STREAMED) for index in range(1, 5)]
     assert (len(parts.counted), len(parts.sampled)) == (4, 4)
 
 
 def test_what_has_counted_of_a_slow_run_is_not_aborted(parts: Parts) -> None:
     parts.slice_s = 2 * SLOW_RUN_S
     parts.receive_run(parts.link, range(1, 5), 5000, damaged=3)
-    stored = [ChunkStored(PEER, parts.key, index) for index in (1, 2)]
+    stored = [ChunkStored(PEER, parts.key, index, role=Role.STREAMED) for index in (1, 2)]
     ended = [ChunkAborted(PEER, parts.key, 4), ChunkCorrupt(PEER, parts.key, 3)]
     assert parts.events == [*stored, *ended]
 
@@ -356,7 +357,7 @@ def test_a_payload_loop_takes_a_run_of_which_a_chunk_is_missing(
 ) -> None:
     parts = Parts(tmp_path, has=has)
     size = sum(parts.manifest.lengths[1:4])
-    header = parts.header(Role.COPIED)._replace(chunk=1, total=size, further=2)
+    header = parts.header(Role.STREAMED)._replace(chunk=1, total=size, further=2)
     assert parts.arrivals.begins(Link(PEER, Beside()), header) == is_taken
 
 
@@ -365,9 +366,10 @@ def test_a_payload_loop_takes_a_run_of_which_a_chunk_is_missing(
     [
         ({"further": 31}, "chunk 31 of"),
         ({"further": 1}, "bytes, expected"),
-        ({"further": 1, "form": 1}, "cannot be packed"),
+        ({"further": 1, "form": Form.RECORD}, "cannot be packed"),
+        ({"further": 1, "role": Role.SERVED}, "part of a stream"),
     ],
 )
 def test_a_run_that_cannot_be_ends_the_connection(parts: Parts, fields: dict, message: str) -> None:
     with pytest.raises(ProtocolError, match=message):
-        parts.arrivals.begins(parts.link, parts.header()._replace(**fields))
+        parts.arrivals.begins(parts.link, parts.header(Role.STREAMED)._replace(**fields))

@@ -66,7 +66,7 @@ async def test_an_upload_and_its_push_travel_in_runs(tmp_path, runs, threads, mo
             await upload.send_rest()
             await upload.name()
         await until(lambda: content(tmp_path / "a/app") == data == content(tmp_path / "b/app"))
-    assert {Role.SERVED, Role.OWNED} <= {header.role for header in runs}
+    assert {header.role for header in runs} == {Role.STREAMED}
 
 
 @pytest.mark.slow
@@ -82,7 +82,7 @@ async def test_a_folder_of_small_files_travels_in_runs(tmp_path, runs) -> None:
 
 @pytest.mark.slow
 async def test_chunks_that_are_to_be_packed_travel_one_by_one(tmp_path, runs) -> None:
-    data = noise(SIZE_BYTES // 4)
+    data = noise(SIZE_BYTES // 8).hex().encode()
     async with member(tmp_path / "o", pack="always") as origin, followers(tmp_path, origin, "a"):
         publish(origin, write(tmp_path / "in/app", data), "app:1")
         await until(lambda: content(tmp_path / "a/app") == data)

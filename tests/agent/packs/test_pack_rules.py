@@ -17,6 +17,8 @@ from strew.agent.packs.receiving import UnfitRecordError, Unpacking
 from strew.agent.packs.sending import PROBES_MAX, PackedSending
 from strew.agent.packs.speed import SAMPLES
 from strew.errors import NotFoundError
+from strew.net.payload.passing import PassingChunk
+from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.net.sockets.limits import ByteRate
 from strew.packing.bases import Base
 from strew.packing.records import BaseRange, Method, Recipe, compressor_for, encode, recipe_of
@@ -32,7 +34,7 @@ SLOW, FAST = 20e6, 2e9
 
 
 class Link:
-    host, is_far, tunnel_rtt_s, takes_runs, is_sending, closed = "", False, None, True, False, False
+    host, is_far, tunnel_rtt_s, is_sending, closed = "", False, None, False, False
 
     def __init__(self, peer, rate_limit=None):
         self.peer, self.rate_limit, self.delivery_rate = peer, rate_limit, FAST
@@ -41,7 +43,7 @@ class Link:
     def send(self, message):
         self.messages.append(message)
 
-    def send_chunk(self, header, open_payload):
+    def send_chunk(self, header, open_payload, slices):
         with closing(open_payload()) as payload:
             data = b"".join(os.pread(fd, length, at) for fd, at, length in payload.spans)
         assert header.total == len(data)
@@ -49,6 +51,9 @@ class Link:
         self.payloads.append(data)
 
     def send_pieces(self, header, pieces):
+        self.headers.append(header)
+
+    def send_passing(self, header, chunk, slices):
         self.headers.append(header)
 
     def cancel_chunk(self, swarm, index):
@@ -319,7 +324,6 @@ async def test_a_link_of_unknown_rate_gets_few_chunks_until_it_is_measured(node)
 
 def fast_link(node):
     link = node.link(None)
-    assert node.sending.run_rate(link, node.swarm) == 0
     for _ in range(SAMPLES):
         node.send(link, 5)
         node.sending.on_sent(link, link.headers[-1], is_done=True)
@@ -336,35 +340,77 @@ async def test_a_fast_link_gets_a_record_only_if_the_chunk_came_as_one(node):
     assert await node.forms(link, 3) == ["compressed"]
 
 
-@pytest.mark.parametrize(
-    ("name", "value"),
-    [("closed", True), ("is_far", True), ("takes_runs", False), ("rate_limit", SLOW)],
-)
-async def test_runs_are_only_for_fast_links_in_this_site(node, name, value):
-    link = fast_link(node)
-    assert node.sending.run_rate(link, node.swarm) == FAST
-    node.pushed_with = "always"
-    assert node.sending.run_rate(link, node.swarm) == 0
-    node.pushed_with = "auto"
-    setattr(link, name, value)
-    assert node.sending.run_rate(link, node.swarm) == 0
-
-
 async def test_a_record_says_nothing_about_the_rate_of_its_link(node):
     link = node.link(None)
-    assert node.sending.run_rate(link, node.swarm) == 0
     await node.forms(slow := node.link(), 0)
+    node.send(link, 1)
     for _ in range(SAMPLES):
         node.sending.on_sent(link, slow.headers[0], is_done=True)
         node.sending.on_sent(link, slow.headers[0]._replace(form=0), is_done=False)
-    assert node.sending.run_rate(link, node.swarm) == 0
+    node.send(link, 2, 3, 4, 5)
+    assert len(link.indexes) == PROBES_MAX
 
 
-async def test_a_run_is_never_packed(node):
-    node.send(link := node.link(), 1, count=3)
-    [header] = link.headers
+async def test_a_run_is_not_packed_for_a_fast_link(node):
+    node.send(link := fast_link(node), 1, count=3)
+    header = link.headers[-1]
     assert (header.chunk, header.further, header.form) == (1, 2, 0)
     assert header.total == sum(node.manifest.lengths[1:4])
+
+
+async def test_a_run_is_divided_around_its_records(node):
+    noise = random.Random(1).randbytes
+    node.add(noise(400_000) + OLD[:200_000] + noise(400_000))
+    node.send(link := node.link(), 0, count=node.manifest.chunk_count)
+    await node.settle()
+    first, *records, last = link.headers
+    assert first.further and last.further and first.form == last.form == Form.COMPRESSION_TRIED
+    assert records and all(each.form & Form.RECORD and not each.further for each in records)
+    assert [i for each in link.headers for i in each.indexes] == [*range(node.manifest.chunk_count)]
+
+
+async def test_a_refused_chunk_of_a_run_is_sent_as_it_is(node):
+    node.send(link := node.link(refused=[1]), 0, count=3)
+    await node.settle()
+    assert link.forms == ["compressed", "whole", "compressed"]
+
+
+@pytest.mark.parametrize(
+    ("text_bytes", "mode", "skipped"), [(0, "auto", 2), (0, "always", 0), (50_000, "auto", 0)]
+)
+async def test_a_few_chunks_are_not_tried_after_many_in_vain(node, text_bytes, mode, skipped):
+    node.add(OLD[:text_bytes] + random.Random(1).randbytes(1_500_000))
+    node.pushed_with = mode
+    node.send(node.link(), 0, count=8)
+    await node.settle()
+    assert node.packs.of(node.manifest).forms.index(0) == 8 + skipped
+
+
+async def test_the_last_chunk_of_a_file_is_always_tried(node):
+    node.add(random.Random(1).randbytes(1_500_000))
+    node.send(node.link(), 0, count=node.manifest.chunk_count - 2)
+    await node.settle()
+    assert list(node.packs.of(node.manifest).forms[-2:]) == [Form.COMPRESSION_TRIED, 0]
+
+
+def passes(node, link, form):
+    chunk = PassingChunk(ChunkHeader(TYPE_CHUNK, node.swarm, 0, 0, 9, Role.STREAMED, 0, 0, form))
+    return node.sending.pass_on(link, SendChunk(link.peer, node.swarm, 0, Role.STREAMED), chunk)
+
+
+async def test_a_chunk_passes_only_in_a_form_that_suits_the_peer(node):
+    record, patch = Form.RECORD | Form.COMPRESSION_TRIED, Form.RECORD | Form.PATCH_TRIED
+    node.packs.offer(node.manifest, [node.old])
+    assert passes(node, fast_link(node), 0) and not passes(node, node.link(), 0)
+    assert passes(node, node.link(), record)
+    assert not passes(node, node.link(refused=[0]), record)
+    assert not passes(node, node.link(takes_records=False), record)
+    assert passes(node, node.link(SLOW, node.old), patch) and not passes(node, node.link(), patch)
+
+
+async def test_a_chunk_that_can_be_patched_for_a_slow_link_does_not_pass_whole(node):
+    node.packs.offer(node.manifest, [node.old])
+    assert not passes(node, node.link(SLOW, node.old), Form.COMPRESSION_TRIED)
 
 
 async def test_nothing_is_sent_on_a_link_that_has_ended(node):

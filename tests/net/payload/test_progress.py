@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+from unittest.mock import Mock
+
 import pytest
 
 from strew.net.payload.progress import (
     LATE_S,
     PROGRESS_BYTES_MIN,
+    PROGRESS_S,
     Receiver,
     StallCheck,
 )
@@ -30,7 +34,7 @@ def slow_ones(*moved_bytes: int, fair: float | None = None, wanted: bool = False
     progress = StallCheck(fair)
     ends = [End() for _ in moved_bytes]
     for end in ends:
-        progress._seen[end] = -1  # as `watch`, which arms a timer
+        progress.watch(end)
     assert progress.too_slow(0.0) == []
     for end, count in zip(ends, moved_bytes, strict=True):
         end.arrived_bytes += count
@@ -82,3 +86,16 @@ def test_the_interval_in_which_a_limit_ends_is_judged_by_that_limit() -> None:
         end.arrived_bytes += PROGRESS_BYTES_MIN // 2
         progress.buffers_wanted = True
         assert progress.too_slow(0.0) == slow
+
+
+@pytest.mark.virtual
+async def test_the_check_sleeps_before_and_after_a_shortage() -> None:
+    progress, end = StallCheck(), End()
+    end.close_as_too_slow = closed = Mock(side_effect=lambda: progress.forget(end))
+    for shortages in (1, 2):
+        progress.watch(end)
+        assert progress._due_s is None
+        progress.on_shortage()
+        await asyncio.sleep(1.5 * PROGRESS_S)
+        assert closed.call_count == shortages
+        await asyncio.sleep(PROGRESS_S)

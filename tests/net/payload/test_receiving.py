@@ -25,7 +25,7 @@ from strew.protocol.codec import (
     pack_chunk_header,
 )
 from strew.protocol.messages import PeerFault
-from strew.swarm.push.runs import SLOW_RUN_S
+from strew.protocol.codec import SLOW_RUN_S
 from tests.net.ends import until
 
 
