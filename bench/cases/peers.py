@@ -216,10 +216,8 @@ class Neighbour:
     def join(self, *, fit: bool = True) -> None:
         """Join the swarm after the node. One that is not `fit` may subscribe without a route."""
         artifact, count = self._manifest.id, self._manifest.chunk_count
-        join = Join(self._swarm, artifact, self._nothing, count, fit=fit, streams=True)
-        self.link.send(join)  # a node that has joined already only answers
         self.wait_for(Join)
-        self.link.send(join)
+        self.link.send(Join(self._swarm, artifact, self._nothing, count, fit=fit, streams=True))
 
     def route(self, children: list[PlanMember]) -> None:
         """Become the node's parent, and give it these children."""
