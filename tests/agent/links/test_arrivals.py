@@ -9,7 +9,7 @@ import pytest
 
 from strew.agent.links.arrivals import Arrivals
 from strew.errors import DiskError, ProtocolError
-from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
+from strew.protocol.codec import SLOW_RUN_S, TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import (
     ChunkAborted,
     ChunkArriving,
@@ -20,7 +20,6 @@ from strew.protocol.messages import (
     Role,
     swarm_key_of,
 )
-from strew.protocol.codec import SLOW_RUN_S
 from strew.protocol.packing import Form
 from strew.telemetry.protocol import ChunkSource
 from tests.store.makers import KIB, write_file
@@ -84,7 +83,9 @@ class Parts:
         self.disk_errors: list[DiskError] = []
         self.released = 0
         self.now_s = self.slice_s = 0.0
-        swarm = SimpleNamespace(neighbours={PEER: SimpleNamespace(publishes=True)}, have=has, subscribed=0)
+        swarm = SimpleNamespace(
+            neighbours={PEER: SimpleNamespace(publishes=True)}, have=has, subscribed=0
+        )
         self.wants = wants
         self.arriving_from: list[PeerId] = []
         self.link = Link(PEER, Main())
@@ -318,7 +319,9 @@ def test_only_the_damaged_chunk_of_a_run_is_corrupt(parts: Parts, slice_bytes: i
 def test_the_chunks_of_a_slow_run_count_as_they_come(parts: Parts) -> None:
     parts.slice_s = 2 * SLOW_RUN_S
     parts.receive_run(parts.link, range(1, 5), 5000)
-    assert parts.events == [ChunkStored(PEER, parts.key, index, role=Role.STREAMED) for index in range(1, 5)]
+    assert parts.events == [
+        ChunkStored(PEER, parts.key, index, role=Role.STREAMED) for index in range(1, 5)
+    ]
     assert (len(parts.counted), len(parts.sampled)) == (4, 4)
 
 

@@ -18,10 +18,10 @@ from strew.agent.packs.sending import PROBES_MAX, PackedSending
 from strew.agent.packs.speed import SAMPLES
 from strew.errors import NotFoundError
 from strew.net.payload.passing import PassingChunk
-from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.net.sockets.limits import ByteRate
 from strew.packing.bases import Base
 from strew.packing.records import BaseRange, Method, Recipe, compressor_for, encode, recipe_of
+from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import ChunkNotSent, Role, SendChunk, swarm_key_of
 from strew.protocol.packing import BASES_MAX, REFUSED_MAX, Form, OfferedBase, Unpacks
 from strew.store.disk import DiskStore

@@ -19,13 +19,13 @@ from strew.net.payload.receiving import (
 from strew.net.sockets.limits import MEASURE_S, ByteRate
 from strew.protocol.codec import (
     SLICE_BYTES_MAX,
+    SLOW_RUN_S,
     TYPE_BREAK,
     TYPE_CHUNK,
     ChunkHeader,
     pack_chunk_header,
 )
 from strew.protocol.messages import PeerFault
-from strew.protocol.codec import SLOW_RUN_S
 from tests.net.ends import until
 
 
