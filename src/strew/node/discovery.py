@@ -114,6 +114,9 @@ FEW_NEIGHBOURS = 12
 """A fetch with fewer neighbours asks gossip for more each second: a random graph with fewer links
 may fall apart."""
 
+LINKED_WITHIN_S = 0.3
+"""In a small fleet, the origin's Join is expected within this time of its publication."""
+
 NEW_NAMES_MAX = 16
 """More names at once are no news but a member's whole list, and are not passed on over links."""
 
@@ -576,7 +579,7 @@ class Discovery:
         """How long a node waits for a peer to bring a new artifact, before it asks the origin or a
         tracker. The answers to a large fleet would fill the link that its first chunks need."""
         is_large = self._mesh is not None or len(self.links) >= FEW_NEIGHBOURS
-        return PLAN_WITHIN_S if is_large else 0.0
+        return PLAN_WITHIN_S if is_large else LINKED_WITHIN_S * (len(self.links) > 1)
 
     def _on_follows(self, event: FollowsChanged, now: float) -> list[Action]:
         """Tell all sources the new patterns, and fetch the known names that only these match."""

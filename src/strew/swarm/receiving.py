@@ -148,7 +148,7 @@ class Receiving:
             twice_bytes = sum([state.lengths[index] for index in indexes_of(chunks ^ new)])
             state.duplicate_bytes += twice_bytes
             new_bytes -= twice_bytes
-        self._push.relay.send_all(now)
+        self._push.relay.send_all(now, chunks)
         if not new:
             return
         state.received_bytes += new_bytes

@@ -62,7 +62,7 @@ class Arrival:
         self.swarm = header.swarm
         self.indexes = header.indexes
         self.form = header.form
-        self.role = header.role
+        self.header = header
         self.passing: PassingChunk | None = None
         """Set if the chunk may be sent on while it arrives."""
         self.total_bytes = header.total
@@ -83,8 +83,8 @@ class Arrival:
         """Set while that chunk is written in several parts."""
         self.written_bytes = 0
         """The bytes of that chunk that were written."""
-        self.is_verified = False
-        """Whether the last chunk was verified, as one that was here already is not."""
+        self.is_verified = True
+        """False if a chunk was here already, because its bytes are then not verified."""
         self.has_failed = False
         """Whether a slice could not be stored. Later slices are then not written."""
         self.store_s = 0.0
@@ -167,6 +167,8 @@ class Arrivals:
         only."""
         self.passing: dict[tuple[int, int], PassingChunk] = {}
         """By swarm and index, for the main loop."""
+        self.fresh: tuple[ChunkHeader, memoryview] | None = None
+        """The verified chunk or run of which the node is just being told, if it is in memory."""
         self._claimed = Claimed()
         self._chunk_locks = [threading.Lock() for _ in range(CHUNK_LOCKS)]
 
@@ -397,11 +399,11 @@ class Arrivals:
             arrival.written_bytes += len(part)
             if arrival.written_bytes < length_bytes:
                 return len(part)
-            arrival.is_verified = arrival.writer.commit()
+            arrival.is_verified &= arrival.writer.commit()
         elif is_record:
-            arrival.is_verified = self._unpacking.put(arrival.manifest, index, part)
+            arrival.is_verified &= self._unpacking.put(arrival.manifest, index, part)
         else:
-            arrival.is_verified = self._store.put(artifact, index, part)
+            arrival.is_verified &= self._store.put(artifact, index, part)
         arrival.index, arrival.writer, arrival.written_bytes = index + 1, None, 0
         return len(part)
 
@@ -415,7 +417,29 @@ class Arrivals:
         error: BaseException | None,
     ) -> None:
         """Handle the result of writing a slice."""
-        buffer.release()
+        header = arrival.header
+        if (
+            is_written
+            and arrival.is_verified
+            and header.slice_bytes == header.total
+            and link.data_loop.is_main
+        ):
+            self.fresh = header, buffer.view[: header.total]
+        try:
+            self._report(link, arrival, bool(is_written), last, error)
+        finally:
+            if link.data_loop.is_main:
+                self.fresh = None
+            buffer.release()
+
+    def _report(
+        self,
+        link: PeerLink,
+        arrival: Arrival,
+        is_written: bool,
+        last: bool,
+        error: BaseException | None,
+    ) -> None:
         spent_s, arrival.store_s = arrival.store_s, 0.0
         link.data_loop.run_on_main(self._sampler.add_work_time, arrival.artifact, spent_s)
         if error is not None:
@@ -446,10 +470,11 @@ class Arrivals:
         if arrival.form:
             node = self._driver.node
             is_far = node is not None and node.sites.is_far(peer)
-            for index in range(first, end):
-                self._unpacking.on_stored(arrival.manifest, index, arrival.form, is_far=is_far)
+            self._unpacking.on_stored(
+                arrival.manifest, first, arrival.form, end - first, is_far=is_far
+            )
         self._driver.tell(
-            ChunkStored(peer, arrival.swarm, first, saved_bytes, end - first, arrival.role)
+            ChunkStored(peer, arrival.swarm, first, saved_bytes, end - first, arrival.header.role)
         )
         self._on_stored(arrival.artifact)
 

@@ -211,10 +211,12 @@ class Links:
     def _send_chunk(self, action: SendChunk) -> None:
         link = self.port.links.get(action.peer)
         manifest = self._swarms.manifests.get(action.swarm)
-        is_streamed = action.role == Role.STREAMED
+        is_streamed, fresh = action.role == Role.STREAMED, self._arrivals.fresh
         if link is None or manifest is None:
             if not is_streamed:  # a stream would try again at once; it ends with its link
                 self._driver.tell(action.not_sent())
+        elif is_streamed and fresh is not None and self._sending.send_fresh(link, action, *fresh):
+            return
         elif not is_streamed or self._has(action.swarm, action.index):
             self._sending.send(link, manifest, action)
         else:

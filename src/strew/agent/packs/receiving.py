@@ -46,15 +46,18 @@ class Unpacking:
             self._packs.records.add(RecordKey(swarm, index, base), record)
         return is_new
 
-    def on_stored(self, manifest: Manifest, index: int, form: int, *, is_far: bool = False) -> None:
-        """Note the form in which a stored chunk has arrived. It `is_far` if another site sent
-        it."""
+    def on_stored(
+        self, manifest: Manifest, index: int, form: int, count: int = 1, *, is_far: bool = False
+    ) -> None:
+        """Note the form in which a stored chunk or run has arrived. It `is_far` if another site
+        sent it."""
         pack = self._packs.of(manifest)
-        pack.forms[index] = form
+        pack.forms[index : index + count] = [form] * count
         if form & Form.RECORD:
             pack.came_packed.add(index)
         if form & Form.PATCH_TRIED:
-            self._on_patched(pack, index)
+            for each in range(index, index + count):
+                self._on_patched(pack, each)
         elif pack.has_changed_base and is_far:
             self._packs.fallbacks.begin(CHANGED_BASE, manifest.name)
         elif pack.bases and is_far:

@@ -99,18 +99,34 @@ class PackedSending:
     def pass_on(self, link: PeerLink, action: SendChunk, chunk: PassingChunk) -> bool:
         """Send a chunk in the form in which it is arriving. Returns False if the peer needs another
         form, for which the chunk must be stored first."""
-        header, taken = chunk.header, self._taken_by(link, action.swarm)
-        if taken is None or action.index in taken.refused:
+        header = self._header_for(link, chunk.header)
+        if header is not None:
+            link.send_passing(header, chunk, action.slices)
+        return header is not None
+
+    def send_fresh(
+        self, link: PeerLink, action: SendChunk, came: ChunkHeader, data: memoryview
+    ) -> bool:
+        """Send what has just come straight from memory, if that is what a stream needs. Returns
+        whether it was sent."""
+        same = (came.swarm, came.chunk, came.further + 1, came.role, 1)
+        if same != (action.swarm, action.index, action.count, action.role, action.slices):
+            return False
+        header = self._header_for(link, came)
+        return header is not None and link.data.send_at_once(header, data)
+
+    def _header_for(self, link: PeerLink, header: ChunkHeader) -> ChunkHeader | None:
+        """The header with which a chunk goes on as it has come; None if it needs another form."""
+        taken = self._taken_by(link, header.swarm)
+        if taken is None or header.chunk in taken.refused:
             is_fit, header = not header.form & Form.RECORD, header._replace(form=0)
         elif header.form & Form.PATCH_TRIED:
-            pack = self._packs.by_swarm.get(action.swarm)
+            pack = self._packs.by_swarm.get(header.swarm)
             is_fit = pack is not None and {base.key for base in taken.bases} == set(pack.bases)
         else:
-            is_tried = bool(header.form) and not self._maker.may_patch(action.swarm, taken.bases)
-            is_fit = is_tried or not self._may_be_slow(link, taken)
-        if is_fit:
-            link.send_passing(header, chunk, action.slices)
-        return is_fit
+            is_tried = bool(header.form) and not self._maker.may_patch(header.swarm, taken.bases)
+            is_fit = is_tried or link in self._speeds.fast or not self._may_be_slow(link, taken)
+        return header if is_fit else None
 
     def cancel(self, link: PeerLink, swarm: int, index: int) -> None:
         """Do not send a chunk, unless that has begun."""
@@ -126,7 +142,7 @@ class PackedSending:
 
     def on_sent(self, link: PeerLink, header: ChunkHeader, *, is_done: bool) -> None:
         """Note that a chunk was sent or given up, and send the chunks that can follow."""
-        if is_done and not header.form & Form.RECORD:
+        if is_done and not (header.form & Form.RECORD or (header.form and header.further)):
             self._speeds.on_sent(link, self._driver.now())
         if link in self._probes:
             self._probes[link].discard((header.swarm, header.chunk))

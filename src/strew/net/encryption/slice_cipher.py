@@ -105,13 +105,13 @@ class SliceEncryptor(_Records):
             data = data[count:]
         return filled
 
-    def encrypt_frame(self, frame: memoryview, out: memoryview) -> int:
+    def encrypt_frame(self, head: bytes, payload: memoryview, out: memoryview) -> int:
         """Like `encrypt`, for exactly one header and all of its slice, which is not empty."""
         assert self._slice is None and not self._head
+        start = CHUNK_HEADER_BYTES + TAG_BYTES
         if not AT_ONCE:
-            return self.encrypt(frame, out)
-        head, payload = frame[:CHUNK_HEADER_BYTES], frame[CHUNK_HEADER_BYTES:]
-        start, end = CHUNK_HEADER_BYTES + TAG_BYTES, len(frame) + 2 * TAG_BYTES
+            return self.encrypt(memoryview(head), out) + self.encrypt(payload, out[start:])
+        end = start + len(payload) + TAG_BYTES
         nonce = self._header_nonce()  # first, as it may rotate the key
         self._whole.encrypt_into(nonce, head, None, out[:start])
         self._whole.encrypt_into(self._nonce(len(payload)), payload, None, out[start:end])

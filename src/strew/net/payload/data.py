@@ -124,6 +124,11 @@ class DataConnection:
             self._consider_move(outgoing.header, receives=False)
         self.data_loop.run(self._do, lambda sender: sender.put(outgoing))
 
+    def send_at_once(self, header: ChunkHeader, data: memoryview) -> bool:
+        """See `ChunkSender.send_at_once`."""
+        sender = self._sender
+        return self.data_loop.is_main and sender is not None and sender.send_at_once(header, data)
+
     def wake(self) -> None:
         self.data_loop.run(self._do, ChunkSender.wake)
 

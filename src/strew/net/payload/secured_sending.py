@@ -20,7 +20,7 @@ from strew.net.encryption.secured import SecuredTransport
 from strew.net.encryption.slice_cipher import SliceEncryptor
 from strew.net.payload.sending import ChunkSender
 from strew.net.sockets.limits import RateBuckets
-from strew.protocol.codec import ChunkHeader
+from strew.protocol.codec import CHUNK_HEADER_BYTES, ChunkHeader, pack_chunk_header
 
 
 class SecuredChunkSender(ChunkSender):
@@ -44,6 +44,24 @@ class SecuredChunkSender(ChunkSender):
         """The buffer that holds it."""
         if isinstance(cipher, SecuredTransport):
             cipher.divert(lambda data: self._encrypted.append(memoryview(data)))
+
+    def send_at_once(self, header: ChunkHeader, data: memoryview) -> bool:
+        cipher = self._cipher
+        if self._encrypted or len(data) > FRAME_BYTES or type(cipher) is not SliceEncryptor:
+            return False
+        if not self._is_free():
+            return False
+        self._bucket.take(len(data))
+        self.payload_bytes += len(data)
+        try:
+            self._send_encrypted(
+                cipher.encrypt_frame(pack_chunk_header(header), data, scratch.encrypted)
+            )
+            self._await_leaving(header)
+        except OSError as error:
+            self._lost(f"sending failed: {error.strerror}")
+        self._pump()
+        return True
 
     def _want_writable(self, wants: bool) -> None:
         if not (wants or self._closed):
@@ -84,13 +102,15 @@ class SecuredChunkSender(ChunkSender):
             self._cipher.write(data)
             with contextlib.suppress(BlockingIOError):
                 self._flush()
-            return
-        encrypted, cipher = scratch.encrypted, self._cipher
-        encrypted_bytes = (
-            cipher.encrypt_frame(data, encrypted) if is_frame else cipher.encrypt(data, encrypted)
-        )
+        elif is_frame:
+            head, payload = bytes(data[:CHUNK_HEADER_BYTES]), data[CHUNK_HEADER_BYTES:]
+            self._send_encrypted(self._cipher.encrypt_frame(head, payload, scratch.encrypted))
+        else:
+            self._send_encrypted(self._cipher.encrypt(data, scratch.encrypted))
+
+    def _send_encrypted(self, encrypted_bytes: int) -> None:
         try:
-            sent_bytes = self._put(encrypted[:encrypted_bytes])
+            sent_bytes = self._put(scratch.encrypted[:encrypted_bytes])
         except BlockingIOError:
             sent_bytes = 0
         if sent_bytes < encrypted_bytes:

@@ -7,12 +7,14 @@ sendfile pauses reading: two peers that send to each other would then wait forev
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import math
 import os
 import select
 import socket
 from collections.abc import Callable, Container
+from functools import cache
 from typing import NamedTuple
 
 from strew.errors import NotFoundError
@@ -40,6 +42,15 @@ UNSENT_BYTES_MAX = 16 << 10
 """TCP_NOTSENT_LOWAT at the end of a chunk. The kernel reports the socket as writable again when
 less than half of this is unsent."""
 
+AHEAD_RUNS, AHEAD_S = 4, 0.06
+"""A stream keeps its last run in the kernel, and this many more if the node sends them in this
+time. Its link then does not idle while the process waits for a processor, and the process need not
+wake for the next run. Higher: a slow child is found later."""
+
+STREAM_BUFFER_BYTES = 2 << 20
+"""The send buffer of a stream, which the kernel doubles. Left to itself, it fits the buffer to the
+small window, and takes no whole run."""
+
 UNREADABLE_PAUSE_S = 0.5
 """A chunk that cannot be opened, as when the process has no descriptor left, is reported after this
 time."""
@@ -58,10 +69,12 @@ class ConnectionRates(NamedTuple):
     """The limit for the chunks of background swarms, while no other chunk waits behind them."""
 
 
-def _unsent_bytes_after(header: ChunkHeader) -> int:
-    """The low watermark at the end of a chunk. A stream keeps a whole run in the kernel, so that
-    its link does not idle while the process waits for a processor."""
-    return UNSENT_BYTES_MAX + (2 * header.total if header.role == Role.STREAMED else 0)
+@cache
+def _allows_stream_buffer() -> bool:
+    """Whether `net.core.wmem_max` allows it. A smaller fixed buffer would limit the rate."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, STREAM_BUFFER_BYTES)
+        return probe.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) >= 2 * STREAM_BUFFER_BYTES
 
 
 class ChunkSender:
@@ -104,7 +117,7 @@ class ChunkSender:
         self._slice_left = 0
         self._pending = b""
         """A header, or the rest of a chunk that was broken off, still to be sent."""
-        self._broken = False
+        self._broken = self._has_streams = False
         self._last_failure = ""
         self._leaving: ChunkHeader | None = None
         """The chunk that was handed to the kernel and is not reported yet."""
@@ -122,8 +135,24 @@ class ChunkSender:
 
     def put(self, outgoing: Outgoing) -> None:
         """Queue a chunk."""
+        if outgoing.header.role == Role.STREAMED and not self._has_streams:
+            self._has_streams = True
+            with contextlib.suppress(OSError):
+                if _allows_stream_buffer():
+                    self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, STREAM_BUFFER_BYTES)
         self._queue.put(outgoing)
         self.wake()
+
+    def send_at_once(self, header: ChunkHeader, data: memoryview) -> bool:
+        """Send a chunk or run from memory in one slice, past the queue. Returns False if it must be
+        `put`. Only encryption gains by this; sendfile(2) copies nothing."""
+        return False
+
+    def _is_free(self) -> bool:
+        """Whether no other chunk and no limit has a say in what is sent next."""
+        is_busy = self._queue or self._leaving or self._pumping or self._timer or self._closed
+        is_limited = self._bucket.limited or self._rates != (None, None) or self._prefers_subflows
+        return self._has_streams and not (is_busy or is_limited)
 
     def wake(self) -> None:
         """Go on, as there may be more to send."""
@@ -447,8 +476,15 @@ class ChunkSender:
 
     def _finish(self, outgoing: Outgoing) -> None:
         self._end(outgoing)
-        self._leaving = outgoing.header
-        self._set_low_watermark(_unsent_bytes_after(outgoing.header))
+        self._await_leaving(outgoing.header)
+
+    def _await_leaving(self, header: ChunkHeader) -> None:
+        self._leaving, total, ahead_bytes = header, header.total, 0
+        if header.role == Role.STREAMED:
+            ahead_bytes = total + int(
+                min(AHEAD_RUNS * total, AHEAD_S * self._bucket.pace_bytes_per_s)
+            )
+        self._set_low_watermark(UNSENT_BYTES_MAX + 2 * ahead_bytes)
 
     def _set_low_watermark(self, unsent_bytes: int) -> None:
         if unsent_bytes != self._unsent_bytes_max:

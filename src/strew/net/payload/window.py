@@ -40,6 +40,8 @@ acknowledgements wait behind payload, and no other sender fills a gap."""
 
 STREAM_SLACK_S = float(__import__("os").environ.get("X_SLACK", 0.004))
 
+STREAM_FIT_S = 0.1
+
 FILLING_SENDERS_MAX = 2
 """A connection between a filling origin and another node shares its window with at most this many
 senders. A reader that passes on the chunks of other readers has more on their way in than out, and
@@ -129,7 +131,8 @@ class Window:
         """`buffered_bytes`: how much may have left the socket without reaching the receiver."""
         self._sock = sock
         self._buffered_bytes = buffered_bytes
-        if cc := __import__('os').environ.get('X_CC'): sock.setsockopt(6, socket.TCP_CONGESTION, cc.encode())
+        if cc := __import__("os").environ.get("X_CC"):
+            sock.setsockopt(6, socket.TCP_CONGESTION, cc.encode())
         self._low_watermark = 1
         self._low_watermark_max = 1
         self._buckets = buckets
@@ -144,6 +147,7 @@ class Window:
         """The round trip that was given to `fix_buffer`."""
         self._arrivals = ByteRate(None, buckets.down.clock)
         self._arrived_bytes: int | None = None
+        self._fit_s = 0.0
         self.is_far = False
         """Whether the sender is in another site."""
 
@@ -182,7 +186,10 @@ class Window:
     def fit_stream(self) -> None:
         """Like `fit`, for a stream. All streams get the same window, because TCP alone divides a
         parent's uplink unevenly, and a tree has no spare capacity to catch up."""
-        self._fit(STREAM_SLACK_S, TREES)
+        now = self._buckets.down.clock()
+        if now >= self._fit_s:
+            self._fit_s = now + STREAM_FIT_S * (self._arrived_bytes is not None)
+            self._fit(STREAM_SLACK_S, TREES)
 
     def _fit(self, slack_s: float, senders: int) -> None:
         self.fix_buffer(self._rtt_s)  # the limit may have changed

@@ -124,10 +124,13 @@ class Relay:
         for subscriber in self.subscribers.values():
             self._cancel(subscriber, subscriber.sending & chunks)
 
-    def send_all(self, now: float) -> None:
-        """Send what can be sent, as when more chunks are here."""
+    def send_all(self, now: float, arrived: int = 0) -> None:
+        """Send what can be sent, as when more chunks are here. A run that has just `arrived` stays
+        whole, because it can then be sent from memory."""
+        here = self._state.have.bits | self._passing
         for subscriber in self.subscribers.values():
-            self._send(subscriber, now)
+            if subscriber.wanted & here:
+                self._send(subscriber, now, arrived)
 
     def on_sent(self, event: ChunkSent | ChunkNotSent, now: float) -> None:
         """A run or a part of it has left, or has failed. What has failed is sent again once
@@ -170,7 +173,7 @@ class Relay:
             min(subscriber.recent_bytes * CHEAP_S / RUN_S, cheap_bytes(self.slice_bytes)),
         )
 
-    def _send(self, subscriber: Subscriber, now: float) -> None:
+    def _send(self, subscriber: Subscriber, now: float, arrived: int = 0) -> None:
         state = self._state
         while ready := subscriber.wanted & (state.have.bits | self._passing):
             run_bytes = self.run_bytes(subscriber)
@@ -180,7 +183,11 @@ class Relay:
                 return
             ready = ready & subscriber.first or ready
             index = lowest_index(ready)
-            count, length_bytes = self._run_from(index, ready & state.have.bits, run_bytes)
+            if ready == arrived and not state.origin:
+                count = arrived.bit_count()
+                length_bytes = state.bytes_of(range(index, index + count))
+            else:
+                count, length_bytes = self._run_from(index, ready & state.have.bits, run_bytes)
             if not subscriber.sending:
                 subscriber.moved_s = now
             bits = (1 << count) - 1 << index

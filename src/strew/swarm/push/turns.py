@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import math
 
+from strew.swarm.state.timing import TICK_S
+
 MEASURE_S, MEASURE_RUNS, MEMORY_S, MEMORY_RUNS = 0.02, 8, 1.0, 32
 """The rate is known after this time and this many runs, and follows a change within both the next
 time and this many runs."""
@@ -45,5 +47,5 @@ class Turns:
             self._due_s = now + run_s
         if now < self._due_s:
             return False
-        self._due_s += run_s
+        self._due_s = max(self._due_s, now - 2 * TICK_S) + run_s
         return True
