@@ -272,16 +272,17 @@ class Swarm:
             "ungiven": (push.relay.wanted & state.have.bits).bit_count() if state.origin else 0,
             "plan_version": (push.planner or push.parents).version,
             "neighbours": [
-                neighbour.snapshot(
-                    len(incoming.requests(neighbour)), len(incoming.arrivals(neighbour))
-                )
-                for neighbours, incoming in (
-                    (state.neighbours, state.incoming),
-                    (state.far, state.imports),
-                )
-                for neighbour in neighbours.values()
+                self._snapshot_of(n) for n in (*state.neighbours.values(), *state.far.values())
             ],
         }
+
+    def _snapshot_of(self, neighbour: Neighbour) -> dict[str, Any]:
+        incoming = self._state.imports if neighbour.is_far else self._state.incoming
+        arriving = len(incoming.arrivals(neighbour)) + self._push.parents.arriving_from(neighbour)
+        found = neighbour.snapshot(len(incoming.requests(neighbour)), arriving)
+        if subscriber := self._push.relay.subscribers.get(neighbour.id):
+            found["sending"] += subscriber.sending.bit_count()
+        return found
 
     def traffic(self) -> dict[str, int]:
         """Payload in bytes since the swarm was opened, by where it came from and went."""
@@ -509,6 +510,8 @@ class Swarm:
             self._forget(neighbour)
             if not neighbour.is_far:
                 self._planning.on_left(neighbour, now)
+            for source in self._state.sources.values():
+                self._push.parents.on_source(source, now)
 
     def _forget(self, neighbour: Neighbour) -> None:
         state = self._state

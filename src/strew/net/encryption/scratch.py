@@ -10,7 +10,7 @@ PIECE_BYTES = 256 << 10
 fifth slower). Higher: longer iterations of the event loop, and more memory for each connection
 whose socket is full."""
 
-FRAME_BYTES = 5 * PIECE_BYTES
+FRAME_BYTES = 3 * PIECE_BYTES
 """A slice of up to this length is encrypted in one call, which costs less than several."""
 
 

@@ -26,7 +26,7 @@ from strew.net.payload.secured_sending import SecuredChunkSender
 from strew.net.payload.send_queue import Outgoing
 from strew.net.payload.sending import ChunkSender, ConnectionRates
 from strew.net.payload.subflows import Subflows
-from strew.net.payload.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, Window
+from strew.net.payload.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, SLACK_S, Window
 from strew.net.sockets.limits import RateBuckets
 from strew.protocol.codec import PAYLOAD_ENCRYPTED, PAYLOAD_PLAIN, ChunkHeader
 from strew.protocol.messages import PeerFault, Role
@@ -40,7 +40,7 @@ class DataOwner(Protocol):
     called on its own event loop, the others on the main loop."""
 
     is_filling: bool
-    """Whether the last chunk came from a publisher, or from the reader of a source."""
+    """Whether the last chunk came from a publisher, or from an origin that is being filled."""
 
     def chunk_begins(self, header: ChunkHeader) -> bool: ...
 
@@ -307,10 +307,10 @@ class DataConnection:
     # --- events (ChunkSink) ----------------------------------------------------------------------
 
     def chunk_begins(self, header: ChunkHeader) -> bool:
-        if self._window is not None and self._owner.is_filling:
+        if self._window is not None and header.role == Role.STREAMED:
+            self._window.fit_stream(FILLING_SLACK_S if self._owner.is_filling else SLACK_S)
+        elif self._window is not None and self._owner.is_filling:
             self._window.fit(FILLING_SLACK_S, FILLING_SENDERS_MAX)
-        elif self._window is not None and header.role == Role.STREAMED:
-            self._window.fit_stream()
         elif self._window is not None:
             self._window.fit()
         return self._owner.chunk_begins(header)

@@ -24,8 +24,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Protocol
 
+from strew.net.payload.stream_window import StreamWindow
 from strew.net.sockets.limits import RECEIVE_QUEUE_LIMITED_BYTES, ByteRate, RateBuckets
-from strew.protocol.streams import TREES
 
 WINDOW_BYTES_MIN = 16 << 10
 """Minimum window, approximately. Lower: segments arrive one by one and are acknowledged late;
@@ -38,10 +38,6 @@ FILLING_SLACK_S = 0.008
 """The slack on connections to and from a filling origin. Both of its links are full, so
 acknowledgements wait behind payload, and no other sender fills a gap."""
 
-STREAM_SLACK_S = float(__import__("os").environ.get("X_SLACK", 0.004))
-
-STREAM_FIT_S = 0.1
-
 FILLING_SENDERS_MAX = 2
 """A connection between a filling origin and another node shares its window with at most this many
 senders. A reader that passes on the chunks of other readers has more on their way in than out, and
@@ -52,6 +48,9 @@ FIT_EVERY_BYTES = 128 << 10
 
 WIDE_BYTES = 128 << 10
 """Windows of this size and above are left to the kernel."""
+
+STREAM_WIDE_BYTES = 192 << 10
+"""The same for a stream. It fits the buffer that the usual `net.core.rmem_max` allows."""
 
 LOCKED_BUFFER_BYTES = 1 << 20
 """The receive buffer beside a narrower window, as far as `net.core.rmem_max` allows. A slice of up
@@ -131,8 +130,6 @@ class Window:
         """`buffered_bytes`: how much may have left the socket without reaching the receiver."""
         self._sock = sock
         self._buffered_bytes = buffered_bytes
-        if cc := __import__("os").environ.get("X_CC"):
-            sock.setsockopt(6, socket.TCP_CONGESTION, cc.encode())
         self._low_watermark = 1
         self._low_watermark_max = 1
         self._buckets = buckets
@@ -147,7 +144,7 @@ class Window:
         """The round trip that was given to `fix_buffer`."""
         self._arrivals = ByteRate(None, buckets.down.clock)
         self._arrived_bytes: int | None = None
-        self._fit_s = 0.0
+        self._stream = StreamWindow()
         self.is_far = False
         """Whether the sender is in another site."""
 
@@ -183,15 +180,12 @@ class Window:
         """
         self._fit(slack_s, min(self._senders.in_use, senders_max))
 
-    def fit_stream(self) -> None:
-        """Like `fit`, for a stream. All streams get the same window, because TCP alone divides a
-        parent's uplink unevenly, and a tree has no spare capacity to catch up."""
-        now = self._buckets.down.clock()
-        if now >= self._fit_s:
-            self._fit_s = now + STREAM_FIT_S * (self._arrived_bytes is not None)
-            self._fit(STREAM_SLACK_S, TREES)
+    def fit_stream(self, slack_s: float) -> None:
+        """Like `fit`, for a run of a stream (strew.net.payload.stream_window)."""
+        if self._buckets.down.clock() >= self._stream.due_s:
+            self._fit(slack_s, None)
 
-    def _fit(self, slack_s: float, senders: int) -> None:
+    def _fit(self, slack_s: float, senders: int | None) -> None:
         self.fix_buffer(self._rtt_s)  # the limit may have changed
         clamp = self._clamp(slack_s, senders)
         if self._buckets.down.limited:
@@ -200,8 +194,8 @@ class Window:
             room_bytes = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 2
             self._low_watermark_max = min(room_bytes // 2, room_bytes - (clamp or 0))
 
-    def _clamp(self, slack_s: float, senders: int) -> int | None:
-        """Set the window; None if it is left to the kernel.
+    def _clamp(self, slack_s: float, senders: int | None) -> int | None:
+        """Set the window, without `senders` that of a stream; None if it is left to the kernel.
 
         It is a multiple of the window scale. Otherwise the kernel rounds up, and the rest beyond
         the last full segment would be sent as a small one.
@@ -217,13 +211,12 @@ class Window:
         self._arrived_bytes = arrived_bytes
         rate, own = self._buckets.pace_bytes_per_s, self._arrivals.pace_bytes_per_s
         wanted = None
-        if slack_s == STREAM_SLACK_S and __import__("os").environ.get("X_ALL"):
-            wanted = int(
-                max(
-                    self._minimum,
-                    max(rate, RATE_MIN_BYTES_PER_S) * (2e-6 * min_rtt_us + slack_s) / 2,
-                )
+        if senders is None:
+            rate, now = max(rate, RATE_MIN_BYTES_PER_S), self._buckets.down.clock()
+            wanted = self._stream.look(
+                rate, 1e-6 * min_rtt_us, slack_s, self._minimum, arrived_bytes, now
             )
+            wanted = wanted if wanted < STREAM_WIDE_BYTES else None
         elif not self.is_far:
             wanted = window_bytes(rate, 1e-6 * min_rtt_us, senders, self._minimum, slack_s, own)
         scale = scales >> 4

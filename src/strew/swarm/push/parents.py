@@ -116,6 +116,12 @@ class Parents:
             bits |= arrival.chunks
         return bits
 
+    def arriving_from(self, sender: Neighbour) -> int:
+        """The number of chunks that are arriving from a neighbour."""
+        return sum(
+            [a.chunks.bit_count() for key, a in self._arrivals.items() if key[0] == sender.id]
+        )
+
     # --- subscriptions ---------------------------------------------------------------------------
 
     def on_route(self, sender: Neighbour, route: Route, chunks: int, now: float) -> bool:
@@ -137,7 +143,8 @@ class Parents:
     def on_source(self, source: Neighbour, now: float) -> None:
         """Subscribe at a source of this origin, unless another one fills it."""
         stream = self._streams.get(SOURCE)
-        is_needed = stream is None or stream.parent is None or stream.is_stalled
+        is_needed = stream is None or stream.parent is None
+        is_needed |= stream is not None and stream.is_stalled and stream.parent is not source
         if is_needed and source.streams:
             self._begin(SOURCE, _Stream(self._state.all, now, source), now)
 

@@ -13,7 +13,7 @@ from strew.protocol.streams import MEMBERS_MAX, TREES, Finding, Report, Route
 from strew.swarm.push.children import Children
 from strew.swarm.push.members import PlanMembers
 from strew.swarm.push.probe import UplinkProbe
-from strew.swarm.push.relay import Relay, cheap_bytes
+from strew.swarm.push.relay import CHEAP_BYTES, Relay
 from strew.swarm.push.trees import BLOCKS_MIN, Trees, deal, slice_bytes_for
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
@@ -257,9 +257,7 @@ class Planner:
         held.sort(key=int.bit_count)
         self._size_bytes = state.average_bytes * (len(state.lengths) - held[0].bit_count())
         slice_bytes = slice_bytes_for(self._size_bytes, depth)
-        block_bytes = max(
-            slice_bytes, min(cheap_bytes(slice_bytes), int(self._size_bytes / BLOCKS_MIN))
-        )
+        block_bytes = max(slice_bytes, min(CHEAP_BYTES, int(self._size_bytes / BLOCKS_MIN)))
         first = deal(state.lengths, held[-1], block_bytes)
         first |= deal(state.lengths, state.all ^ held[-1], block_bytes)
         self._stripes = [state.to_wire(first), state.to_wire(state.all ^ first)]

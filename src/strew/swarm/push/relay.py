@@ -22,17 +22,15 @@ from strew.swarm.state.state import SwarmState
 RUN_S = 0.2
 """A run has at most what its subscriber took in about this time. Higher: progress shows late."""
 
-CHEAP_S, CHEAP_BYTES = 0.06, int(__import__("os").environ.get("X_CHEAP", 256)) << 10
-"""Whatever the plan says, a slice may have what flows in this time, up to `cheap_bytes`. Shorter
+CHEAP_S, CHEAP_BYTES = 0.06, 256 << 10
+"""Whatever the plan says, a slice may have what flows in this time, up to this size. Shorter
 ones would cost the processor more time than they save."""
+
+LONG_BYTES, LONG_S = 512 << 10, 0.01
+"""A run is longer than this only if it flows in this time. Higher: more memory, for no gain."""
 
 QUEUED_RUNS = 1.5
 """What is queued for a subscriber, at least. The second run fills the gap after the first."""
-
-
-def cheap_bytes(slice_bytes: int) -> int:
-    """The length to which the slices of a plan may grow on a fast link."""
-    return min(max(2 * slice_bytes, CHEAP_BYTES), 2 * CHEAP_BYTES)
 
 
 @dataclass(slots=True, eq=False)
@@ -164,13 +162,14 @@ class Relay:
 
     def run_bytes(self, subscriber: Subscriber) -> float:
         """The usual length of a subscriber's next run."""
-        length_bytes = min(self._slice_bytes(subscriber), subscriber.recent_bytes)
+        long_bytes = max(LONG_BYTES, subscriber.recent_bytes * LONG_S / RUN_S)
+        length_bytes = min(self._slice_bytes(subscriber), subscriber.recent_bytes, long_bytes)
         return max(length_bytes, self._state.average_bytes)
 
     def _slice_bytes(self, subscriber: Subscriber) -> float:
         return max(
             self.slice_bytes,
-            min(subscriber.recent_bytes * CHEAP_S / RUN_S, cheap_bytes(self.slice_bytes)),
+            min(subscriber.recent_bytes * CHEAP_S / RUN_S, CHEAP_BYTES),
         )
 
     def _send(self, subscriber: Subscriber, now: float, arrived: int = 0) -> None:

@@ -1,0 +1,81 @@
+"""The size of the receive window of a stream; without I/O.
+
+Every machine of a tree fills its link in both directions, so acknowledgements wait behind payload.
+Long queues then leave links idle, and a tree has no spare capacity to catch up. So all streams get
+the same window, which is just enough for half of the node's rate.
+
+A queue that other traffic has built would starve such a window. A stream that moves its window
+slowly therefore tries one of twice the size now and then, and keeps it if it becomes much faster.
+"""
+
+from __future__ import annotations
+
+import math
+
+from strew.protocol.streams import TREES
+
+LOOK_MIN_S, LOOK_MAX_S = 0.005, 0.1
+"""The time between two looks, which doubles from the first to the second."""
+
+IDLE_S = 10.0
+"""After this long without a look, the next stream starts anew."""
+
+TRIAL_S, TRIAL_WINDOWS = 0.2, 12
+"""A rate is measured over this time, and over this many windows."""
+
+QUEUED_RATIO, FASTER_RATIO = 4.0, 1.5
+"""A trial follows if a window takes this many times as long as it should. It succeeds at this
+multiple of the rate, which is more than a stream can take from its sibling."""
+
+PAUSE_MAX, FACTOR_MAX = 16, 256
+"""The most measurements between two trials, and the most that trials widen a window."""
+
+
+class StreamWindow:
+    """Chooses the window of one connection."""
+
+    def __init__(self) -> None:
+        self._start(0, -math.inf)
+
+    def _start(self, arrived_bytes: int, now: float) -> None:
+        self.due_s = now
+        """When the next look is due."""
+        self._every_s = LOOK_MIN_S / 2
+        self._looked = self._measured = (now, arrived_bytes)
+        self._factor = self._pause = self._left = 1
+        self._before: float | None = None
+        """During a trial: the rate before it, in bytes/s."""
+
+    def look(
+        self,
+        node_bytes_per_s: float,
+        rtt_s: float,
+        slack_s: float,
+        minimum: int,
+        arrived_bytes: int,
+        now: float,
+    ) -> int:
+        """The window in bytes, when the connection has received `arrived_bytes` in all."""
+        if now > self.due_s + IDLE_S:
+            self._start(arrived_bytes, now)
+        own_bytes_per_s = (arrived_bytes - self._looked[1]) / max(now - self._looked[0], LOOK_MIN_S)
+        self._every_s = min(2 * self._every_s, LOOK_MAX_S)
+        self._looked, self.due_s = (now, arrived_bytes), now + self._every_s
+        flight_s = 2 * rtt_s + slack_s
+        window = max(node_bytes_per_s / TREES * flight_s, own_bytes_per_s * 2 * rtt_s, minimum)
+        seconds, moved_bytes = now - self._measured[0], arrived_bytes - self._measured[1]
+        if seconds >= TRIAL_S and moved_bytes >= TRIAL_WINDOWS * window * self._factor:
+            self._measured, rate = self._looked, moved_bytes / seconds
+            self._judge(rate, is_queued=window * self._factor > QUEUED_RATIO * flight_s * rate)
+        return int(window * self._factor)
+
+    def _judge(self, bytes_per_s: float, *, is_queued: bool) -> None:
+        before, self._before = self._before, None
+        if before is not None and bytes_per_s < FASTER_RATIO * before:
+            self._factor //= 2
+            self._left = self._pause = min(4 * self._pause, PAUSE_MAX)
+        elif self._left:
+            self._left -= 1
+        elif is_queued and self._factor < FACTOR_MAX:
+            self._before = bytes_per_s
+            self._factor *= 2
