@@ -37,6 +37,9 @@ plan; searching ten thousand at each dial would cost more than sending the file.
 EXPECTED_DIALS_MAX = 4
 """Peers dialled for an artifact whose manifest is still on its way."""
 
+ORIGIN_JOINS_MAX = 12
+"""The machines that an origin joins by itself. Each fetches the manifest over its uplink."""
+
 MESH = -1
 """Stands for a swarm's key where there is none: links made before there is anything to fetch."""
 
@@ -170,7 +173,7 @@ class Dialler:
             return [], []
         has_mesh = bool(self.book.known.get(MESH))  # or only these dials connect a site
         if part is not None and has_mesh and (part.relies_on_plan(now) or part.plans_alone):
-            missing = min(missing, PLANNED_NEIGHBOURS - len(part.swarm.neighbours))
+            missing = min(missing, PLANNED_NEIGHBOURS - len(part.joined))
         room = (min(missing, MESH_DIALS_MAX) if key == MESH else missing) - len(self._dialling)
         if part is not None and _is_strained(part):
             room = min(room, STRAINED_DIALS_MAX - len(self._dialling))
@@ -184,7 +187,8 @@ class Dialler:
             peer.due_s = now + RECHECK_S
             address = (peer.host, peer.port)
             if peer.id in linked:
-                found.append(peer.id)
+                if part is None or _is_joined(peer, part, len(found)):
+                    found.append(peer.id)
                 continue
             wanted = _is_needed(peer, part) or (room > 0 and len(self._dialling) < DIALS_MAX)
             if wanted and address not in self._dialling:
@@ -217,6 +221,15 @@ class Dialler:
         if part.swarm.have.complete and not part.origin:
             return 0
         return self._neighbours - len(part.swarm.neighbours) + part.swarm.shunned_count
+
+
+def _is_joined(peer: KnownPeer, part: Participation, found_count: int) -> bool:
+    """Whether a named peer that is linked gets a Join now. While a plan reaches all, few do."""
+    if peer.seed or _is_needed(peer, part):
+        return True
+    if part.plans_alone and part.listed:
+        return len(part.joined) + found_count < ORIGIN_JOINS_MAX
+    return not part.is_selective
 
 
 def _is_strained(part: Participation) -> bool:

@@ -34,7 +34,12 @@ from strew.limits.bounded import BoundedMap
 from strew.node.dialling import MESH, MESH_MEMBERS_MAX, Dialler
 from strew.node.invitations import PER_LINK_MAX, Invitations, invites, terms_of
 from strew.node.mesh import Mesh
-from strew.node.participation import PLAN_WITHIN_S, Participation, inactive_holding
+from strew.node.participation import (
+    PLAN_WITHIN_S,
+    PLANNED_NEIGHBOURS,
+    Participation,
+    inactive_holding,
+)
 from strew.node.peers import Address, OpenLink, PeerBook
 from strew.node.pending import (
     PEERS_WITHIN_S,
@@ -285,7 +290,11 @@ class Discovery:
         for part in self._listed.values():
             if part.swarm.have.complete or part.only_sources:
                 continue
-            if len(part.swarm.neighbours) < FEW_NEIGHBOURS:
+            if part.is_selective and not part.relies_on_plan(now):
+                part.is_selective = False
+                actions += [JoinPeer(part.swarm.key, peer) for peer in self.links]
+            is_fed = part.swarm.is_pushed_to and part.relies_on_plan(now)
+            if len(part.swarm.neighbours) < (PLANNED_NEIGHBOURS if is_fed else FEW_NEIGHBOURS):
                 actions += self._name_members(part.artifact, now)
             if not (part.swarm.neighbours or part.origin):
                 actions += self._take(self.sources.find(part.artifact, now), now)

@@ -8,7 +8,7 @@ gossip what it has. The agent and the simulator run the same class.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, get_args
 
 from strew.content.bitfield import Bitfield
@@ -18,6 +18,7 @@ from strew.errors import ProtocolError
 from strew.node.bans import IDLE, ONLY_SOURCE, USUAL
 from strew.node.dialling import NEIGHBOURS_DEFAULT
 from strew.node.discovery import DISCOVERY_EVENTS, Discovery, JoinPeer, PlanWith
+from strew.node.mesh import SAMPLED, SUCCESSORS
 from strew.node.participation import Participation
 from strew.node.peers import Address, PeerBook
 from strew.node.pending import SourceNamed
@@ -85,6 +86,13 @@ however many others are connected."""
 IDLE_LINKS_MAX, IDLE_AFTER_S = 64, 10.0
 """Links kept although neither side lacks anything: the next push begins sooner. A new link is not
 idle before this time, because its peer may be about to join a swarm."""
+
+SPARE_LINKS_MAX = 4
+"""In a large fleet: the idle links within its site that a node has dialled, and keeps beside those
+of the mesh. Others are left from earlier pushes, or from when the fleet was small."""
+
+FIRST_JOINS = 4
+"""The linked peers that a node joins while it relies on a plan. They get the manifest from it."""
 
 _BAN_FOR = {PeerFault.TOO_SLOW: Ban.STALLED, PeerFault.BREACH: Ban.BREACH}
 """Bans for peers whose link ended by their own fault."""
@@ -334,7 +342,8 @@ class Node:
         """Close idle links beyond the limit."""
         links = self._discovery.links
         surplus = len(links) - len(self._discovery.sponsored) - IDLE_LINKS_MAX
-        if surplus <= 0:
+        spare = self._spare_links()
+        if surplus <= 0 and not spare:
             return
         busy = {peer for peer, link in links.items() if link.since_s > now - IDLE_AFTER_S}
         busy.update(filter(self._discovery.keeps_link, links))
@@ -345,8 +354,18 @@ class Node:
                 if not (part.swarm.have.complete and neighbour.have.complete):
                     busy.add(peer)
         idle = [peer for peer in links if peer not in busy]
-        for peer in idle[:surplus]:
-            self._out.append(Disconnect(peer, "idle"))
+        for number, peer in enumerate(idle):
+            if number < surplus or peer in spare:
+                self._out.append(Disconnect(peer, "idle"))
+
+    def _spare_links(self) -> list[PeerId]:
+        """The links beyond `SPARE_LINKS_MAX`. One that its peer dialled may be in its mesh."""
+        discovery = self._discovery
+        dialled = [peer for peer, link in discovery.links.items() if link.dialled]
+        if len(dialled) <= SPARE_LINKS_MAX + SUCCESSORS + SAMPLED or not discovery.sample:
+            return []
+        spare = [p for p in dialled if not (discovery.keeps_link(p) or self.sites.is_far(p))]
+        return spare[:-SPARE_LINKS_MAX]
 
     # --- swarms ----------------------------------------------------------------------------------
 
@@ -424,11 +443,12 @@ class Node:
         )
         swarm.earlier_traffic = event.traffic
         part = self.participations[key] = Participation(swarm, event, now)
+        chosen = self._first_neighbours(part)
         self._from_discovery(self._discovery.on_opened(part, event, now), now)
         for peer in self._discovery.links:
             early = self._discovery.take_early_join(key, peer)
             was_joined = earlier is not None and peer in earlier.joined
-            if early is not None or (not swarm.have.complete if part.listed else was_joined):
+            if early is not None or (peer in chosen if part.listed else was_joined):
                 self._join(key, peer)
             if early is not None:
                 self._admit(key, peer, early, now)
@@ -437,6 +457,20 @@ class Node:
         alone = not swarm.have.complete and not self.book.known.get(key)
         urgent = event.origin or (alone and not event.only_sources)
         self._from_discovery(self._discovery.report(now, urgent=urgent), now)
+
+    def _first_neighbours(self, part: Participation) -> Collection[PeerId]:
+        """The linked peers that a listed swarm joins at once. A few suffice if a push has reached
+        this node, unless it must find the gateway of a site."""
+        links, key = self._discovery.links, part.swarm.key
+        if part.swarm.have.complete:
+            return ()
+        early = [links[peer].early_joins[key] for peer in self.joined_early(key)]
+        is_pushed = bool(early) and all(join.streams for join in early)
+        is_special = part.origin or part.only_sources or any(self.sites.peers(far=True))
+        if is_special or not (is_pushed and part.listed) or len(links) <= FIRST_JOINS:
+            return links
+        part.is_selective = True
+        return self._rng.sample(list(links), FIRST_JOINS)
 
     def _on_change(self, event: BecameOrigin | NoticeChanged | SourceNamed, now: float) -> None:
         """The agent changes something about a swarm, which stays open."""

@@ -63,6 +63,8 @@ class Participation:
         self.ignored: set[PeerId] = set()
         """The peers whose Join was dropped, because only sources may take part. They send no other
         until they get a Leave."""
+        self.is_selective = False
+        """It has not joined all linked peers, because it relies on a plan."""
         self._asks_until_s = now + ORIGIN_ASKS_S
         self._had = swarm.have.count
         self._had_s = self.opened_s = now
@@ -165,7 +167,8 @@ class Participation:
         relies on a plan needs no more, and the list would take the origin's link."""
         if self.only_sources or not self.listed:
             return False
-        if self.relies_on_plan(now) and len(self.swarm.neighbours) >= PLANNED_NEIGHBOURS:
+        is_connected = self.swarm.is_pushed_to or len(self.swarm.neighbours) >= PLANNED_NEIGHBOURS
+        if self.relies_on_plan(now) and is_connected:
             return False
         return not self.swarm.have.complete or (self.origin and now < self._asks_until_s)
 

@@ -101,7 +101,7 @@ class Haves:
                 self._send(seeds=False)
             else:
                 self._send_in_turns(now)
-        to_seed_s = max(TO_SEED_S, self._state.hop.seconds)
+        to_seed_s = max(TO_SEED_S, 2 * self._state.hop.silence_s)
         if self._sent_to_seeds < stored and (done or now - self._seeds_since_s >= to_seed_s):
             self._sent_to_seeds = stored
             self._send(seeds=True)
@@ -117,7 +117,7 @@ class Haves:
             if neighbour.requested_s > since_s or not (neighbour.streams and neighbour.fit):
                 self.catch_up(neighbour)
         if lacking and now >= self._turn_s:
-            self._turn_s = now + TURN_S
+            self._turn_s = now + max(TURN_S, state.hop.silence_s)
             waited = min([n.haves_sent for n in lacking])
             self.catch_up(state.rng.choice([n for n in lacking if n.haves_sent == waited]))
 

@@ -85,15 +85,15 @@ from strew.swarm.state.incoming import Incoming
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.slots import UploadSlots
 from strew.swarm.state.state import SwarmState
-from strew.swarm.state.timing import TICK_S
+from strew.swarm.state.timing import TICK_MAX_S, TICK_S
 from strew.telemetry.protocol import Downlink
 from strew.telemetry.timeline import LinkStates
 
 RECHECK_EVERY_S = 0.5
 """A neighbour can make this node hash a stored chunk again this often."""
 
-STREAM_TICK_S = 0.1
-"""The least time between two ticks of a node that gets everything by streams."""
+STREAM_TICK_S, STREAM_TICK_MAX_S = 0.1, 1.0
+"""A node that gets everything by streams has a tick after two hops, within these bounds."""
 
 
 class Swarm:
@@ -237,6 +237,8 @@ class Swarm:
         if state.was_complete:
             return
         if state.neighbours:
+            if self.fit:
+                self._push.parents.await_plan(now)
             if state.sources:
                 self._filling.request(now)
             self._pull.answer_offers(now)
@@ -337,7 +339,7 @@ class Swarm:
     @property
     def is_pushed_to(self) -> bool:
         """Whether this node gets the streams of another one's plan."""
-        return self._planning.has_plan and self._push.parents.is_fed
+        return self._planning.has_plan and bool(self._state.expected)
 
     @property
     def awaited(self) -> list[PeerId]:
@@ -356,8 +358,8 @@ class Swarm:
 
     @property
     def is_beginning(self) -> bool:
-        """See `SwarmState.is_beginning`."""
-        return self._state.is_beginning
+        """Whether no neighbour has much more than this node, as a push is just beginning."""
+        return self._state.is_beginning or bool(self._state.expected and not self.is_pushed_to)
 
     @property
     def shunned_count(self) -> int:
@@ -385,7 +387,7 @@ class Swarm:
     def link_states(self, now: float) -> LinkStates:
         """What keeps this node from receiving and sending more (strew.telemetry.protocol). Chunks
         that are expected by push count as unavailable: they are not to be requested."""
-        state, up = self._state, self._serving.uplink(now)
+        state, up = self._state, self._serving.uplink()
         if state.have.complete:
             return LinkStates(Downlink.FINISHING, up)
         elsewhere = state.missing & state.held
@@ -412,11 +414,14 @@ class Swarm:
     def _tick_every_s(self) -> float:
         """The time between two ticks. The timeouts of chunks grow with the time that a chunk takes.
         Those of plans, gateways, readers and a hand-over do not."""
-        state = self._state
-        has_more = state.origin or state.far or state.is_leaving or self._planning.election.is_busy
-        if state.expected and not (has_more or state.incoming.senders()):
-            return max(STREAM_TICK_S, state.tick_s)
-        return TICK_S if has_more or self._pull.readers.positions else state.tick_s
+        state, planner = self._state, self._push.planner
+        if state.far or state.is_leaving or self._planning.election.is_busy:
+            return TICK_S
+        if planner is not None:
+            return TICK_S if planner.is_due else min(max(TICK_S, state.hop.gap_s), TICK_MAX_S)
+        if state.expected and not state.incoming.senders():
+            return min(max(STREAM_TICK_S, 2 * state.hop.seconds), STREAM_TICK_MAX_S)
+        return TICK_S if self._pull.readers.positions else state.tick_s
 
     def _on_tick(self, event: Tick, now: float) -> None:
         state = self._state
@@ -430,6 +435,8 @@ class Swarm:
         self._tick_s = now + self._tick_every_s() if self._active() else None
         state.detach_slow_receivers(now)
         self._push.tick(now)
+        if self.fit and state.neighbours:
+            self._push.parents.await_plan(now)
         if self.fit:
             self._planning.tick(now)
         if state.far and not state.is_leaving:

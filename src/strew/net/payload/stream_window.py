@@ -12,10 +12,14 @@ from __future__ import annotations
 
 import math
 
+from strew.net.sockets.limits import MEASURE_S
 from strew.protocol.streams import TREES
 
 LOOK_MIN_S, LOOK_MAX_S = 0.005, 0.1
 """The time between two looks, which doubles from the first to the second."""
+
+RTT_MAX_S = 0.015
+"""A longer round trip within a site was probably measured behind payload."""
 
 IDLE_S = 10.0
 """After this long without a look, the next stream starts anew."""
@@ -26,6 +30,9 @@ TRIAL_S, TRIAL_WINDOWS = 0.2, 12
 QUEUED_RATIO, FASTER_RATIO = 4.0, 1.5
 """A trial follows if a window takes this many times as long as it should. It succeeds at this
 multiple of the rate, which is more than a stream can take from its sibling."""
+
+BEST_MEMORY = 0.8
+"""The weight of an earlier rate that was higher. A stream that only recovers is no success."""
 
 PAUSE_MAX, FACTOR_MAX = 16, 256
 """The most measurements between two trials, and the most that trials widen a window."""
@@ -40,9 +47,12 @@ class StreamWindow:
     def _start(self, arrived_bytes: int, now: float) -> None:
         self.due_s = now
         """When the next look is due."""
+        self._began_s = now
+        self._best = 0.0
+        """The highest recent rate, in bytes/s."""
         self._every_s = LOOK_MIN_S / 2
         self._looked = self._measured = (now, arrived_bytes)
-        self._factor = self._pause = self._left = 1
+        self._factor, self._pause, self._left = 1, 2, 2
         self._before: float | None = None
         """During a trial: the rate before it, in bytes/s."""
 
@@ -61,7 +71,10 @@ class StreamWindow:
         own_bytes_per_s = (arrived_bytes - self._looked[1]) / max(now - self._looked[0], LOOK_MIN_S)
         self._every_s = min(2 * self._every_s, LOOK_MAX_S)
         self._looked, self.due_s = (now, arrived_bytes), now + self._every_s
+        rtt_s = min(rtt_s, RTT_MAX_S)
         flight_s = 2 * rtt_s + slack_s
+        if now < self._began_s + 2 * MEASURE_S:  # the node's rate is not measured yet
+            node_bytes_per_s = max(node_bytes_per_s, own_bytes_per_s)
         window = max(node_bytes_per_s / TREES * flight_s, own_bytes_per_s * 2 * rtt_s, minimum)
         seconds, moved_bytes = now - self._measured[0], arrived_bytes - self._measured[1]
         if seconds >= TRIAL_S and moved_bytes >= TRIAL_WINDOWS * window * self._factor:
@@ -71,11 +84,12 @@ class StreamWindow:
 
     def _judge(self, bytes_per_s: float, *, is_queued: bool) -> None:
         before, self._before = self._before, None
+        self._best = max(bytes_per_s, BEST_MEMORY * self._best)
         if before is not None and bytes_per_s < FASTER_RATIO * before:
             self._factor //= 2
             self._left = self._pause = min(4 * self._pause, PAUSE_MAX)
         elif self._left:
             self._left -= 1
         elif is_queued and self._factor < FACTOR_MAX:
-            self._before = bytes_per_s
+            self._before = self._best
             self._factor *= 2

@@ -212,7 +212,7 @@ class Window:
         rate, own = self._buckets.pace_bytes_per_s, self._arrivals.pace_bytes_per_s
         wanted = None
         if senders is None:
-            rate, now = max(rate, RATE_MIN_BYTES_PER_S), self._buckets.down.clock()
+            now = self._buckets.down.clock()
             wanted = self._stream.look(
                 rate, 1e-6 * min_rtt_us, slack_s, self._minimum, arrived_bytes, now
             )

@@ -42,7 +42,7 @@ class RequestServing:
         state = self._state
         if state.slots.free <= 0:
             return
-        offerable = state.offerable(now)
+        offerable = state.offerable
         if offerable != self._offerable_before:
             fresh = offerable ^ (offerable & self._offerable_before)
             self._offerable_before = offerable
@@ -61,13 +61,13 @@ class RequestServing:
                     self._haves.catch_up(neighbour)
                     state.send(neighbour, Offer(state.key))
 
-    def uplink(self, now: float) -> Uplink:
+    def uplink(self) -> Uplink:
         """What the uplink does, for reports."""
         state = self._state
         neighbours = state.neighbours
         if state.streaming_bytes or any(n.sending for n in neighbours.values()):
             return Uplink.SENDING
-        offerable = state.offerable(now)
+        offerable = state.offerable
         wanted = offerable ^ state.availability.held_by(state.member_count, offerable)
         return Uplink.UNANSWERED if state.member_count and wanted else Uplink.UNWANTED
 
@@ -103,7 +103,7 @@ class RequestServing:
         requester.streak = requester.streak + 1 if renew else 0
         if requester.sending:
             has_room = len(requester.sending) < queue_max(requester) and (
-                requester.streak < STREAK_MAX or not self._others_wait(requester, now)
+                requester.streak < STREAK_MAX or not self._others_wait(requester)
             )
         else:
             has_room = state.slots.free > 0
@@ -118,9 +118,9 @@ class RequestServing:
         requester.no_offer_until_s = now + NO_OFFER_S
         self._state.send(requester, Nack(self._state.key, index))
 
-    def _others_wait(self, served: Neighbour, now: float) -> bool:
+    def _others_wait(self, served: Neighbour) -> bool:
         state = self._state
-        offerable = state.offerable(now)
+        offerable = state.offerable
         return any(
             n is not served and n.slot is Slot.NONE and offerable & ~n.have.bits
             for n in state.neighbours.values()

@@ -30,6 +30,10 @@ of its hops. Lower: chunks are requested while the plan is being repaired, and c
 NEXT_RATIO, NEXT_CHUNKS, NEXT_S = 0.06, 16, 0.3
 """A stream brings *next* this share of the file, this many chunks, and what flows in this time."""
 
+BEGINS_S, BEGINS_RATIO = 15.0, 0.15
+"""Routes need time to get down the trees. A node waits this long for a stream to begin, unless a
+neighbour is this share of the file ahead of it. Lower: requests delay the start of a busy fleet."""
+
 DONE_RATIO = 0.25
 """If this share of the neighbours is complete, they have uplinks to spare."""
 
@@ -82,6 +86,7 @@ class Parents:
         self._looked = (0.0, 0)
         """The time of the last tick, and the number of chunks then."""
         self._chunks_per_s = 0.0
+        self._begins_s: float | None = None
 
     def of(self, tree: int) -> Neighbour | None:
         """The parent in a tree."""
@@ -254,6 +259,26 @@ class Parents:
 
     # --- what will come --------------------------------------------------------------------------
 
+    def await_plan(self, now: float) -> None:
+        """Before the first route: expect everything if a push is just beginning."""
+        if not self._streams:
+            state = self._state
+            state.expected = state.missing if self._is_beginning(now) else 0
+
+    def _is_beginning(self, now: float) -> bool:
+        state, neighbours = self._state, self._state.neighbours.values()
+        if self._begins_s is None:
+            self._begins_s = now + BEGINS_S
+        ahead = state.most_held - state.have.count
+        if (
+            state.origin
+            or now > self._begins_s
+            or ahead > BEGINS_RATIO * (len(state.lengths) - state.have.count)
+            or any(n.offers and (n.origin or n.have.complete or not n.streams) for n in neighbours)
+        ):
+            self._begins_s = -math.inf
+        return now <= self._begins_s and any(n.streams for n in neighbours)
+
     def shift_times(self, late_s: float) -> None:
         """Leave out `late_s`, the time for which this process did not run."""
         for stream in self._streams.values():
@@ -263,8 +288,8 @@ class Parents:
         """Find the streams that stand still, ask again for what has failed, and update what is
         expected."""
         state = self._state
-        state.expected = state.imminent = 0
         self._drop_stale(now)
+        state.expected = state.imminent = 0
         if state.was_complete or not self._streams:
             return
         missing, arriving = state.missing, self.arriving
@@ -274,7 +299,8 @@ class Parents:
         next_count = self._next_count(now)
         for stream in self._streams.values():
             wanted = stream.chunks & missing
-            if not (wanted & elsewhere or stream.is_stalled) or not wanted:
+            is_due = wanted and (wanted & elsewhere or stream.is_stalled)
+            if not is_due or (not (stream.cursor or stream.former) and self._is_beginning(now)):
                 stream.heard_s = now
             stream.is_stalled = now - stream.heard_s > self._patience_s(stream, arriving)
             parent = stream.parent

@@ -17,6 +17,7 @@ from strew.swarm.push.relay import CHEAP_BYTES, Relay
 from strew.swarm.push.trees import BLOCKS_MIN, Trees, deal, slice_bytes_for
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
+from strew.swarm.state.timing import UNTIMED_S
 
 GATHER_S = 0.03
 """After the first machine has joined, the first plan waits this long for the others."""
@@ -218,7 +219,8 @@ class Planner:
         if not self._stripes:
             return self.is_due
         still_s = now - max(relay.moved_s, self._planned_s)
-        if self._is_over or still_s > max(WITHHELD_S, state.hop.silence_s):
+        least_s = UNTIMED_S if state.streaming_bytes and not state.hop.known else WITHHELD_S
+        if self._is_over or still_s > max(least_s, state.hop.silence_s):
             return False
         lacking = [n for n in state.neighbours.values() if n.fit and not n.have.complete]
         return sum([n.id not in self._members for n in lacking]) <= len(self._members)

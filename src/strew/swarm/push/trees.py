@@ -25,6 +25,9 @@ BLOCKS_MIN = 100
 """A slice is at most this part of the file, because it also waits at a filling origin, and for its
 verification."""
 
+SLICES_MAX, SHORT_BYTES = 250, 64 << 10
+"""However deep the trees are, a file has no more slices than this if they are shorter than this."""
+
 
 class Group(NamedTuple):
     """Machines that are wired among each other."""
@@ -95,6 +98,7 @@ class Trees:
 def slice_bytes_for(size_bytes: float, depth: int) -> int:
     """How much is forwarded at once. Each hop but the first adds the time of two slices."""
     wanted = min(DELAY_RATIO / (TREES * max(1, depth - 1)), 1 / BLOCKS_MIN) * size_bytes
+    wanted = max(wanted, min(size_bytes / SLICES_MAX, SHORT_BYTES))
     return min(max(int(wanted), SLICE_BYTES_MIN), RUN_BYTES_MAX)
 
 

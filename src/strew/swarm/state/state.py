@@ -37,9 +37,6 @@ SLOW_GAP_S = 0.1
 FLOWING_S = 0.5
 """Streams *flow* for this long after their last run, besides the time of some hops."""
 
-BEGINNING_RATIO = 0.05
-"""Until streams have brought this share of the file, they may not have reached all machines yet."""
-
 
 class SwarmState:
     """The facts of one swarm, and the changes that keep them consistent."""
@@ -329,12 +326,9 @@ class SwarmState:
         """Whether streams bring chunks at the moment, or take them from this origin."""
         return now < self.hop.pushed_s + FLOWING_S + self.hop.silence_s
 
-    def offerable(self, now: float) -> int:
-        """What is stored here and may be requested. While the streams begin that is nothing,
-        because machines further down still wait for their routes."""
-        is_early = self.streamed_bytes < BEGINNING_RATIO * self.average_bytes * len(self.lengths)
-        if is_early and self.expected & self.missing and self.is_flowing(now) and not self.origin:
-            return 0
+    @property
+    def offerable(self) -> int:
+        """What is stored here and may be requested."""
         return self.have.bits ^ (self.have.bits & self.withheld)
 
     # --- sending ---------------------------------------------------------------------------------
