@@ -168,6 +168,8 @@ class Dialler:
         else:
             self._isolated.discard(key)
         missing = self._missing(key, part, linked) if self.book.known.get(key) else 0
+        if part is not None and part.is_selective and part.swarm.is_pushed_to:
+            missing = 0
         if missing <= 0 and not self._lacks_planned(key, part):
             self.looking.discard(key)
             return [], []

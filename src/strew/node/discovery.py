@@ -293,6 +293,7 @@ class Discovery:
             if part.is_selective and not part.relies_on_plan(now):
                 part.is_selective = False
                 actions += [JoinPeer(part.swarm.key, peer) for peer in self.links]
+                actions += self.look_for_peers(part.swarm.key, now)
             is_fed = part.swarm.is_pushed_to and part.relies_on_plan(now)
             if len(part.swarm.neighbours) < (PLANNED_NEIGHBOURS if is_fed else FEW_NEIGHBOURS):
                 actions += self._name_members(part.artifact, now)

@@ -36,6 +36,7 @@ from strew.protocol.messages import (
     ChunkStored,
     Closed,
     Completed,
+    DialFailed,
     Discard,
     Disconnect,
     Distance,
@@ -253,6 +254,8 @@ class Node:
                 self._from_discovery(self._discovery.report(now, leaving=True), now)
             case _ if isinstance(event, DISCOVERY_EVENTS):
                 self._from_discovery(self._discovery.handle(event, now), now)
+                for key in list(self._ticking) if type(event) is DialFailed else ():
+                    self._to_swarm(key, event, now)
             case _:
                 raise AssertionError(f"not an event for a node: {type(event).__name__}")
         self._look_ahead()
@@ -359,10 +362,15 @@ class Node:
                 self._out.append(Disconnect(peer, "idle"))
 
     def _spare_links(self) -> list[PeerId]:
-        """The links beyond `SPARE_LINKS_MAX`. One that its peer dialled may be in its mesh."""
+        """The links beyond `SPARE_LINKS_MAX`. One that its peer dialled may be in its mesh.
+        None is spare during a transfer."""
         discovery = self._discovery
         dialled = [peer for peer, link in discovery.links.items() if link.dialled]
-        if len(dialled) <= SPARE_LINKS_MAX + SUCCESSORS + SAMPLED or not discovery.sample:
+        if (
+            self._ticking
+            or len(dialled) <= SPARE_LINKS_MAX + SUCCESSORS + SAMPLED
+            or not discovery.sample
+        ):
             return []
         spare = [p for p in dialled if not (discovery.keeps_link(p) or self.sites.is_far(p))]
         return spare[:-SPARE_LINKS_MAX]
@@ -444,6 +452,8 @@ class Node:
         swarm.earlier_traffic = event.traffic
         part = self.participations[key] = Participation(swarm, event, now)
         chosen = self._first_neighbours(part)
+        for peer in chosen if part.listed and not part.only_sources else ():
+            self._join(key, peer)  # before discovery, which would dial others instead
         self._from_discovery(self._discovery.on_opened(part, event, now), now)
         for peer in self._discovery.links:
             early = self._discovery.take_early_join(key, peer)

@@ -48,6 +48,7 @@ from strew.protocol.messages import (
     ChunksWanted,
     Close,
     Completed,
+    DialFailed,
     Drop,
     Event,
     Have,
@@ -166,6 +167,7 @@ class Swarm:
             BasesKnown: self._border.on_bases,
             BecameOrigin: self._on_became_origin,
             SourceFound: self._on_source,
+            DialFailed: self._push.children.on_dial_failed,
             Retiring: self._on_retiring,
         }
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from msgspec import structs
 
 from strew.limits.bounded import BoundedMap
-from strew.protocol.messages import Meet, PeerId, PlanMember
+from strew.protocol.messages import DialFailed, Meet, PeerId, PlanMember
 from strew.protocol.streams import (
     TREES,
     Finding,
@@ -28,6 +28,9 @@ from strew.swarm.state.state import SwarmState
 ABSENT_S, ABSENT_MAX_S, ABSENT_RATIO = 0.4, 8.0, 0.04
 """A child that does not subscribe is gone when this share of the file has passed, within these
 times. So a handshake may take longer on a slow link."""
+
+OPENING_RATIO = 0.1
+"""Until this share has passed, a child may still be getting its manifest and opening its files."""
 
 MISSED_MAX = 64
 """Absent children that are remembered, to be reported when they come."""
@@ -180,6 +183,13 @@ class Children:
             self._children = {k: c for k, c in self._children.items() if k[1] != neighbour.id}
         self.on_gone(neighbour.id, now)
 
+    def on_dial_failed(self, event: DialFailed, now: float) -> None:
+        """Nothing has answered at an address."""
+        for (_, peer), child in self._children.items():
+            is_there = (child.member.host, child.member.port) == (event.host, event.port)
+            if is_there and self._state.find(peer) is None:
+                self.on_gone(peer, now)
+
     def on_gone(self, peer: PeerId, now: float) -> None:
         """Report a machine that takes no part, if it is a child."""
         for child in self._places_of(peer):
@@ -229,4 +239,5 @@ class Children:
         if not passed_bytes or now > state.hop.pushed_s + state.hop.silence_s:
             return absent_s > ABSENT_MAX_S / 4
         size_bytes = state.average_bytes * len(state.lengths)
-        return passed_bytes > ABSENT_RATIO * size_bytes or absent_s > ABSENT_MAX_S
+        has_begun = self._flowed_bytes > OPENING_RATIO * size_bytes
+        return (has_begun and passed_bytes > ABSENT_RATIO * size_bytes) or absent_s > ABSENT_MAX_S

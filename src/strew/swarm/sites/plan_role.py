@@ -46,7 +46,8 @@ class Planning:
     def on_left(self, neighbour: Neighbour, now: float) -> None:
         """A neighbour is no longer in this site's swarm."""
         self._push.children.on_left(neighbour, now)
-        self.remove(neighbour.id)
+        if not neighbour.have.complete:  # or its link was only idle
+            self.remove(neighbour.id)
         self.election.on_left(neighbour, now)
 
     def remove(self, peer: PeerId) -> None:
