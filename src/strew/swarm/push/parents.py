@@ -141,7 +141,9 @@ class Parents:
             return True
         if stream is not None and stream.parent is not None:
             state.send(stream.parent, Unsubscribe(state.key, route.tree, route.plan, route.version))
-        self._streams.setdefault(1 - route.tree, _Stream(state.all ^ chunks, now))
+        if not self._streams:  # the other route is on its way
+            self._streams[1 - route.tree] = _Stream(state.all ^ chunks, now)
+            state.expected = state.imminent = state.missing
         self._begin(route.tree, _Stream(chunks, now, sender, version=route.version), now)
         return True
 
