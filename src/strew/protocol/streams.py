@@ -17,7 +17,7 @@ TREES = 2
 MEMBERS_MAX = 10_000
 """Machines of a plan, whose routes stay below 1 MiB."""
 
-SLICE_BYTES_MIN, RUN_BYTES_MAX = 8 << 10, 4 << 20
+SLICE_BYTES_MIN, RUN_BYTES_MAX = 24 << 10, 4 << 20
 """The bounds of `Route.slice_bytes`."""
 
 ID_CHARS = 32

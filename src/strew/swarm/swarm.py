@@ -239,8 +239,11 @@ class Swarm:
         if state.was_complete:
             return
         if state.neighbours:
+            was_waiting = state.expected
             if self.fit:
                 self._push.parents.await_plan(now)
+            if was_waiting and not state.expected:
+                self._pull.watch(now)
             if state.sources:
                 self._filling.request(now)
             self._pull.answer_offers(now)

@@ -446,8 +446,8 @@ class SimPeer:
         self._arriving.is_discarded = True
 
     def on_slice(self, link: Link, piece: Slice) -> None:
-        """A slice was received, hashed and written. It now waits for the main thread."""
-        if self._is_charged:
+        """A slice was received, hashed and written. The last one waits for the main thread."""
+        if self._is_charged and piece.number + 1 == piece.sending.slices:
             self.world.at(self.processor.charge_chunk(self.world.now), self._written, link, piece)
         else:
             self._written(link, piece)

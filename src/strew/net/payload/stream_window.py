@@ -5,7 +5,7 @@ Long queues then leave links idle, and a tree has no spare capacity to catch up.
 the same window, which is just enough for half of the node's rate.
 
 A queue that other traffic has built would starve such a window. A stream that moves its window
-slowly therefore tries one of twice the size now and then, and keeps it if it becomes much faster.
+slowly therefore tries a wider one now and then, and keeps it if it becomes much faster.
 """
 
 from __future__ import annotations
@@ -24,17 +24,21 @@ RTT_MAX_S = 0.015
 IDLE_S = 10.0
 """After this long without a look, the next stream starts anew."""
 
-TRIAL_S, TRIAL_WINDOWS = 0.2, 12
+TRIAL_S, TRIAL_WINDOWS = 0.1, 6
 """A rate is measured over this time, and over this many windows."""
 
-QUEUED_RATIO, FASTER_RATIO = 4.0, 1.5
-"""A trial follows if a window takes this many times as long as it should. It succeeds at this
-multiple of the rate, which is more than a stream can take from its sibling."""
+QUEUED_RATIO, QUEUE_MAX_S = 4.0, 0.06
+"""A trial follows if a window takes this many times as long as it should. If it takes longer than
+the queues of a LAN, the link is slow."""
 
-BEST_MEMORY = 0.8
+WIDER, FASTER_RATIO = 4, 2.5
+"""A trial widens the window this many times, and succeeds at this multiple of the rate. At most
+twice the rate can be taken from other streams, which would then all widen theirs."""
+
+BEST_MEMORY = 0.95
 """The weight of an earlier rate that was higher. A stream that only recovers is no success."""
 
-PAUSE_MAX, FACTOR_MAX = 16, 256
+PAUSE_MAX, FACTOR_MAX = 64, 256
 """The most measurements between two trials, and the most that trials widen a window."""
 
 
@@ -52,7 +56,7 @@ class StreamWindow:
         """The highest recent rate, in bytes/s."""
         self._every_s = LOOK_MIN_S / 2
         self._looked = self._measured = (now, arrived_bytes)
-        self._factor, self._pause, self._left = 1, 2, 2
+        self._factor, self._pause, self._left = 1, 4, 4
         self._before: float | None = None
         """During a trial: the rate before it, in bytes/s."""
 
@@ -79,17 +83,18 @@ class StreamWindow:
         seconds, moved_bytes = now - self._measured[0], arrived_bytes - self._measured[1]
         if seconds >= TRIAL_S and moved_bytes >= TRIAL_WINDOWS * window * self._factor:
             self._measured, rate = self._looked, moved_bytes / seconds
-            self._judge(rate, is_queued=window * self._factor > QUEUED_RATIO * flight_s * rate)
+            window_s = window * self._factor / rate
+            self._judge(rate, is_queued=QUEUED_RATIO * flight_s < window_s < QUEUE_MAX_S)
         return int(window * self._factor)
 
     def _judge(self, bytes_per_s: float, *, is_queued: bool) -> None:
         before, self._before = self._before, None
         self._best = max(bytes_per_s, BEST_MEMORY * self._best)
         if before is not None and bytes_per_s < FASTER_RATIO * before:
-            self._factor //= 2
+            self._factor //= WIDER
             self._left = self._pause = min(4 * self._pause, PAUSE_MAX)
         elif self._left:
             self._left -= 1
         elif is_queued and self._factor < FACTOR_MAX:
             self._before = self._best
-            self._factor *= 2
+            self._factor *= WIDER
