@@ -81,7 +81,7 @@ LINKS_MAX = 512
 """Links that other nodes may open."""
 
 DIALLED_MAX = 128
-"""Links that this node may open beyond `LINKS_MAX`. An origin must reach the machines of its plan,
+"""Links that this node may open beyond `LINKS_MAX`. A node must reach its children in a plan,
 however many others are connected."""
 
 IDLE_LINKS_MAX, IDLE_AFTER_S = 64, 10.0

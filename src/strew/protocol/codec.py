@@ -49,7 +49,7 @@ PREFACE = b"\x00strew\r\n"
 """First bytes of a peer connection. No HTTP request begins with a zero byte."""
 
 CONTROL_FRAME_BYTES_MAX = 1 << 20
-"""The size limit of a control frame. It is large enough for a plan of 10,000 machines, and for a
+"""The size limit of a control frame. It is large enough for a route of 10,000 machines, and for a
 bitfield of 2^20 chunks."""
 
 HANDSHAKE_FRAME_BYTES_MAX = 1024

@@ -18,7 +18,7 @@ class Prospect:
 
 
 class Gateway(Wire, frozen=True, array_like=True, gc=False):
-    """The machine that assigns the chunks in the sender's site: its gateway, or the origin.
+    """The machine that makes the plan of the sender's site: its gateway, or the origin.
 
     Of two such messages the greater by `term`, `is_origin`, `node` and `beat` holds. A gateway
     raises `beat` while it waits for chunks, to show that it is alive, and when its `Prospect` has

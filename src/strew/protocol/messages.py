@@ -84,7 +84,7 @@ class Join(Wire, frozen=True, array_like=True, gc=False):
     """The sender takes part in this swarm and has these chunks. Answered by a Join if the receiver
     takes part too.
 
-    `fit`: it accepts chunks to forward. A node that fetches only from sources named by its user
+    `fit`: it accepts a place in a plan. A node that fetches only from sources named by its user
     does not. `origin`: the artifact was published there. `streams`: it knows the messages of
     strew.protocol.streams, as no earlier release does.
 
@@ -493,7 +493,7 @@ class Opened(Event, frozen=True, gc=False):
 
     `lengths` are those of its chunks, `have` are the verified ones. `origin`: it is published here.
     `sources` are addresses to use in addition to those from trackers. With `only_sources` no others
-    are used, and this node gets no chunks to forward. A swarm that this node is in already is left
+    are used, and this node gets no place in a plan. A swarm that this node is in already is left
     first, and what was under way is lost.
 
     An origin that lacks chunks is *filling*. It requests them from its `sources` alone, in the

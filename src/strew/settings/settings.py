@@ -422,14 +422,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "upload-slots",
             parse_count,
-            "simultaneous uploads",
+            "simultaneous uploads of requested chunks",
             default="3",
             unit="sends",
             lowest=1,
             highest=64,
             raising="uses a fast or distant link better; each upload gets slower, and chunks "
             "spread later",
-            lowering="1 leaves gaps between uploads, so a transfer takes about 6 % longer",
+            lowering="1 leaves gaps between uploads",
         ),
     ]
     download_credit: Annotated[

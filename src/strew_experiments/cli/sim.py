@@ -149,7 +149,7 @@ class ProcessorFlags:
 
     cpu_chunk: Annotated[
         Text,
-        flag("--cpu-chunk", "Time of the main thread for a chunk, received or sent. [default: 0]"),
+        flag("--cpu-chunk", "Time of the main thread to receive or send a run. [default: 0]"),
         Parameter(metavar="TIME"),
     ] = None
     cpu_gib: Annotated[

@@ -33,7 +33,7 @@ class Costs:
     that is forwarded is charged twice. `python -m bench in_fleet` measures both times."""
 
     chunk_s: float = 0.0
-    """Time of the main thread for each chunk."""
+    """Time of the main thread for each chunk or run."""
     gib_s: float = 0.0
     """Time of a payload core for each GiB."""
     cores: int = CORES_DEFAULT

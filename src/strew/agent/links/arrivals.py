@@ -43,6 +43,9 @@ APART_BYTES_MIN = 256 << 10
 """Slices from this size on are hashed and written in a second thread while their loop receives the
 next one, if a core is free for it. Lower: handing over costs more than it gains."""
 
+PASSING_MAX = 8
+"""Chunks that are sent on from memory while they arrive. Further ones are stored first."""
+
 CHUNK_LOCKS = 64
 """The number of locks for storing chunks. Two threads may receive the same chunk. They store it one
 after the other: else the second could still be writing when the artifact is installed. Lower: other
@@ -203,6 +206,8 @@ class Arrivals:
     def _ask(self, arrival: Arrival, event: ChunkArriving) -> bool:
         """Return whether the node wants a chunk. It may begin to send it on at once."""
         if arrival.passing is not None:
+            if earlier := self.passing.get((event.swarm, event.index)):
+                earlier.end(is_verified=False)
             self.passing[event.swarm, event.index] = arrival.passing
         is_wanted = self._driver.wants(event)
         if not is_wanted:
@@ -257,7 +262,8 @@ class Arrivals:
     def _is_subscribed(self, header: ChunkHeader) -> bool:
         """Whether a single chunk of a stream is awaited by a machine below this one."""
         part = self._driver.participation(header.swarm)
-        if part is None or header.role != Role.STREAMED or header.further:
+        is_single = header.role == Role.STREAMED and not header.further
+        if part is None or not is_single or len(self.passing) >= PASSING_MAX:
             return False
         return bool(part.swarm.subscribed >> header.chunk & 1)
 

@@ -38,7 +38,7 @@ class PassingChunk:
     def append(self, data: memoryview) -> None:
         """Add the next slice. Without memory for it, the chunk is sent from the file later."""
         try:
-            if os.write(self._fd, data) < len(data):
+            if self.is_broken or os.write(self._fd, data) < len(data):
                 self.is_broken = True
         except OSError:
             self.is_broken = True

@@ -49,7 +49,7 @@ class SecuredChunkSender(ChunkSender):
         cipher = self._cipher
         if self._encrypted or len(data) > FRAME_BYTES or type(cipher) is not SliceEncryptor:
             return False
-        if not self._is_free():
+        if not self._is_free(len(data)):
             return False
         self._bucket.take(len(data))
         self.payload_bytes += len(data)

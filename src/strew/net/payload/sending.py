@@ -21,7 +21,7 @@ from strew.errors import NotFoundError
 from strew.logs import Logger
 from strew.net.payload.send_queue import Outgoing, SendQueue, Slicing
 from strew.net.payload.subflows import Subflows
-from strew.net.sockets.limits import PACED_QUANTUM_BYTES_MIN, ByteRate, RateBuckets
+from strew.net.sockets.limits import ByteRate, RateBuckets
 from strew.net.sockets.linux import TCP_NOTSENT_LOWAT
 from strew.protocol.codec import (
     INTERLEAVED_MAX,
@@ -104,7 +104,7 @@ class ChunkSender:
         self._sent = sent
         self._lost = lost
         self._rates = ConnectionRates()
-        self._pace = ByteRate(None, loop.time, PACED_QUANTUM_BYTES_MIN)
+        self._pace = ByteRate(None, loop.time, is_paced=True)
         self._unsent_bytes_max = 0
         self._queue = SendQueue()
         self._current: Outgoing | None = None
@@ -148,11 +148,18 @@ class ChunkSender:
         `put`. Only encryption gains by this; sendfile(2) copies nothing."""
         return False
 
-    def _is_free(self) -> bool:
+    def _is_free(self, length_bytes: int) -> bool:
         """Whether no other chunk and no limit has a say in what is sent next."""
         is_busy = self._queue or self._leaving or self._pumping or self._timer or self._closed
-        is_limited = self._bucket.limited or self._rates != (None, None) or self._prefers_subflows
-        return self._has_streams and not (is_busy or is_limited)
+        if (
+            is_busy
+            or self._rates != (None, None)
+            or self._prefers_subflows
+            or not self._has_streams
+        ):
+            return False
+        bucket = self._bucket
+        return not bucket.limited or (length_bytes <= bucket.quantum_bytes and not bucket.wait_s())
 
     def wake(self) -> None:
         """Go on, as there may be more to send."""

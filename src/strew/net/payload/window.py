@@ -139,7 +139,7 @@ class Window:
         self._is_buffer_locked: bool | None = None
         """Whether the receive buffer's size is locked. None at first: a connection to a source may
         have had another Window."""
-        self._is_buffer_fixed = False
+        self._fixed_bytes = 0
         self._rtt_s = math.inf
         """The round trip that was given to `fix_buffer`."""
         self._arrivals = ByteRate(None, buckets.down.clock)
@@ -152,11 +152,17 @@ class Window:
         """With a download limit, make the receive buffer small if the round trip allows it. Else
         the kernel fits it to the rate at which it is read."""
         rate, self._rtt_s = self._buckets.down.rate_bytes_per_s, rtt_s
-        is_small = rate is not None and 2 * rate * rtt_s <= RECEIVE_QUEUE_LIMITED_BYTES
-        if is_small != self._is_buffer_fixed:
-            size_bytes = RECEIVE_QUEUE_LIMITED_BYTES if is_small else _RELEASED_BUFFER_BYTES
-            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size_bytes)
-            self._is_buffer_fixed, self._is_buffer_locked = is_small, None
+        small_bytes = max(RECEIVE_QUEUE_LIMITED_BYTES, self._buckets.down.quantum_bytes)
+        fixed_bytes = (
+            small_bytes
+            if rate is not None and 2 * rate * rtt_s <= RECEIVE_QUEUE_LIMITED_BYTES
+            else 0
+        )
+        if fixed_bytes != self._fixed_bytes:
+            self._sock.setsockopt(
+                socket.SOL_SOCKET, socket.SO_RCVBUF, fixed_bytes or _RELEASED_BUFFER_BYTES
+            )
+            self._fixed_bytes, self._is_buffer_locked = fixed_bytes, None
 
     @property
     def unread_bytes(self) -> int:
@@ -228,7 +234,7 @@ class Window:
     def _lock_buffer(self, lock: bool) -> None:
         """Stop the kernel from resizing the receive buffer, or allow it again. Each time the buffer
         grows, the kernel forgets the clamp."""
-        if lock == self._is_buffer_locked or self._is_buffer_fixed:
+        if lock == self._is_buffer_locked or self._fixed_bytes:
             return
         try:
             value = SOCK_RCVBUF_LOCK if lock else 0

@@ -12,11 +12,12 @@ from dataclasses import dataclass
 from strew.limits.token_bucket import TokenBucket
 from strew.net.sockets.linux import TCP_CONGESTION, TCP_USER_TIMEOUT
 
-QUANTUM_S = 0.004
-"""Interval at which a rate-limited sender wakes up. Lower: more wake-ups; higher: bursts."""
+QUANTUM_S, PACED_QUANTUM_S = 0.04, 0.004
+"""Interval at which a rate-limited sender wakes up, and one on a paced link. Lower: more wake-ups,
+and a process that wakes late stays below its limit; higher: bursts."""
 
 QUANTUM_BYTES_MIN = 16 << 10
-QUANTUM_BYTES_MAX = 256 << 10
+QUANTUM_BYTES_MAX = 512 << 10
 
 PACED_QUANTUM_BYTES_MIN = 2800
 """The least quantum on a paced link: about two segments. A larger burst would be a queue of its own
@@ -26,8 +27,8 @@ MEASURE_S = 0.25
 """Minimum interval over which a node's rate is measured."""
 
 RECEIVE_QUEUE_LIMITED_BYTES = 64 << 10
-"""Receive buffer with a download limit. It is small, so that senders slow down quickly. It is not
-used where the limit needs more in two round trips."""
+"""Receive buffer with a download limit, unless a quantum is more. It is small, so that senders slow
+down quickly. It is not used where the limit needs more in two round trips."""
 
 
 class ByteRate:
@@ -44,6 +45,7 @@ class ByteRate:
         "_moved_bytes",
         "_pace_bytes_per_s",
         "_quantum_bytes_min",
+        "_quantum_s",
         "clock",
         "quantum_bytes",
         "rate_bytes_per_s",
@@ -54,9 +56,11 @@ class ByteRate:
         self,
         rate_bytes_per_s: float | None,
         clock: Callable[[], float],
-        quantum_bytes_min: int = QUANTUM_BYTES_MIN,
+        *,
+        is_paced: bool = False,
     ) -> None:
-        self._quantum_bytes_min = quantum_bytes_min
+        self._quantum_bytes_min = PACED_QUANTUM_BYTES_MIN if is_paced else QUANTUM_BYTES_MIN
+        self._quantum_s = PACED_QUANTUM_S if is_paced else QUANTUM_S
         self.clock = clock
         self._lock = threading.Lock()
         self.waited_s = 0.0
@@ -68,7 +72,7 @@ class ByteRate:
 
     def set_rate(self, rate_bytes_per_s: float | None) -> None:
         """Change the limit. What was moved in advance remains to be waited for."""
-        burst = max((rate_bytes_per_s or 0.0) * QUANTUM_S, self._quantum_bytes_min)
+        burst = max((rate_bytes_per_s or 0.0) * self._quantum_s, self._quantum_bytes_min)
         with self._lock:
             self.rate_bytes_per_s = rate_bytes_per_s
             self.quantum_bytes = QUANTUM_BYTES_MAX

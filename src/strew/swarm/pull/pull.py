@@ -1,6 +1,6 @@
 """Pull, the receiving side: chunks are requested from neighbours that offer.
 
-This brings everything that push does not: chunks for late or slow machines, and after failures. A
+This brings everything that push does not: chunks for machines without a plan, and after failures. A
 neighbour with a free slot offers (`serving`), and this node answers with a *request* for the chunk
 that it wants most. Shortly before a chunk ends it *renews*: it requests the next one from the same
 sender, so that the uplink there does not idle.

@@ -48,7 +48,7 @@ class Planner:
         self._probe = UplinkProbe(state, relay)
         self._plan = 0
         self.version = 0
-        self._stripes: list[bytes] = []
+        self._chunks_of: list[bytes] = []
         """By tree: its chunks. Empty while no plan is in use."""
         self._size_bytes = 0.0
         self._due_s: float | None = None
@@ -69,7 +69,7 @@ class Planner:
 
     @property
     def _is_over(self) -> bool:
-        return bool(self._stripes) and self._children.are_complete
+        return bool(self._chunks_of) and self._children.are_complete
 
     # --- who takes part --------------------------------------------------------------------------
 
@@ -91,7 +91,7 @@ class Planner:
     def _end_if_over(self) -> None:
         """Forget a plan whose first machines are complete. Later ones need a plan of their own."""
         if self._is_over:
-            self._stripes = []
+            self._chunks_of = []
             for peer in list(self._members):
                 self._members.remove(peer)
 
@@ -127,7 +127,7 @@ class Planner:
     def on_report(self, report: Report, now: float) -> None:
         """Judge a report. It counts only for the reporter and its present parents and children."""
         members, reporter, below = self._members, report.reporter, self._trees.children_of
-        if report.plan != self._plan or not self._stripes:
+        if report.plan != self._plan or not self._chunks_of:
             return
         if report.finding == Finding.BACK:
             for peer in report.peers:
@@ -187,9 +187,9 @@ class Planner:
         state, members = self._state, self._members
         if self._relay.wanted:
             members.take_back(now)
-        if not members.changed or not (self._stripes or self._is_worth_a_plan()):
+        if not members.changed or not (self._chunks_of or self._is_worth_a_plan()):
             self._due_s = None
-        elif self._due_s is None and self._stripes:
+        elif self._due_s is None and self._chunks_of:
             period_s = PERIOD_S * (1 + len(members) / MEMBERS_PER_PERIOD)
             self._due_s = self._planned_s + period_s
         elif self._due_s is None:
@@ -202,7 +202,7 @@ class Planner:
     @property
     def _have_all_come(self) -> bool:
         members, neighbours = self._members, self._state.neighbours
-        return not self._stripes and len(members) > 1 and all(p in neighbours for p in members)
+        return not self._chunks_of and len(members) > 1 and all(p in neighbours for p in members)
 
     def _is_worth_a_plan(self) -> bool:
         """Whether a machine is ready, and most lack the file. Otherwise they find enough senders
@@ -216,7 +216,7 @@ class Planner:
     def _withholds(self, now: float) -> bool:
         """A served chunk takes the place of one that all machines of the plan wait for."""
         state, relay = self._state, self._relay
-        if not self._stripes:
+        if not self._chunks_of:
             return self.is_due
         still_s = now - max(relay.moved_s, self._planned_s)
         least_s = UNTIMED_S if state.streaming_bytes and not state.hop.known else WITHHELD_S
@@ -232,7 +232,7 @@ class Planner:
             members.close_batches()
         self._trees = members.wire(state.neighbours.__contains__)
         depth = members.depth
-        if not self._stripes:
+        if not self._chunks_of:
             self._begin(depth)
         self.version += 1
         self._due_s, self._planned_s = None, now
@@ -241,7 +241,7 @@ class Planner:
             machines, sizes = self._trees.below(state.me, tree)
             route = Route(
                 *(state.key, tree, self._plan, self.version, state.me, state.is_gateway),
-                chunks=self._stripes[tree],
+                chunks=self._chunks_of[tree],
                 slice_bytes=slice_bytes_for(self._size_bytes, depth),
                 below=[members[machine] for machine in machines],
                 sizes=sizes,
@@ -262,4 +262,4 @@ class Planner:
         block_bytes = max(slice_bytes, min(CHEAP_BYTES, int(self._size_bytes / BLOCKS_MIN)))
         first = deal(state.lengths, held[-1], block_bytes)
         first |= deal(state.lengths, state.all ^ held[-1], block_bytes)
-        self._stripes = [state.to_wire(first), state.to_wire(state.all ^ first)]
+        self._chunks_of = [state.to_wire(first), state.to_wire(state.all ^ first)]

@@ -58,7 +58,7 @@ class FarSite:
         return not self.rank[1]
 
     def willing(self) -> list[Neighbour]:
-        """Its machines that may be asked. The one that assigns chunks is spared, unless it offers
+        """Its machines that may be asked. The one that makes the plan is spared, unless it offers
         or no other can send any."""
         if all(n.assigns or n.unreliable or not n.have.count for n in self.sources):
             return self.sources

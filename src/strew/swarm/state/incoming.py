@@ -1,4 +1,4 @@
-"""The chunks that are on their way to this node, and every change of their state.
+"""The chunks that are on their way to this node outside streams, and every change of their state.
 
 | from | method | to |
 |---|---|---|

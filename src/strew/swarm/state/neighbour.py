@@ -28,7 +28,7 @@ class Neighbour:
     near: bool
     """Whether the neighbour is in this node's zone."""
     origin: bool
-    """It assigns the chunks in this site: it is the origin, or the site's gateway."""
+    """It makes the plan of this site: it is the origin, or the site's gateway."""
     fit: bool
     """It takes part in push. A node that fetches only from named sources does not."""
     joined_s: float
