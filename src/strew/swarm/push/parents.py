@@ -302,6 +302,9 @@ class Parents:
         for stream in self._streams.values():
             wanted = stream.chunks & missing
             is_due = wanted and (wanted & elsewhere or stream.is_stalled)
+            if state.origin and wanted & arriving:  # a request to a slow source would only queue
+                others = [n for n in state.neighbours.values() if n is not stream.parent]
+                is_due = any(n.have.bits & wanted for n in others)
             if not is_due or (not (stream.cursor or stream.former) and self._is_beginning(now)):
                 stream.heard_s = now
             stream.is_stalled = now - stream.heard_s > self._patience_s(stream, arriving)
