@@ -160,7 +160,7 @@ class Border:
         """Let the election decide whether this node becomes the gateway. A site without gateway and
         origin needs one as soon as it meets the origin's site."""
         state, planning = self._state, self._planning
-        knows_origin = planning.has_plan or any(n.origin for n in state.neighbours.values())
+        knows_origin = planning.knows_origin
         lacked = state.lacked_by_site
         is_needed = bool(lacked & self.held)
         if lacked and not (is_needed or knows_origin or planning.election.gateway.node):

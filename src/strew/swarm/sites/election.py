@@ -103,6 +103,10 @@ class Election:
         neighbours, gateway = self._state.neighbours, PeerId(self.gateway.node)
         return neighbours.get(gateway) or neighbours.get(self._towards) if gateway else None
 
+    def has_lost(self, gateway: PeerId) -> bool:
+        """Whether this machine is the last gateway that is known to be gone."""
+        return gateway == self._lost.node
+
     def is_starved(self, now: float) -> bool:
         """Whether the site brings this node nothing, although other sites have what it lacks."""
         if self._needed_since_s is None:

@@ -29,6 +29,12 @@ class Planning:
         """Whether this node has, or had, a place in the plan of its site."""
         return bool(self._push.origin)
 
+    @property
+    def knows_origin(self) -> bool:
+        """Whether this site has an origin. The plan of a gateway that is gone is no sign of one."""
+        is_planned = self.has_plan and not self.election.has_lost(self._push.origin)
+        return is_planned or any(n.origin for n in self._state.neighbours.values())
+
     def tick(self, now: float) -> None:
         """Ask for a place if this node has none."""
         state = self._state
