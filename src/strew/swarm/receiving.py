@@ -93,7 +93,8 @@ class Receiving:
             self._misbehaviour.on_duplicate(sender, run)
             return False
         self._push.parents.on_arriving(sender, run, now)
-        if event.is_passing:
+        # slices would go on at a gateway's pace, so that a slow one would not stand out (`inlet`)
+        if event.is_passing and (sender.publishes or not sender.origin):
             self._push.relay.on_passing(event.index, now)
         return True
 

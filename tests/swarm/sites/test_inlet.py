@@ -3,9 +3,9 @@
 import pytest
 
 from strew.protocol.gateways import Gateway, Inlet, InletIsSlow
-from strew.protocol.messages import Tick
+from strew.protocol.messages import ChunkArriving, Role, Tick
 from strew.swarm.sites.inlet import CHUNKS_MIN, LOOK_EVERY_S, SLOW_MIN_S, SLOW_RATIO
-from tests.swarm.board import ALL, KEY, Board
+from tests.swarm.board import ALL, KEY, Board, fed
 from tests.swarm.sites.test_sites import gateway_of, joins, site, takes
 
 
@@ -73,3 +73,14 @@ def test_a_slow_sender_stays_if_it_is_the_origin_or_no_other_site_is_in_reach(pu
     takes(board, "g", range(3, 6), 0.1)
     board.wait(0.5)
     assert gateway_of(board) == "g"
+
+
+@pytest.mark.parametrize("gateway", ["p", "q"])
+def test_a_chunk_from_the_gateway_goes_on_only_when_it_is_whole(gateway):
+    board = fed()
+    board.joins("a", streams=True)
+    board.receives(gateway, Gateway(KEY, 1, False, gateway))
+    board.routes("p", 0, "a", plan=9, origin=gateway, is_gateway=True)
+    board.subscribes("a")
+    lines = board.play(ChunkArriving("p", KEY, 0, Role.STREAMED, 1, True))
+    assert ("a << 0 streamed" in lines) == (gateway != "p")
