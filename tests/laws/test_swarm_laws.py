@@ -13,7 +13,9 @@ import pytest
 
 from strew.content.bitfield import Bitfield
 from strew.protocol.messages import Action, Banned, Join, PeerId, Retiring, Send, SendChunk
-from strew.swarm.push.assignment import WITHHELD_S
+from strew.swarm.push.members import PlanMembers
+from strew.swarm.push.planner import WITHHELD_S
+from strew.swarm.push.trees import DELAY_RATIO
 from strew_experiments.sim.bounds import equal_links_s
 from strew_experiments.sim.fleet import Machine, SimConfig, SimFleet
 from strew_experiments.sim.peers import Services, SimPeer
@@ -119,9 +121,9 @@ def follows_the_join(action: Action) -> bool:
     [
         (1, 1.02, 1.0, 0.01),
         (2, 1.02, 1.0, 0.01),
-        (4, 1.02, 1.0, 0.01),
+        (4, 1.02 + DELAY_RATIO, 1.0, 0.01),
         (16, 1.1, 1.02, 0.01),
-        pytest.param(40, 1.2, 1.02, 0.02, id="striped"),
+        (40, 1.2, 1.02, 0.02),
     ],
 )
 def test_equal_machines_finish_near_the_bound_and_the_origin_sends_once(
@@ -147,6 +149,15 @@ def test_slow_machines_do_not_delay_fast_ones() -> None:
     assert fleet.last_of(fleet.peers[2:]) <= 1.35
 
 
+@pytest.mark.parametrize("slow", [Machine(0.25, 0.25), Machine(0.1, 0.1), Machine(0.25, 1.0)])
+def test_two_slow_first_machines_lose_their_places(slow: Machine, monkeypatch) -> None:
+    fleet, wire = Crowd(8, slow, slow), PlanMembers.wire
+    first = ids(fleet.peers[:2])
+    monkeypatch.setattr(PlanMembers, "wire", lambda members, _: wire(members, first.__contains__))
+    fleet.run()
+    assert fleet.last_of(fleet.peers[2:]) <= 1.35
+
+
 def test_late_machines_catch_up() -> None:
     fleet = Crowd(8, Machine(starts_s=0.4 * COPY_S), Machine(starts_s=0.5 * COPY_S))
     assert fleet.run() <= 1.6
@@ -168,7 +179,7 @@ def test_an_artifact_of_few_chunks_reaches_all_machines(chunks: int) -> None:
 # --- deaths ---------------------------------------------------------------------------------------
 
 
-def test_two_of_eight_owners_die() -> None:
+def test_two_of_eight_machines_die() -> None:
     fleet = Crowd(8)
     fleet.at(0.3, fleet.kill, fleet.peers[3])
     fleet.at(0.5, fleet.kill, fleet.peers[5])
@@ -176,15 +187,15 @@ def test_two_of_eight_owners_die() -> None:
     assert fleet.origin_ratio <= 1.1
 
 
-def test_a_striped_group_survives_lost_entries_and_inner_nodes() -> None:
+def test_a_tree_survives_the_loss_of_its_root_and_of_inner_nodes() -> None:
     fleet = Crowd(40)
 
     def kill_places() -> None:
         [part] = fleet.origin.node.participations.values()
-        [group] = part.swarm._routes.newest.plan.groups
+        order, _ = part.swarm._push.planner._trees.below(fleet.origin.id, 0)
         peers = {peer.id: peer for peer in fleet.peers}
         for place in (0, 1, 8, 39):
-            fleet.kill(peers[group[place].id])
+            fleet.kill(peers[order[place]])
 
     fleet.at(0.3, kill_places)
     assert fleet.run() <= 1.5
@@ -205,12 +216,15 @@ def test_the_origin_dies_when_one_copy_is_out() -> None:
 
 
 def test_a_machine_that_stops_in_order_loses_no_chunk() -> None:
-    """The origin dies halfway, and then half of the machines leave."""
+    """The origin dies halfway, and the machines that it has just sent to leave at once."""
     fleet = Crowd(8)
-    world, leaving, staying = fleet.world, fleet.peers[:4], fleet.peers[4:]
+    world = fleet.world
     fleet.gather()
     fleet.publish()
     world.run(lambda: world.now >= 0.5 * COPY_S, COPY_S)
+    [part] = fleet.origin.node.participations.values()
+    leaving = [peer for peer in fleet.peers if peer.id in part.swarm._push.relay.subscribers]
+    staying = [peer for peer in fleet.peers if peer not in leaving]
     fleet.kill(fleet.origin)
     world.run(lambda: all(peer.node.owed for peer in leaving), COPY_S)  # they have noticed it
     out = held_by(*fleet.peers)
@@ -232,7 +246,7 @@ def test_an_origin_that_stops_in_order_sends_everything_first() -> None:
 
 
 def test_senders_of_bad_chunks_are_banned() -> None:
-    """The origin must also send again what they own."""
+    """The origin must also send again what only they got."""
     fleet = Crowd(10, *2 * [Machine(corrupts=True)])
     assert fleet.run() <= 1.3
     assert fleet.origin_ratio <= 1.2
@@ -283,7 +297,7 @@ def test_stalled_senders_are_replaced() -> None:
 
 
 @pytest.mark.parametrize(("nodes", "frozen"), [(2, 1), (3, 1), (6, 3), (10, 2)])
-def test_a_star_goes_on_without_its_frozen_machines(nodes: int, frozen: int) -> None:
+def test_a_plan_goes_on_without_its_frozen_machines(nodes: int, frozen: int) -> None:
     fleet = Crowd(nodes)
     for peer in fleet.peers[:frozen]:
         fleet.at(0.2, fleet.freeze, peer)

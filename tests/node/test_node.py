@@ -22,7 +22,7 @@ from strew.node.dialling import (
     RECHECK_S,
 )
 from strew.node.discovery import EARLY_JOINS_MAX, Discovery
-from strew.node.node import DIALLED_MAX, LINKS_MAX, Node
+from strew.node.node import DIALLED_MAX, FIRST_JOINS, IDLE_AFTER_S, LINKS_MAX, SPARE_LINKS_MAX, Node
 from strew.node.participation import (
     PLANNED_NEIGHBOURS,
     STARVED_AFTER_S,
@@ -71,6 +71,7 @@ from strew.protocol.streams import (
     Route,
 )
 from strew.swarm.misbehaviour import DUPLICATES_MAX
+from strew.swarm.push.parents import BEGINS_S
 from strew.swarm.swarm import Swarm
 
 FILE = ArtifactId("blake3:" + "1" * 64)
@@ -507,7 +508,7 @@ def test_sources_of_peers_are_looked_at_when_one_is_due_and_not_with_each_tick(
     play = Play()
     play.opens()
     play.links(LOWER)
-    play.joins(LOWER, have=3)
+    play.joins(LOWER, have=CHUNKS // 2)  # too far ahead to wait for a plan
     passed_s: list[float] = []
     tick = Discovery.tick
 
@@ -748,13 +749,14 @@ def test_a_node_without_peers_announces_at_once() -> None:
     ("neighbours", "has_plan", "pushes", "others_have", "asks"),
     [
         (24, True, True, CHUNKS - 1, False),
-        (PLANNED_NEIGHBOURS - 1, True, True, 0, True),
+        (PLANNED_NEIGHBOURS - 1, True, True, 0, False),
+        (PLANNED_NEIGHBOURS - 1, False, False, 0, True),
         (24, False, True, CHUNKS - 1, True),
         (24, True, False, CHUNKS - 1, True),
         (24, True, False, 1, False),
     ],
 )
-def test_a_node_that_many_peers_push_to_asks_for_no_more(
+def test_a_node_that_a_plan_feeds_asks_for_no_more_peers(
     neighbours, has_plan, pushes, others_have, asks
 ) -> None:
     play, sent = Play(), []
@@ -853,6 +855,44 @@ def test_a_tracker_that_fails_is_asked_again_and_its_peers_stay_known() -> None:
 def test_without_trackers_nothing_is_announced() -> None:
     play = Play(trackers=())
     assert announces(play.opens() + play.wait(20.0)) == []
+
+
+def linked_with_many(*, dialled: bool = False) -> tuple[Play, list[PeerId]]:
+    play, names = Play(), [PeerId(f"1{number:031x}") for number in range(30)]
+    for number, name in enumerate(names):
+        play.links(name, dialled=dialled, port=8000 + number)
+    return play, names
+
+
+def test_a_node_that_a_push_reaches_joins_few_peers_until_no_plan_comes() -> None:
+    play, names = linked_with_many()
+    play.joins(names[0])
+    first = receivers(play.opens(), Join)
+    assert names[0] in first and FIRST_JOINS <= len(first) <= FIRST_JOINS + 1
+    assert sorted(first + receivers(play.wait(BEGINS_S + STARVED_AFTER_S), Join)) == names
+
+
+@pytest.mark.parametrize("is_joined", [False, True])
+def test_a_node_that_no_peer_with_streams_has_joined_joins_all(is_joined: bool) -> None:
+    play, names = linked_with_many()
+    if is_joined:
+        play.joins(names[0], streams=False)
+    assert receivers(play.opens(), Join) == names
+
+
+@pytest.mark.parametrize("exception", [None, "accepted", "small fleet", "transfer"])
+def test_a_node_of_a_large_fleet_keeps_few_idle_links(exception: str | None, monkeypatch) -> None:
+    play, names = linked_with_many(dialled=exception != "accepted")
+    mesh = [] if exception == "small fleet" else names[:3]
+    monkeypatch.setattr(Discovery, "sample", mesh)
+    monkeypatch.setattr(Discovery, "keeps_link", lambda _, peer: peer in mesh)
+    if exception == "transfer":
+        play.opens()
+        play.joins(names[0])
+    assert not of_type(Disconnect, play.wait(IDLE_AFTER_S - 1))
+    play.handed()
+    closed = {action.peer for action in of_type(Disconnect, play.wait(2 * IDLE_AFTER_S))}
+    assert closed == set(() if exception else names[3:-SPARE_LINKS_MAX])
 
 
 # --- deadlines ------------------------------------------------------------------------------------

@@ -245,6 +245,7 @@ def test_the_downlink_from_offer_to_chunk() -> None:
 
 def test_expected_chunks_cannot_be_requested() -> None:
     board = fed()
+    board.streams("q", 1)
     board.joins("a", {3})
     assert link_states(board).down is Downlink.NOWHERE
     board.wait(1.5 * SILENT_S)

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from strew.agent.links.arrivals import Arrivals
+from strew.content.bitfield import Bitfield
 from strew.errors import DiskError, ProtocolError
 from strew.protocol.codec import SLOW_RUN_S, TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import (
@@ -78,13 +79,17 @@ class Parts:
         self.store = MemoryStore()
         self.store.begin(self.manifest, None)
         self.events: list[Event] = []
+        self.fresh: list[bytes] = []
+        """What could be sent from memory while the node was told of an event."""
         self.counted: list[ChunkSource] = []
         self.sampled: list[ChunkSource] = []
         self.disk_errors: list[DiskError] = []
         self.released = 0
         self.now_s = self.slice_s = 0.0
+        have = Bitfield(self.manifest.chunk_count)
+        have.update(has)
         swarm = SimpleNamespace(
-            neighbours={PEER: SimpleNamespace(publishes=True)}, have=has, subscribed=0
+            neighbours={PEER: SimpleNamespace(publishes=True)}, have=have, subscribed=0
         )
         self.wants = wants
         self.arriving_from: list[PeerId] = []
@@ -93,13 +98,15 @@ class Parts:
             node=object(),
             now=lambda: self.now_s,
             wants=self._wants,
-            tell=self.events.append,
+            tell=self._tell,
             participation=lambda key: SimpleNamespace(swarm=swarm),
         )
         sampler: Any = SimpleNamespace(
             add_work_time=lambda artifact, seconds: None,
             bad_chunk=lambda artifact: None,
-            chunk_received=lambda artifact, index, source, *sizes: self.sampled.append(source),
+            chunk_received=lambda artifact, index, source, size, saved, count: self.sampled.extend(
+                [source] * count
+            ),
         )
         metrics: Any = SimpleNamespace(
             chunk_received=lambda source, size, saved: self.counted.append(source),
@@ -117,6 +124,11 @@ class Parts:
             None,  # no chunk is packed here
             lambda artifact, error: self.disk_errors.append(error),
         )
+
+    def _tell(self, event: Event) -> None:
+        self.events.append(event)
+        if self.arrivals.fresh is not None:
+            self.fresh.append(bytes(self.arrivals.fresh[1]))
 
     def _wants(self, event: ChunkArriving) -> bool:
         self.arriving_from.append(event.peer)
@@ -160,7 +172,10 @@ class Parts:
         if damaged is not None:
             data[self.manifest.offset(damaged) - self.manifest.offset(run.start)] ^= 1
         header = self.header(Role.STREAMED)._replace(
-            chunk=run.start, total=len(data), further=len(run) - 1
+            chunk=run.start,
+            total=len(data),
+            slice_bytes=min(slice_bytes, len(data)),
+            further=len(run) - 1,
         )
         is_wanted = self.arrivals.begins(link, header)
         for offset in range(0, len(data), slice_bytes):
@@ -314,6 +329,25 @@ def test_only_the_damaged_chunk_of_a_run_is_corrupt(parts: Parts, slice_bytes: i
     aborted = [ChunkAborted(PEER, parts.key, index) for index in (1, 3, 4)]
     assert parts.events == [*aborted, ChunkCorrupt(PEER, parts.key, 2)]
     assert list(parts.store.bitfield(parts.manifest.id)) == [1]
+
+
+@SLICES
+def test_only_a_run_in_one_slice_can_leave_from_memory(parts: Parts, slice_bytes: int) -> None:
+    parts.receive_run(parts.link, range(1, 5), slice_bytes)
+    data = b"".join(parts.full.read(parts.manifest.id, index) for index in range(1, 5))
+    assert parts.fresh == ([data] if slice_bytes >= len(data) else [])
+    assert parts.arrivals.fresh is None, "its buffer is released"
+
+
+@pytest.mark.parametrize("is_here", [False, True])
+@pytest.mark.parametrize("run", [range(2, 3), range(1, 5)])
+def test_unverified_bytes_never_leave_from_memory(parts: Parts, run: range, is_here: bool) -> None:
+    """The store does not look at the bytes of a chunk that it has."""
+    if is_here:
+        parts.store.put(parts.manifest.id, 2, parts.full.read(parts.manifest.id, 2))
+    parts.receive_run(parts.link, run, 1 << 20, damaged=2)
+    assert type(parts.events[-1]) is (ChunkStored if is_here else ChunkCorrupt)
+    assert not parts.fresh
 
 
 def test_the_chunks_of_a_slow_run_count_as_they_come(parts: Parts) -> None:

@@ -5,6 +5,7 @@ import asyncio
 import os
 import random
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
@@ -396,6 +397,21 @@ async def test_the_last_chunk_of_a_file_is_always_tried(node):
 def passes(node, link, form):
     chunk = PassingChunk(ChunkHeader(TYPE_CHUNK, node.swarm, 0, 0, 9, Role.STREAMED, 0, 0, form))
     return node.sending.pass_on(link, SendChunk(link.peer, node.swarm, 0, Role.STREAMED), chunk)
+
+
+async def test_only_the_very_run_that_has_come_is_sent_from_memory(node):
+    came = ChunkHeader(TYPE_CHUNK, node.swarm, 2, 0, 9, Role.STREAMED, 0, 9)._replace(further=1)
+
+    def is_sent(link, swarm=node.swarm, index=2, count=2, slices=1):
+        link.data = SimpleNamespace(send_at_once=lambda header, data: True)
+        action = SendChunk(link.peer, swarm, index, Role.STREAMED, count, slices)
+        return node.sending.send_fresh(link, action, came, memoryview(bytes(9)))
+
+    link = fast_link(node)
+    assert is_sent(link)
+    for other in ({"swarm": 1}, {"index": 3}, {"count": 1}, {"slices": 2}):
+        assert not is_sent(link, **other)
+    assert not is_sent(node.link()), "a slow link gets it packed"
 
 
 async def test_a_chunk_passes_only_in_a_form_that_suits_the_peer(node):

@@ -6,9 +6,9 @@ import math
 
 import pytest
 
-from strew.swarm.push.runs import DELAY_S
+from strew.swarm.push import relay
 from strew.swarm.state.timing import TICK_S
-from strew_experiments.sim import bounds, peers
+from strew_experiments.sim import bounds
 from strew_experiments.sim.fleet import Machine, SimConfig, SimFleet
 from strew_experiments.sim.scenarios import SCENARIOS, is_wanted, kind_of
 
@@ -161,10 +161,10 @@ def test_runs_save_decisions_and_cost_little_time(name: str, monkeypatch) -> Non
     config = SimConfig(nodes=10, chunks=480, size_bytes=24_000_000, rate_bytes_per_s=400e6)
     with_runs = fleet_of(name, config)
     with_runs.spread()
-    monkeypatch.setattr(peers, "PACKED_BYTES_PER_S", math.inf)
+    monkeypatch.setattr(relay, "RUN_CHUNKS_MAX", 1)
     without = fleet_of(name, config)
     without.spread()
     assert len(with_runs.times_s) == len(without.times_s)
     assert with_runs.world.events < 0.85 * without.world.events
     resolution_s = TICK_S * (name == "liars")  # that transfer ends after timeouts
-    assert max(with_runs.times_s) < max(without.times_s) + DELAY_S + resolution_s
+    assert max(with_runs.times_s) < max(without.times_s) + 0.01 + resolution_s

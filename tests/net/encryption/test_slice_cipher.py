@@ -25,7 +25,8 @@ from strew.protocol.codec import (
     ChunkHeader,
     pack_chunk_header,
 )
-from tests.net.ends import HIGH, LOW, Station, StoredChunk, header, tapped, until
+from strew.protocol.messages import Role
+from tests.net.ends import HIGH, LOW, Station, StoredChunk, header, tapped, two_linked, until
 from tests.net.payload.test_receiving import Reader, slice_of
 from tests.security.certificates.issued import Issuer
 
@@ -56,9 +57,11 @@ def test_the_bytes_are_those_that_the_protocol_describes(monkeypatch, any_librar
         for number, record in enumerate(records):
             expected += key.encrypt(number.to_bytes(12), record, None)
     assert encrypted(b"".join(frames)) == expected
-    for ways in itertools.product(
-        (SliceEncryptor.encrypt, SliceEncryptor.encrypt_frame), repeat=len(frames)
-    ):
+
+    def at_once(encryptor: SliceEncryptor, frame: memoryview, out: memoryview) -> int:
+        return encryptor.encrypt_frame(bytes(frame[:32]), frame[32:], out)
+
+    for ways in itertools.product((SliceEncryptor.encrypt, at_once), repeat=len(frames)):
         encryptor, out, found = SliceEncryptor(SECRET), memoryview(bytearray(99)), b""
         for cipher, frame in zip(ways, frames, strict=True):
             found += out[: cipher(encryptor, memoryview(frame), out)]
@@ -165,3 +168,20 @@ async def test_payload_is_plain_only_if_both_sides_allow_it(
         await until(lambda: low.owner.chunks and high.owner.chunks)
     assert (high.owner.chunks, low.owner.chunks) == ({1: data}, {2: data})
     assert (b"secret weights" in wire) == is_readable
+
+
+async def test_a_run_leaves_from_memory_only_if_it_overtakes_nothing(tmp_path, any_library):
+    low, high = await two_linked(Issuer(tmp_path))
+    sent = [random.Random(1).randbytes(size) for size in (4 << 20, 200_000, 1000)]
+    heads = [header(index, len(data), Role.STREAMED) for index, data in enumerate(sent)]
+    whole, buffer = heads[1]._replace(slice_bytes=len(sent[1])), memoryview(bytearray(sent[1]))
+    low.link.send_chunk(heads[0], lambda: StoredChunk(sent[0]))
+    assert not low.link.data.send_at_once(whole, buffer)
+    await until(lambda: high.owner.chunks and low.owner.sent)
+    assert low.link.data.send_at_once(whole, buffer)
+    buffer[:] = bytes(len(buffer))  # the next slice is received into it
+    low.link.send_chunk(heads[2], lambda: StoredChunk(sent[2]))
+    await until(lambda: len(high.owner.chunks) == len(low.owner.sent) == 3)
+    assert list(high.owner.chunks.values()) == sent
+    await low.port.close()
+    await high.port.close()

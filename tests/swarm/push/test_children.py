@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from strew.protocol import codec
+from strew.protocol.messages import DialFailed
 from strew.protocol.streams import (
     Route,
     Unsubscribe,
@@ -87,3 +88,11 @@ def test_a_node_sleeps_when_its_children_are_complete() -> None:
         board.has(name, 0, 1)
     board.wait(1.0)
     assert board.swarm.deadline() is None
+
+
+def test_a_child_whose_dial_fails_is_reported_at_once_unless_it_is_linked() -> None:
+    board, child = fed(below="a"), member("b")
+    board.routes("p", 0, "ab", version=2)
+    assert not board.play(DialFailed(child.host, child.port + 1, "refused"))
+    lines = board.play(DialFailed(child.host, child.port, "refused"))
+    assert lines == ["p: Report GONE b", "q: Report GONE b"]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from strew.protocol.messages import (
     ChunksFound,
     Role,
@@ -10,9 +12,10 @@ from strew.protocol.streams import (
     Subscribe,
     Unroute,
 )
-from strew.swarm.push.parents import ORPHANED_S, SILENT_S
+from strew.swarm.push.parents import BEGINS_S, ORPHANED_S, SILENT_S
 from strew.swarm.state.timing import TICK_S
 from tests.swarm.board import (
+    ALL,
     KEY,
     Board,
     containing,
@@ -62,7 +65,8 @@ def test_a_dead_stream_is_not_awaited_if_only_an_unreliable_neighbour_has_its_ch
 
 def test_a_parent_that_keeps_its_chunks_or_sends_wrong_ones_is_reported() -> None:
     board = fed()
-    board.has("p", 0)
+    board.streams("p", 0)
+    board.has("p", 2)
     assert "q: Report WRONG p" in board.wait(3 * SILENT_S)
     assert "p: Report WRONG q" in board.corrupts("q", 1)
 
@@ -80,3 +84,30 @@ def test_what_a_child_that_is_ahead_needs_is_asked_for_first() -> None:
     board.joins("a", range(96), streams=True)
     board.subscribes("a")
     assert board.last("p", Subscribe).first == board.bits({96, 98}).to_wire()
+
+
+@pytest.mark.parametrize(
+    ("have", "streams", "waits"),
+    [({0}, True, True), ({0}, False, False), (range(20), True, False), (ALL, True, False)],
+)
+def test_a_node_waits_for_a_plan_only_while_a_push_begins(have, streams: bool, waits: bool) -> None:
+    board = Board()
+    board.joins("b", streams=True)
+    board.joins("a", have, streams=streams)
+    assert bool(containing(board.offers("a"), "Request")) != waits
+
+
+def test_a_node_does_not_wait_for_a_plan_forever() -> None:
+    board = Board()
+    board.joins("a", {0}, streams=True)
+    assert not board.offers("a") + board.wait(BEGINS_S - 1)
+    assert "a: Request 0" in board.wait(2)
+
+
+def test_both_streams_are_expected_from_the_first_route_on() -> None:
+    board = Board()
+    board.joins("p", streams=True)
+    board.joins("a", range(1, 100, 2), streams=True)
+    board.routes("p", 0)
+    assert not board.offers("a") + board.wait(SILENT_S / 2)
+    assert containing(board.wait(SILENT_S), "a: Request"), "the other route has not come"

@@ -89,6 +89,8 @@ def test_a_machine_that_is_alive_gets_a_place_again_unless_it_was_wrong(finding:
     reports(board, "a", getattr(Finding, finding), "c")
     assert "c" not in planned(board)
     reports(board, "c", Finding.BACK, "c")
+    assert ("c" in planned(board)) == (finding == "SLOW")
+    reports(board, "a", Finding.BACK, "c")  # only its parent knows that it can be reached
     assert ("c" in planned(board)) == (finding != "WRONG")
 
 

@@ -33,7 +33,7 @@ def test_a_late_route_of_a_dead_plan_does_not_end_the_living_one_for_good() -> N
     board = fed()
     board.joins("late", streams=True)
     board.routes("late", plan=PLAN - 1, origin="dead")
-    board.has("p", 0, 1)
+    board.has("p", *range(20))  # the push is past its beginning
     board.wait(2 * SILENT_S)
     assert "p: Subscribe" in board.routes("p", version=2)
 

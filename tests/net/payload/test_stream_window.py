@@ -1,0 +1,48 @@
+"""The window of a stream follows the node's rate, and widens only behind a queue of others."""
+
+from collections.abc import Callable
+
+import pytest
+
+from strew.net.payload.stream_window import IDLE_S, RTT_MAX_S, WIDER, StreamWindow
+
+RATE, RTT_S, SLACK_S, MINIMUM = 100e6, 0.0001, 0.0018, 10_000
+USUAL = 100_000
+"""Half of the rate, for two round trips and the slack."""
+
+
+def course(stream: StreamWindow, rate_of: Callable[[int], float]) -> list[int]:
+    """The windows of 30 s as multiples of the usual one, if each gives this rate."""
+    now, arrived_bytes, factors = 0.0, 0, []
+    while now < 30.0:
+        window = stream.look(RATE, RTT_S, SLACK_S, MINIMUM, arrived_bytes, now)
+        arrived_bytes += int(rate_of(window) * (stream.due_s - now))
+        now = stream.due_s
+        factors.append(round(window / USUAL))
+    return factors
+
+
+@pytest.mark.parametrize(
+    ("rate", "rtt_s", "window"),
+    [(RATE, RTT_S, USUAL), (0.0, RTT_S, MINIMUM), (RATE, 1.0, RATE * (RTT_MAX_S + SLACK_S / 2))],
+)
+def test_a_window_carries_half_of_the_rate(rate: float, rtt_s: float, window: float) -> None:
+    assert StreamWindow().look(rate, rtt_s, SLACK_S, MINIMUM, 0, 0) == pytest.approx(window, abs=1)
+
+
+@pytest.mark.parametrize("rate", [RATE / 2, RATE / 100])
+def test_neither_a_quick_stream_nor_a_slow_link_has_a_trial(rate: float) -> None:
+    assert set(course(StreamWindow(), lambda window: rate)) == {1}
+
+
+def test_a_window_behind_a_queue_stays_wider_until_its_stream_ends() -> None:
+    stream = StreamWindow()
+    assert min(course(stream, lambda window: min(window / 0.03, RATE / 2))[30:]) == WIDER**2
+    window = stream.look(RATE, RTT_S, SLACK_S, MINIMUM, 1 << 40, stream.due_s + IDLE_S + 1)
+    assert window == pytest.approx(USUAL, abs=1)
+
+
+def test_a_trial_that_only_doubles_the_rate_is_undone_and_seldom_repeated() -> None:
+    factors = course(StreamWindow(), lambda window: min(window, 2 * USUAL) / 0.01)
+    assert set(factors) == {1, WIDER}
+    assert factors.count(WIDER) < 0.05 * len(factors)
