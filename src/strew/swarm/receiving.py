@@ -93,8 +93,9 @@ class Receiving:
             self._misbehaviour.on_duplicate(sender, run)
             return False
         self._push.parents.on_arriving(sender, run, now)
-        # slices would go on at a gateway's pace, so that a slow one would not stand out (`inlet`)
-        if event.is_passing and (sender.publishes or not sender.origin):
+        # slices go on at their sender's pace, which would hide a slow gateway or zone (`inlet`)
+        is_inlet = self._state.origin or not sender.near or (sender.origin and not sender.publishes)
+        if event.is_passing and not is_inlet:
             self._push.relay.on_passing(event.index, now)
         return True
 

@@ -1,6 +1,8 @@
 """A fleet without a tracker: nodes that join by nodes, and publications made at any of them."""
 
+import os
 import secrets
+import signal
 import socket
 import time
 from collections.abc import Iterator
@@ -199,15 +201,14 @@ def test_a_publisher_that_dies_is_not_missed_once_it_gave_all(
     fleet.all_know(*ALL, "publisher")
     artifact = fleet.publish(file, "last:words", publisher)
     manifest = fleet.manifest_at(publisher, artifact)
-    followers = [fleet.machines[name] for name in FOLLOWERS]
-
-    def owed() -> int:
-        here = set[int]().union(*(node.claimed(manifest) for node in followers))
-        return manifest.chunk_count - len(here)
-
-    until(lambda: not owed(), "a copy to be out", WITHIN_S)
-    publisher.kill()
-    assert min(len(node.claimed(manifest)) for node in followers) < manifest.chunk_count
+    frozen, first, *_ = followers = [fleet.machines[name] for name in FOLLOWERS]
+    os.kill(frozen.process.pid, signal.SIGSTOP)  # otherwise all are complete at the same moment
+    try:
+        first.has(file, artifact, within_s=WITHIN_S)
+        publisher.kill()
+        assert not (frozen.into / manifest.name).exists()
+    finally:
+        os.kill(frozen.process.pid, signal.SIGCONT)
     for node in followers:
         node.has(file, artifact, within_s=WITHIN_S)
 

@@ -72,7 +72,7 @@ async def without_tls(port: int, change: Callable[[bytes], bytes]) -> AsyncItera
 
 def as_released(data: bytes) -> bytes:
     """Makes a Hello say that its sender cannot encrypt."""
-    return data.replace(b"\xc3\xc3\x02", b"\xc3\xc3\x00")
+    return data.replace(b"\xc3\xc2\x02", b"\xc3\xc2\x00")
 
 
 async def greet(port: int, keyring: Keyring) -> None:

@@ -32,6 +32,9 @@ times. So a handshake may take longer on a slow link."""
 OPENING_RATIO = 0.1
 """Until this share has passed, a child may still be getting its manifest and opening its files."""
 
+REPORTED_S = 5.0
+"""A child that lags is reported for this long. The origin keeps one that delays nobody."""
+
 MISSED_MAX = 64
 """Absent children that are remembered, to be reported when they come."""
 
@@ -84,6 +87,7 @@ class Children:
         self._lag = LagWatch(state, relay)
         self._lagging: tuple[PeerId, ...] = ()
         self._missed: BoundedMap[PeerId, None] = BoundedMap(MISSED_MAX)
+        self._reports_until_s = 0.0
         self.plan = 0
 
     @property
@@ -123,6 +127,7 @@ class Children:
         state, chunks = self._state, self._state.from_wire(route.chunks)
         if route.plan != self.plan:
             self.dismiss_all()
+        self._lagging = ()  # what delayed nobody may do so now
         self.plan, self._relay.slice_bytes = route.plan, route.slice_bytes
         new = {(route.tree, PeerId(each[0].id)): each for each in branches(route, state.me) or ()}
         for key in [key for key in self._children if key[0] == route.tree and key not in new]:
@@ -227,9 +232,11 @@ class Children:
                 self._dismiss(*key)
             elif child.is_gone or (not child.has_subscribed and self._is_overdue(child, now)):
                 self.on_gone(key[1], now)
-        finding, self._lagging = self._lag.look(Counter([p for _, p in self._children]), now)
-        if self._lagging and not state.is_leaving:
-            self._report(finding, self._lagging, now)
+        finding, lagging = self._lag.look(Counter([p for _, p in self._children]), now)
+        if lagging != self._lagging:
+            self._lagging, self._reports_until_s = lagging, now + REPORTED_S + state.hop.silence_s
+        if lagging and now < self._reports_until_s:
+            self._report(finding, lagging, now)
 
     def _is_overdue(self, child: _Child, now: float) -> bool:
         state, absent_s = self._state, now - child.since_s

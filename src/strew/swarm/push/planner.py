@@ -153,10 +153,20 @@ class Planner:
 
     def _on_behind(self, parent: str, children: list[str], now: float) -> None:
         """An edge is slow. The end that has another slow edge is at fault. If the report comes
-        again, the child's other parent has found nothing, unless it has no other."""
+        again, the child's other parent has found nothing, unless it has no other. An edge
+        between zones is more likely slow by their link, so there the first children go first."""
+        is_origin = parent == self._state.me
         for child in children:
+            if child not in self._members or not (is_origin or parent in self._members):
+                continue
             is_repeated = parent in self._doubts.get(child, ())
-            if self._doubt(child, parent) > 1 or parent == self._state.me:
+            zone_of = self._members.zone_of
+            is_inlet = is_origin or zone_of(parent) != zone_of(child)
+            if (
+                self._doubt(child, parent) > 1
+                or is_origin
+                or (is_inlet and self._doubt(parent, child) <= TREES)
+            ):
                 self._leave_out(child, now)
             elif self._doubt(parent, child) > 1:
                 self._leave_out(parent, now)
