@@ -1,6 +1,5 @@
 """A fleet without a tracker: nodes that join by nodes, and publications made at any of them."""
 
-import os
 import secrets
 import signal
 import socket
@@ -202,13 +201,15 @@ def test_a_publisher_that_dies_is_not_missed_once_it_gave_all(
     artifact = fleet.publish(file, "last:words", publisher)
     manifest = fleet.manifest_at(publisher, artifact)
     frozen, first, *_ = followers = [fleet.machines[name] for name in FOLLOWERS]
-    os.kill(frozen.process.pid, signal.SIGSTOP)  # otherwise all are complete at the same moment
+    frozen.running.process.send_signal(
+        signal.SIGSTOP
+    )  # otherwise all are complete at the same moment
     try:
         first.has(file, artifact, within_s=WITHIN_S)
         publisher.kill()
         assert not (frozen.into / manifest.name).exists()
     finally:
-        os.kill(frozen.process.pid, signal.SIGCONT)
+        frozen.running.process.send_signal(signal.SIGCONT)
     for node in followers:
         node.has(file, artifact, within_s=WITHIN_S)
 

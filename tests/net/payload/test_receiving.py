@@ -16,7 +16,7 @@ from strew.net.payload.receiving import (
     ChunkReceiver,
     SliceBuffer,
 )
-from strew.net.sockets.limits import MEASURE_S, ByteRate
+from strew.net.sockets.limits import MEASURE_S, QUANTUM_S, ByteRate
 from strew.protocol.codec import (
     SLICE_BYTES_MAX,
     SLOW_RUN_S,
@@ -256,11 +256,11 @@ async def test_the_rate_holds_by_its_own_counters() -> None:
         read = len(stream) - len(reader.waiting)
         allowed = rate * (reader.clock - 100.0) + 2 * reader.bucket.quantum_bytes + 32 * 8
         assert read <= allowed
-        reader.clock += 0.004  # the wait is over; the timer only has to notice
+        reader.clock += QUANTUM_S  # the wait is over; the timer only has to notice
         await until(lambda: not reader.transport.paused)
         reader.comes(b"")
         pauses += 1
-    assert pauses >= 0.8 * size / rate / 0.004 / 2
+    assert pauses >= 0.8 * size / rate / QUANTUM_S / 2
     assert len(reader.sink.slices) == count
 
 
