@@ -16,6 +16,10 @@ RELEASED = sorted(Path(__file__).parent.glob("*.txt"))
 CHANGED_DEFAULTS = {"setting payload-threads": ("default=0", "default=auto")}
 """Defaults that were changed on purpose, from and to. The changelog names each."""
 
+SKIPPED_MESSAGES = ("message 0x19", "message 0x1c", "message 0x1d")
+"""The plans and reports of the earlier push. Released nodes exchange chunks with this version by
+request (tests/upgrade/test_mixed_fleet.py). These numbers must not get another meaning."""
+
 
 def limits(listing: Listing) -> dict[str, set[str]]:
     """The smallest and the largest value of each setting that has them."""
@@ -53,6 +57,9 @@ def test_nothing_that_was_released_is_missing(path: Path, today: Listing) -> Non
     for name, (old, new) in CHANGED_DEFAULTS.items():
         if old in released.get(name, ()):
             released[name] = released[name] - {old} | {new}
+    for name in SKIPPED_MESSAGES:
+        assert name not in today
+        del released[name]
     gone = missing(released, today)
     assert not gone, "\n".join(gone)
 

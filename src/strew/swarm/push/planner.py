@@ -211,8 +211,11 @@ class Planner:
 
     @property
     def _have_all_come(self) -> bool:
-        members, neighbours = self._members, self._state.neighbours
-        return not self._chunks_of and len(members) > 1 and all(p in neighbours for p in members)
+        """A single machine may be the first of many that no source has named. A brief transfer does
+        not wait for these."""
+        state, members = self._state, self._members
+        is_known = len(members) > 1 or state.is_brief
+        return not self._chunks_of and is_known and all(p in state.neighbours for p in members)
 
     def _is_worth_a_plan(self) -> bool:
         """Whether a machine is ready, and most lack the file. Otherwise they find enough senders
