@@ -132,10 +132,9 @@ class EncryptedFrames(Frames):
         self._encrypted = memoryview(bytearray(FRAME_BYTES_MAX))
 
     def _send_frame(self, header: ChunkHeader, fd: int, start: int) -> None:
-        frame = self._plain[: CHUNK_HEADER_BYTES + header.slice_bytes]
-        frame[:CHUNK_HEADER_BYTES] = pack_chunk_header(header)
-        os.preadv(fd, [frame[CHUNK_HEADER_BYTES:]], start)
-        length_bytes = self._sending.encrypt_frame(frame, self._encrypted)
+        head, payload = pack_chunk_header(header), self._plain[: header.slice_bytes]
+        os.preadv(fd, [payload], start)
+        length_bytes = self._sending.encrypt_frame(head, payload, self._encrypted)
         self._connection.sendall(self._encrypted[:length_bytes])
 
     def _receive_header(self) -> tuple[ChunkHeader, int]:
