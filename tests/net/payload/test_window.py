@@ -95,7 +95,7 @@ async def test_connections_to_sources_share_one_window() -> None:
         with windows.reading(two) as count:
             alone = clamp_after(count)
             with windows.reading(None), windows.reading(None):
-                assert clamp_after(count) < alone / 2 < WIDE_BYTES / 2
+                assert clamp_after(count) <= WINDOW_BYTES_MIN < alone < WIDE_BYTES
             assert clamp_after(count) > alone / 2
             count(FAST_BYTES_PER_S)
         now_s += 2 * MEASURE_S

@@ -26,6 +26,7 @@ from typing import Protocol
 
 from strew.net.payload.stream_window import StreamWindow
 from strew.net.sockets.limits import RECEIVE_QUEUE_LIMITED_BYTES, ByteRate, RateBuckets
+from strew.protocol.streams import TREES
 
 WINDOW_BYTES_MIN = 16 << 10
 """Minimum window, approximately. Lower: segments arrive one by one and are acknowledged late;
@@ -272,7 +273,9 @@ class SourceWindows:
                 unfitted_bytes = 0
                 with suppress(OSError):
                     window = window or Window(sock, self._buckets, self)
-                    window.fit(FILLING_SLACK_S)
+                    # its queue delays the streams that leave here, so it gets as much as one
+                    share = min(1.0, self._buckets.pace_bytes_per_s / RATE_MIN_BYTES_PER_S)
+                    window.fit(max(SLACK_S, share * FILLING_SLACK_S / TREES))
 
         self.in_use += 1
         try:
