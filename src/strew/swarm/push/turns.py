@@ -18,12 +18,19 @@ time and this many runs."""
 SHARE = 0.47
 """The part of that rate for the stream that is ahead."""
 
+FALLEN_RATIO, FREE_S = 0.8, 0.5
+"""If the rate falls to this share, the other stream cannot use its half. There is then no limit for
+this long, so that a slow machine stands out."""
+
 
 class Turns:
     """Measures what an origin sends, and says whether the leading stream may send."""
 
     def __init__(self) -> None:
         self._runs = 0
+        self._best = 0.0
+        """The highest rate since a stream began to lead. The limit must not lower itself."""
+        self._free_until_s = -math.inf
         self._bytes = self._seconds = 0.0
         self._due_s: float | None = None
         """When the leading stream may go on; None while the streams are level."""
@@ -42,7 +49,13 @@ class Turns:
         """Whether the leading stream may send a run now."""
         if self._runs < MEASURE_RUNS or self._seconds < MEASURE_S:
             return True
-        run_s = length_bytes * self._seconds / (SHARE * self._bytes)
+        rate = self._bytes / self._seconds
+        self._best = rate if self._due_s is None else max(rate, self._best)
+        if rate < FALLEN_RATIO * self._best:
+            self._due_s, self._free_until_s = None, now + FREE_S
+        if now < self._free_until_s:
+            return True
+        run_s = length_bytes / (SHARE * self._best)
         if self._due_s is None:
             self._due_s = now + run_s
         if now < self._due_s:
