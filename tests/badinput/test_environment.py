@@ -54,7 +54,7 @@ def variables_for(daemons: Daemons) -> dict[str, str]:
 # --- no home -------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("home", [None, "", "relative", "/nowhere/at/all"])
+@pytest.mark.parametrize("home", [None, "", "relative", "/proc/nowhere/at/all"])
 def test_without_a_home_commands_need_no_more_than_they_are_reported(
     daemons: Daemons, tmp_path: Path, home: str | None
 ) -> None:
