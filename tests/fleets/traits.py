@@ -38,7 +38,7 @@ def draw_scenario_with_traits(seed: int) -> Scenario:
 
 
 def _draw_crowd(seed: int) -> Scenario:
-    """More machines than a star has, on slow links, and many of them busy. One fails during the
+    """More than two dozen machines, on slow links, and many of them busy. One fails during the
     push. Such a fleet costs as much as several others, so its history is short."""
     rng = random.Random(f"{seed} crowd")
     shape = Shape(nodes=rng.randint(25, 28), link_bytes_per_s=rng.choice((125e3, 250e3)))

@@ -60,6 +60,3 @@ def test_a_neighbour_that_keeps_refusing_is_unreliable() -> None:
         board.now += 0.1
     assert board.neighbour("l").unreliable
     assert board.drops == []
-
-
-# --- pushes of those that do not give -------------------------------------------------------------

@@ -21,7 +21,7 @@ BYTES_PER_CHUNK = 720
 
 THIN = SimConfig(nodes=11, chunks=CHUNKS, size_bytes=2_000_000, rate_bytes_per_s=1e6)
 FAST = SimConfig(nodes=11, chunks=CHUNKS, size_bytes=2_000_000, rate_bytes_per_s=625e6)
-"""Both fleets are stars, whose machines all ask the origin first."""
+"""Both fleets are so small that all machines ask the origin first."""
 
 
 OnSent = Callable[[SimFleet, Host], None]

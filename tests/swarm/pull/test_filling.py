@@ -1,4 +1,4 @@
-"""An origin that lacks chunks: what it requests, assigns and serves, and who takes its place."""
+"""An origin that lacks chunks: what it requests, streams and serves, and who takes its place."""
 
 from __future__ import annotations
 

@@ -60,9 +60,9 @@ class FarSite:
     def willing(self) -> list[Neighbour]:
         """Its machines that may be asked. The one that makes the plan is spared, unless it offers
         or no other can send any."""
-        if all(n.assigns or n.unreliable or not n.have.count for n in self.sources):
+        if all(n.makes_plans or n.unreliable or not n.have.count for n in self.sources):
             return self.sources
-        return [n for n in self.sources if n.offers or n.is_named or not n.assigns]
+        return [n for n in self.sources if n.offers or n.is_named or not n.makes_plans]
 
 
 class Lasting:

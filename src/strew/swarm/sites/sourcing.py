@@ -174,7 +174,7 @@ class Sourcing:
         message = Fetching(state.key, list(indexes_of(requested)), state.zone)
         for site in self.sites():
             if site.rank < rank and site.imports and site.held != state.all:
-                state.send(max(site.sources, key=lambda n: n.assigns), message)
+                state.send(max(site.sources, key=lambda n: n.makes_plans), message)
 
     def look(self, now: float) -> None:
         """Find the chunks that have waited at other sites or for other gateways. To be called

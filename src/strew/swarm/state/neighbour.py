@@ -112,7 +112,7 @@ class Neighbour:
         return self.streams and self.fit and not (self.is_far or self.publishes)
 
     @property
-    def assigns(self) -> bool:
+    def makes_plans(self) -> bool:
         """Whether this far neighbour is the origin, or the gateway of its site."""
         return self.publishes or (self.gateway is not None and self.gateway.node == self.id)
 
