@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from strew.protocol.messages import Ban
+from strew.protocol.messages import Ban, Role
+from strew.swarm.misbehaviour import DUPLICATES_MAX
 from strew.swarm.pull.pull import IDLE_AFTER_S, REFUSALS_MAX, UNRESTRICTED_S
-from tests.swarm.board import ALL, Board
+from tests.swarm.board import ALL, CHUNK_BYTES, Board, fed
 
 
 def test_bad_chunks_before_the_senders_join_count() -> None:
@@ -60,3 +61,24 @@ def test_a_neighbour_that_keeps_refusing_is_unreliable() -> None:
         board.now += 0.1
     assert board.neighbour("l").unreliable
     assert board.drops == []
+
+
+# --- duplicates in streams ------------------------------------------------------------------------
+
+
+def test_a_new_parent_is_not_banned_for_what_the_former_one_had_under_way() -> None:
+    board, under_way = fed(8 * DUPLICATES_MAX), range(0, 4 * DUPLICATES_MAX, 2)
+    board.routes("q", 0, version=2)
+    for chunk in under_way:
+        board.streams("p", chunk)
+    for chunk in under_way:
+        board.begins("q", chunk, Role.STREAMED)
+    assert board.drops == []
+    assert board.swarm.traffic()["duplicate_bytes"] == len(under_way) * CHUNK_BYTES
+
+
+def test_a_parent_that_keeps_repeating_a_chunk_is_banned() -> None:
+    board = fed(have={0})
+    for _ in range(DUPLICATES_MAX + 2):
+        board.begins("p", 0, Role.STREAMED)
+    assert board.drops == [("p", Ban.DUPLICATES)]

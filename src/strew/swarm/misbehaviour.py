@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from strew.content.bitfield import bits_of_run
 from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import Ban, Drop, PeerId
 from strew.swarm.state.neighbour import Neighbour
@@ -58,3 +59,13 @@ class Misbehaviour:
             neighbour.duplicates = 0
             reason = "keeps sending chunks that are here already"
             self._state.actions.append(Drop(neighbour.id, Ban.DUPLICATES, reason))
+
+    def on_streamed_duplicate(self, neighbour: Neighbour, run: range) -> None:
+        """Count a run of a stream that is here already. Its sender is blamed only if it repeats a
+        chunk, because thousands of packed chunks may have left before a Have reaches it."""
+        chunks = bits_of_run(run)
+        if neighbour.excused & chunks:
+            self.on_duplicate(neighbour, run)
+        else:
+            self._state.duplicate_bytes += self._state.bytes_of(run)
+        neighbour.excused |= chunks

@@ -90,7 +90,7 @@ class Receiving:
         """A run of a stream begins to arrive. Returns whether it is wanted."""
         run = range(event.index, event.index + event.count)
         if not bits_of_run(run) & self._state.missing:
-            self._misbehaviour.on_duplicate(sender, run)
+            self._misbehaviour.on_streamed_duplicate(sender, run)
             return False
         self._push.parents.on_arriving(sender, run, now)
         # slices go on at their sender's pace, which would hide a slow gateway or zone (`inlet`)

@@ -98,6 +98,8 @@ class Neighbour:
     """Chunks with wrong digests."""
     duplicates: int = 0
     """Chunks in a row that were here already."""
+    excused: int = 0
+    """The chunks that it has streamed although they were here, as a bit set."""
     recheck_due_s: float = 0.0
     """When it may next complain about a chunk."""
 
