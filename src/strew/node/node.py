@@ -693,7 +693,7 @@ class Node:
         self._to_swarm(key, event, now)
         if part.is_filled_from((link.host, link.port)):
             self._to_swarm(key, SourceFound(peer), now)
-        elif is_far and part.swarm.assigns:
+        elif is_far and part.swarm.makes_plans:
             takes_part = part.origin and joined.fit and not joined.have.complete
             is_typical = takes_part and zone in self.sites.far_zones()
             self._to_swarm(key, MemberIsFar(peer, zone if is_typical else None), now)

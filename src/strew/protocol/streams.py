@@ -14,6 +14,9 @@ from strew.protocol.messages import PlanMember, Wire
 TREES = 2
 """The trees of a plan, and the streams that a machine passes on at most."""
 
+NO_PLAN = 0
+"""Stands for the plan where an origin unsubscribes from the machine that fills it."""
+
 MEMBERS_MAX = 10_000
 """Machines of a plan, whose routes stay below 1 MiB."""
 

@@ -16,7 +16,6 @@ from strew.protocol.messages import (
     Role,
     Send,
 )
-from strew.protocol.streams import Finding
 from strew.swarm.haves import Haves
 from strew.swarm.misbehaviour import DUPLICATES_CORRECTED, Misbehaviour
 from strew.swarm.pull.filling import Filling
@@ -176,8 +175,8 @@ class Receiving:
     def on_corrupt(self, event: ChunkCorrupt, now: float) -> None:
         state = self._state
         sender = state.find(event.peer)
-        if sender in self._push.parents.carrying(state.all):
-            self._push.report(Finding.WRONG, (event.peer,), now)
+        if sender is not None:
+            self._push.parents.on_corrupt(sender, event.index, now)
         self._misbehaviour.on_bad_chunk(event.peer, sender)
         if sender is not None:
             self._on_failed(sender, event.index)

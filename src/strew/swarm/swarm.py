@@ -320,8 +320,12 @@ class Swarm:
         state = self._state
         return ChainMap(state.far, state.neighbours) if state.far else state.neighbours
 
+    def find(self, peer: PeerId) -> Neighbour | None:
+        """A neighbour of any site. Any thread may ask."""
+        return self._state.find(peer)
+
     @property
-    def assigns(self) -> bool:
+    def makes_plans(self) -> bool:
         """Whether this node makes the plans of its site: it is the origin, or the gateway."""
         return self._state.origin
 

@@ -336,7 +336,7 @@ class Arrivals:
         if last:
             self._forget(link, header.swarm)
         work: Work = partial(self._store_slice, arrival, data)
-        done = partial(self._written, link, arrival, buffer, last)
+        done = partial(self._written, link, arrival, header, buffer, last)
         apart = header.slice_bytes >= APART_BYTES_MIN and link.data_loop.has_spare_core
         if last and arrival.form & Form.RECORD:  # decoding a long chunk would hold up the loop
             apart = arrival.manifest.lengths[header.chunk] >= APART_BYTES_MIN
@@ -417,13 +417,13 @@ class Arrivals:
         self,
         link: PeerLink,
         arrival: Arrival,
+        header: ChunkHeader,
         buffer: SliceBuffer,
         last: bool,
         is_written: Any,
         error: BaseException | None,
     ) -> None:
         """Handle the result of writing a slice."""
-        header = arrival.header
         if (
             is_written
             and arrival.is_verified
@@ -516,7 +516,7 @@ class Arrivals:
     def _count(self, arrival: Arrival, indexes: range, peer: PeerId, saved_bytes: int) -> None:
         """Count stored chunks by their source; the sampler leaves duplicates out."""
         part = self._driver.participation(arrival.swarm)
-        neighbour = part.swarm.neighbours.get(peer) if part is not None else None
+        neighbour = part.swarm.find(peer) if part is not None else None
         source = ChunkSource.FAR
         if neighbour is not None and (neighbour.publishes or neighbour.near):
             source = ChunkSource.ORIGIN if neighbour.publishes else ChunkSource.NEAR

@@ -351,7 +351,7 @@ class Links:
         manifest = self._swarms.manifests.get(header.swarm)
         transfer = self._transfers.get(manifest.id) if manifest is not None else None
         part = self._driver.participation(header.swarm)
-        sender = part.swarm.neighbours.get(link.peer) if part is not None else None
+        sender = part.swarm.find(link.peer) if part is not None else None
         is_filled = sender is not None and sender.origin and not sender.have.complete
         link.is_filling = is_filled or (transfer is not None and transfer.is_upload)
         self._tell_pacer(link, header)

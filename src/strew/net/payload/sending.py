@@ -219,8 +219,7 @@ class ChunkSender:
         outgoing = self._queue.cancel(swarm, index)
         if outgoing is not None:
             self._loop.call_soon(self._sent, outgoing.header, False)
-        else:
-            self.wake()
+        self.wake()
         return outgoing is not None
 
     def leave_loop(self) -> None:

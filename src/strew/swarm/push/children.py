@@ -12,6 +12,7 @@ from msgspec import structs
 from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import DialFailed, Meet, PeerId, PlanMember
 from strew.protocol.streams import (
+    NO_PLAN,
     TREES,
     Finding,
     Route,
@@ -88,7 +89,7 @@ class Children:
         self._lagging: tuple[PeerId, ...] = ()
         self._missed: BoundedMap[PeerId, None] = BoundedMap(MISSED_MAX)
         self._reports_until_s = 0.0
-        self.plan = 0
+        self.plan = NO_PLAN
 
     @property
     def awaited(self) -> list[PeerId]:
@@ -218,6 +219,8 @@ class Children:
 
     def on_unsubscribe(self, sender: Neighbour, message: Unsubscribe, now: float) -> None:
         """A child has another parent, unless a later version has brought it back."""
+        if message.plan == NO_PLAN and not self._places_of(sender.id):
+            self._relay.unsubscribe(sender.id, self._state.all)
         child = self._children.get((message.tree, sender.id)) if message.plan == self.plan else None
         if child is not None and child.route.version > message.version:
             self._tell(child, now)

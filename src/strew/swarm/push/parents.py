@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from strew.content.bitfield import bits_of_run
 from strew.protocol.messages import PeerId
-from strew.protocol.streams import TREES, Finding, Route, Subscribe, Unroute, Unsubscribe
+from strew.protocol.streams import NO_PLAN, TREES, Finding, Route, Subscribe, Unroute, Unsubscribe
 from strew.swarm.push.relay import Relay
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
@@ -55,6 +55,8 @@ class _Stream:
     cursor: int = 0
     """The chunk after the last one that it has brought."""
     first: int = 0
+    wrong: int = 0
+    """Chunks that its parent has sent wrongly. They are left to pull."""
     is_stalled: bool = False
     excused_s: float = math.inf
     """When its parent was last not to blame for a silence."""
@@ -153,6 +155,8 @@ class Parents:
         is_needed = stream is None or stream.parent is None
         is_needed |= stream is not None and stream.is_stalled and stream.parent is not source
         if is_needed and source.streams:
+            if stream is not None and stream.parent is not None:
+                self._state.send(stream.parent, Unsubscribe(self._state.key, 0, NO_PLAN, 0))
             self._begin(SOURCE, _Stream(self._state.all, now, source), now)
 
     def _begin(self, tree: int, stream: _Stream, now: float) -> None:
@@ -247,6 +251,13 @@ class Parents:
             self._unasked |= arrival.chunks
             self._relay.on_broken(arrival.chunks)
 
+    def on_corrupt(self, sender: Neighbour, index: int, now: float) -> None:
+        """A chunk is wrong. Its sender is not asked again, as one rotten chunk must not ban it."""
+        for stream in self._streams.values():
+            if stream.parent is sender:
+                stream.wrong |= 1 << index
+                self._report(Finding.WRONG, (sender.id,), now)
+
     def _drop_stale(self, now: float) -> None:
         """Stop waiting for late chunks from former parents or stalled streams, and for those that
         have come from elsewhere."""
@@ -300,7 +311,7 @@ class Parents:
         elsewhere = state.obtainable
         next_count = self._next_count(now)
         for stream in self._streams.values():
-            wanted = stream.chunks & missing
+            wanted = stream.chunks & missing & ~stream.wrong
             is_due = wanted and (wanted & elsewhere or stream.is_stalled)
             if state.origin and wanted & arriving:  # a request to a slow source would only queue
                 others = [n for n in state.neighbours.values() if n is not stream.parent]
