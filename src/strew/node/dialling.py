@@ -18,13 +18,17 @@ NEIGHBOURS_DEFAULT = 40
 """Neighbours that a node looks for in a swarm if it requests its chunks.
 Lower: parts of the swarm lose touch. Higher: more messages."""
 
+FEW_NEIGHBOURS = 12
+"""A fetch with fewer neighbours asks gossip for more each second: a random graph with fewer links
+may fall apart."""
+
 DIALS_MAX = 32
 """Dials under way at once. Machines of the plan are dialled beyond that: a second lost there delays
 all machines behind them."""
 
 STRAINED_DIALS_MAX = 1
-"""Dials under way at once for a swarm on a slow link or a busy machine, once it has a few
-neighbours."""
+"""Dials under way at once for a swarm on a slow link or a busy machine, once it has some
+neighbours. It dials no more than `FEW_NEIGHBOURS` while chunks arrive."""
 
 OTHER_DIALS_S = 0.3
 """Of two nodes named to each other the one with the lower id dials, and the other waits this
@@ -178,7 +182,9 @@ class Dialler:
             missing = min(missing, PLANNED_NEIGHBOURS - len(part.joined))
         room = (min(missing, MESH_DIALS_MAX) if key == MESH else missing) - len(self._dialling)
         if part is not None and _is_strained(part):
-            room = min(room, STRAINED_DIALS_MAX - len(self._dialling))
+            has_few = len(part.swarm.neighbours) - part.swarm.shunned_count < FEW_NEIGHBOURS
+            is_needy = has_few or part.swarm.spans_sites or part.is_starved(now)
+            room = min(room, is_needy * STRAINED_DIALS_MAX - len(self._dialling))
         dials: list[Dial] = []
         found: list[PeerId] = []
         due = self.book.due(key, now)
@@ -219,6 +225,8 @@ class Dialler:
             linked_count = sum(p.id in linked for p in known)
             if key == MESH:
                 return max(0, min(self._neighbours, len(known)) - linked_count)
+            if self.book.known.get(MESH) and len(linked) >= EXPECTED_DIALS_MAX:
+                return 0  # the manifest comes over these links
             return max(0, EXPECTED_DIALS_MAX - linked_count) if known else 0
         if part.swarm.have.complete and not part.origin:
             return 0

@@ -31,7 +31,7 @@ from strew.discovery.gossip.membership import MemberGone, MemberUpdated
 from strew.discovery.gossip.names import NameUpdated
 from strew.discovery.gossip.protocol import Holder, Member
 from strew.limits.bounded import BoundedMap
-from strew.node.dialling import MESH, MESH_MEMBERS_MAX, Dialler
+from strew.node.dialling import FEW_NEIGHBOURS, MESH, MESH_MEMBERS_MAX, Dialler
 from strew.node.invitations import PER_LINK_MAX, Invitations, invites, terms_of
 from strew.node.mesh import Mesh
 from strew.node.participation import (
@@ -115,12 +115,11 @@ connect to it: with a thousand artifacts it would know each member a thousand ti
 CONSIDERED_MAX = 2000
 """Known peers that are considered at one time: 5 ms."""
 
-FEW_NEIGHBOURS = 12
-"""A fetch with fewer neighbours asks gossip for more each second: a random graph with fewer links
-may fall apart."""
-
 LINKED_WITHIN_S = 0.3
 """In a small fleet, the origin's Join is expected within this time of its publication."""
+
+ASKS_PER_FOLLOWER_S, ASKS_WITHIN_S = 0.12, 15.0
+"""Followers that no peer has reached ask within this time for each of them, and in all."""
 
 NEW_NAMES_MAX = 16
 """More names at once are no news but a member's whole list, and are not passed on over links."""
@@ -465,7 +464,9 @@ class Discovery:
         if known is not None and known.publication.version >= publication.version:
             return []
         if is_withdrawn(publication) or self.sources.follows(publication.reference):
-            return self._on_publication(Published(publication), now)
+            return self._spread(publication, now) + self._on_publication(
+                Published(publication), now
+            )
         return self._spread(publication, now)
 
     def on_early_join(self, peer: PeerId, join: Join, now: float) -> list[Action]:
@@ -574,9 +575,10 @@ class Discovery:
         if is_withdrawn(publication):
             return [*news, *self._spread(publication, now), Withdrawn(publication)]
         if isinstance(event, Published):
-            nudge = Nudge(event.spread_s, self._peer_within_s)
+            nudge = Nudge(event.spread_s, self._peer_within_s(publication))
             due_s = now + nudge.after_s + nudge.spread_s + PEERS_WITHIN_S
-            actions = self._expect(publication, None, due_s) + self._spread(publication, now)
+            actions = self._expect(publication, None, due_s)
+            actions += self._spread(publication, now, is_told=True)
             return actions + self._take(self.sources.handle(nudge, now), now)
         actions = news + self._spread(publication, now, (me,))
         actions += self._name_members(publication.artifact, now)
@@ -584,12 +586,17 @@ class Discovery:
             actions.append(Obtain(publication, b""))
         return actions
 
-    @property
-    def _peer_within_s(self) -> float:
+    def _peer_within_s(self, publication: Publication) -> float:
         """How long a node waits for a peer to bring a new artifact, before it asks the origin or a
-        tracker. The answers to a large fleet would fill the link that its first chunks need."""
-        is_large = self._mesh is not None or len(self.links) >= FEW_NEIGHBOURS
-        return PLAN_WITHIN_S if is_large else LINKED_WITHIN_S * (len(self.links) > 1)
+        tracker. The answers to a large fleet would fill the link that its first chunks need. So
+        most wait longer: the few that ask first bring it to the others."""
+        if self._mesh is None and len(self.links) < FEW_NEIGHBOURS:
+            return LINKED_WITHIN_S * (len(self.links) > 1)
+        if len(self.links) < PLANNED_NEIGHBOURS:
+            return PLAN_WITHIN_S
+        followers = self.sources.follower_count(publication.reference, self.links)
+        lot = random.Random(f"{self._me} {publication.artifact}").random()
+        return PLAN_WITHIN_S + min(ASKS_WITHIN_S, ASKS_PER_FOLLOWER_S * followers) * math.cbrt(lot)
 
     def _on_follows(self, event: FollowsChanged, now: float) -> list[Action]:
         """Tell all sources the new patterns, and fetch the known names that only these match."""
@@ -604,9 +611,14 @@ class Discovery:
         return actions + self.report(now, urgent=True)
 
     def _spread(
-        self, publication: Publication, now: float, holders: tuple[Holder, ...] = ()
+        self,
+        publication: Publication,
+        now: float,
+        holders: tuple[Holder, ...] = (),
+        *,
+        is_told: bool = False,
     ) -> list[Action]:
-        return self._take(self.sources.spread(publication, now, holders), now)
+        return self._take(self.sources.spread(publication, now, holders, is_told=is_told), now)
 
     def _expect(
         self, publication: Publication, holder: Address | None, due_s: float
@@ -639,7 +651,7 @@ class Discovery:
             if key not in self._parts:
                 self._dialler.expect(key)
             actions.append(Obtain(publication, handout.manifests.get(publication.artifact, b"")))
-            actions += self._spread(publication, now)
+            actions += self._spread(publication, now, is_told=True)
         for artifact, peers in handout.peers.items():
             key = swarm_key_of(artifact)
             if key in self._parts and key not in self._listed:
@@ -692,7 +704,9 @@ class Discovery:
             holders = (Peer(h.id, h.host, h.port) for h in update.holders if h.id != self._me)
             others = self.sources.dialable(holders)
             holder = (others[0].host, others[0].port) if others else None
-            wait_s = self._peer_within_s + self._rng.uniform(0.0, self.sources.spread_s)
+            wait_s = self._peer_within_s(publication) + self._rng.uniform(
+                0.0, self.sources.spread_s
+            )
             actions += self._expect(publication, holder, now + wait_s)
             actions += self._pending.due(now)
         return actions + self._name_members(publication.artifact, now)

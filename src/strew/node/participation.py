@@ -29,7 +29,7 @@ when the plan needs its own links. Higher: a late machine stays longer with few 
 
 BEGINS_S, PLANNED_BEGINS_S = 10.0, 30.0
 """While its neighbours have next to nothing either, more of them would bring nothing. A fetch then
-waits this long for a plan, and this long for the plan's chunks."""
+waits this long for a plan, and this long if it has seen a sign of one."""
 
 PLANNED_NEIGHBOURS = 4
 """Neighbours that a node looks for while it relies on a plan, which brings it four more.
@@ -150,8 +150,10 @@ class Participation:
         swarm = self.swarm
         if self.origin or swarm.spans_sites:
             return False
-        begins_s = self.opened_s + (PLANNED_BEGINS_S if swarm.is_pushed_to else BEGINS_S)
-        if now < begins_s and len(swarm.neighbours) >= PLANNED_NEIGHBOURS and swarm.is_beginning:
+        is_pushed = swarm.is_pushed_to or self.is_selective
+        begins_s = self.opened_s + (PLANNED_BEGINS_S if is_pushed else BEGINS_S)
+        is_connected = len(swarm.neighbours) >= (1 if is_pushed else PLANNED_NEIGHBOURS)
+        if now < begins_s and is_connected and swarm.is_beginning:
             return True
         is_planned = swarm.is_pushed_to or now < self.opened_s + PLAN_WITHIN_S
         return is_planned and not self.is_starved(now)
@@ -167,7 +169,8 @@ class Participation:
         relies on a plan needs no more, and the list would take the origin's link."""
         if self.only_sources or not self.listed:
             return False
-        is_connected = self.swarm.is_pushed_to or len(self.swarm.neighbours) >= PLANNED_NEIGHBOURS
+        is_pushed = self.swarm.is_pushed_to or self.is_selective
+        is_connected = is_pushed or len(self.swarm.neighbours) >= PLANNED_NEIGHBOURS
         if self.relies_on_plan(now) and is_connected:
             return False
         return not self.swarm.have.complete or (self.origin and now < self._asks_until_s)

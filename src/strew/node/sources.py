@@ -315,12 +315,17 @@ class PeerSources:
         return actions
 
     def spread(
-        self, publication: Publication, now: float, holders: tuple[Holder, ...] = ()
+        self,
+        publication: Publication,
+        now: float,
+        holders: tuple[Holder, ...] = (),
+        *,
+        is_told: bool = False,
     ) -> list[Action]:
         """Send a publication to all members. `holders` have the artifact."""
         if self.gossip is None:
             return []
-        return self.gossip.handle(PublicationAdded(publication, holders), now)
+        return self.gossip.handle(PublicationAdded(publication, holders, is_told), now)
 
     def trust_changed(self, now: float) -> list[Action]:
         """Ask for all names again, because other keys are trusted than before."""
@@ -393,6 +398,14 @@ class PeerSources:
     def follows(self, reference: str) -> bool:
         """Whether this node follows the reference."""
         return follows(self._follows, reference)
+
+    def follower_count(self, reference: str, sample: Collection[PeerId]) -> float:
+        """Estimate how many members follow a name, from a sample of them."""
+        if self.gossip is None or not sample:
+            return 0.0
+        is_follower, members = follower_of((reference,)), map(self.gossip.member, sample)
+        count = sum([is_follower(member.follows) for member in members if member is not None])
+        return self.members * count / len(sample)
 
     def peers(
         self, artifact: ArtifactId, upcoming: str = "", *, all_members: bool = False

@@ -108,10 +108,11 @@ PAUSE_S = 2.0
 
 
 class PublicationAdded(Event, frozen=True):
-    """Distribute a publication; can be repeated."""
+    """Distribute a publication; can be repeated. `is_told`: it has come from a tracker."""
 
     publication: Publication
     holders: tuple[Holder, ...]
+    is_told: bool = False
 
 
 class TrustChanged(Event, frozen=True):
@@ -308,7 +309,9 @@ class Gossip:
             case ExchangeFailed(host=host, port=port):
                 self._schedule.failed((host, port), now)
             case PublicationAdded(publication=publication, holders=holders):
-                self._rumour_handler.apply_named(named(publication, holders), own=True)
+                self._rumour_handler.apply_named(
+                    named(publication, holders), own=True, is_told=event.is_told
+                )
             case HoldingsUpdated(holdings=holdings):
                 self._on_holdings(holdings, now)
             case TrustChanged():

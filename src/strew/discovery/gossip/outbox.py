@@ -51,11 +51,13 @@ class SendOrder(IntEnum):
     """Suspicions, deaths and refutations."""
     SOON = 2
     """New members, and changes of strangers."""
-    LAZY = 3
+    TOLD = 3
+    """Publications that a tracker tells its nodes. They are piggybacked, for all others."""
+    LAZY = 4
     """Holdings that are not urgent. They are only piggybacked on other datagrams."""
 
 
-LAMBDAS = {SendOrder.NAMES: 8.0, SendOrder.FIRST: 4.0, SendOrder.SOON: 4.0, SendOrder.LAZY: 1.0}
+LAMBDAS = dict.fromkeys(SendOrder, 4.0) | {SendOrder.NAMES: 8.0, SendOrder.LAZY: 1.0}
 """Each node sends a rumour lambda * log10(n + 1) times (SWIM: lambda log n; memberlist:
 RetransmitMult, 4). Lower: more members wait for an exchange; higher: more traffic. With 5 % packet
 loss and 30 nodes, one node in 300 misses a rumour with lambda 4, and practically none with 8. A
@@ -100,7 +102,7 @@ class RumourQueue:
     @property
     def has_urgent(self) -> bool:
         """Whether a rumour waits that must not wait for the next probe."""
-        return len(self._by_subject) > self._counts[SendOrder.LAZY]
+        return any(self._counts[: SendOrder.TOLD])
 
     def push(self, subject: str, rumour: Rumour, priority: SendOrder, sent: int = 0) -> None:
         """Add a rumour, replacing an older one on `subject`. `sent`: how often it was sent already.
@@ -115,6 +117,14 @@ class RumourQueue:
         if len(self._by_subject) >= RUMOURS_MAX:
             self._drop_one()
         self._put(_Waiting(subject, rumour, priority, size, min(sent, SENT_MAX - 1)))
+
+    def postpone(self, subject: str) -> None:
+        """Let a waiting publication be piggybacked from now on."""
+        waiting = self._by_subject.get(subject)
+        if waiting is not None:
+            self._remove(waiting)
+            waiting.priority = SendOrder.TOLD
+            self._put(waiting)
 
     def fill(self, free_bytes: int, members: int, copies: int = 1) -> Rumours:
         """Take rumours for a datagram with `free_bytes` left. `copies`: how often that counts as

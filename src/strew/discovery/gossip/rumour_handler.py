@@ -47,6 +47,10 @@ HELD_AT_ONCE_MAX = 100
 wait for all nodes. Higher: more datagrams when many nodes finish together; lower: programs wait
 longer in more fleets."""
 
+TRACKED_AT_ONCE_MAX, FIRST_HOLDERS = 4, 2
+"""Among more members than this, a node that reports to a tracker tells only the first holders at
+once that it is complete. A push waits at one of these, or at the tracker."""
+
 
 class RumourHandler:
     """Applies rumours to the tables of one node, and queues the new ones for other members."""
@@ -159,17 +163,24 @@ class RumourHandler:
 
     # --- names and holdings ---------------------------------------------------------------------
 
-    def apply_named(self, named: Named, *, own: bool = False, forward: bool = True) -> None:
-        """Apply a publication. `own`: it comes from this node, and is not reported to it."""
+    def apply_named(
+        self, named: Named, *, own: bool = False, forward: bool = True, is_told: bool = False
+    ) -> None:
+        """Apply a publication. `own`: it comes from this node, and is not reported to it.
+        `is_told`: a tracker tells it, so it needs no datagrams while its transfer begins."""
         reference = named.publication.reference
         known = self._names.by_reference.get(reference)
         is_same = known is not None and known.publication == named.publication
         if not is_same and not self._admits(named.publication):
             return
+        if is_same and is_told:
+            self._queue.postpone(f"name {reference}")
         if self._names.apply(named):
             if not own:
                 self._outbox.actions.append(NameUpdated(named.publication, named.holders))
-            if forward:
+            if forward and (is_told or (is_same and self._own.is_tracked and not own)):
+                self._queue.push(f"name {reference}", named, SendOrder.TOLD)
+            elif forward:
                 fits = wire_bytes(named) <= RUMOUR_BYTES_MAX
                 others = self._membership.pick(FANOUT) if fits else []
                 self._queue.push(f"name {reference}", named, SendOrder.NAMES, sent=len(others))
@@ -210,11 +221,20 @@ class RumourHandler:
         self._holdings.apply(held)
         to_all = to_all and membership.living <= HELD_AT_ONCE_MAX and not membership.me.nat
         if to_all:
-            self._outbox.send(membership.pick_many(HELD_AT_ONCE_MAX), (held,))
+            self._outbox.send(self._waiting_for(held), (held,))
         self._queue_held(held, all_know=to_all)
 
+    def _waiting_for(self, held: Held) -> list[Member]:
+        """The members that may wait for the end of this node's download."""
+        membership, table = self._membership, self._membership.table
+        whole = [h.id for h in self._holdings.in_swarm(held.swarm) if h.whole and h.id in table]
+        if whole and self._own.is_tracked and membership.living > TRACKED_AT_ONCE_MAX:
+            return [table[peer] for peer in whole[:FIRST_HOLDERS]]
+        return membership.pick_many(HELD_AT_ONCE_MAX)
+
     def _queue_held(self, held: Held, *, all_know: bool) -> None:
-        ends = (held.whole or held.is_deleted) and not all_know
+        is_tracked = self._own.is_tracked and held.id != self._membership.me.id
+        ends = ((held.whole and not is_tracked) or held.is_deleted) and not all_know
         few = self._membership.living <= HELD_AT_ONCE_MAX
         priority = SendOrder.SOON if ends and few else SendOrder.LAZY
         self._queue.push(f"{held.id}{held.swarm:x}", held, priority)

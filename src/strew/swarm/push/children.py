@@ -246,8 +246,10 @@ class Children:
         if absent_s < ABSENT_S + state.hop.busy_s:
             return False
         passed_bytes = self._flowed_bytes - child.since_bytes
-        if not passed_bytes or now > state.hop.pushed_s + state.hop.silence_s:
-            return absent_s > ABSENT_MAX_S / 4
         size_bytes = state.average_bytes * len(state.lengths)
-        has_begun = self._flowed_bytes > OPENING_RATIO * size_bytes
-        return (has_begun and passed_bytes > ABSENT_RATIO * size_bytes) or absent_s > ABSENT_MAX_S
+        held_bytes = 0.0 if state.origin else state.average_bytes * state.have.count
+        if max(self._flowed_bytes, held_bytes) <= OPENING_RATIO * size_bytes:
+            return absent_s > ABSENT_MAX_S + state.hop.silence_s
+        if not passed_bytes or now > state.hop.pushed_s + state.hop.silence_s:
+            return absent_s > ABSENT_MAX_S / 4 + state.hop.silence_s
+        return passed_bytes > ABSENT_RATIO * size_bytes or absent_s > ABSENT_MAX_S

@@ -30,7 +30,7 @@ of its hops. Lower: chunks are requested while the plan is being repaired, and c
 NEXT_RATIO, NEXT_CHUNKS, NEXT_S = 0.06, 16, 0.3
 """A stream brings *next* this share of the file, this many chunks, and what flows in this time."""
 
-BEGINS_S, BEGINS_RATIO = 15.0, 0.15
+BEGINS_S, BEGINS_RATIO = 30.0, 0.15
 """Routes need time to get down the trees. A node waits this long for a stream to begin, unless a
 neighbour is this share of the file ahead of it. Lower: requests delay the start of a busy fleet."""
 

@@ -5,6 +5,7 @@ A report can only cost a machine its place. It then requests its chunks, and is 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 
 from strew.limits.bounded import BoundedMap
@@ -24,6 +25,10 @@ GATHER_S = 0.03
 
 PERIOD_S, MEMBERS_PER_PERIOD = 0.04, 2000
 """The shortest time between two versions, which grows by as much for this many machines."""
+
+MEMBER_BYTES, ROUTES_RATIO, VERSIONS_AT_ONCE, PERIOD_MAX_S = 50, 0.03, 3, 10.0
+"""A machine takes about this much of a route. Routes get this share of the uplink, after this many
+versions in a row, but no version waits longer than this."""
 
 LATE_RATIO = 0.02
 """A machine that comes after this share of the file has left begins a new batch. Lower: deeper
@@ -53,6 +58,8 @@ class Planner:
         self._size_bytes = 0.0
         self._due_s: float | None = None
         self._planned_s = 0.0
+        self._earned_s = -math.inf
+        """When routes have had no more than their share of the uplink."""
         self._batch_bytes = 0
         """What had been sent when the open batches began."""
         self._doubts: BoundedMap[str, set[str]] = BoundedMap(MEMBERS_MAX)
@@ -201,7 +208,7 @@ class Planner:
             self._due_s = None
         elif self._due_s is None and self._chunks_of:
             period_s = PERIOD_S * (1 + len(members) / MEMBERS_PER_PERIOD)
-            self._due_s = self._planned_s + period_s
+            self._due_s = max(self._planned_s + period_s, self._earned_s)
         elif self._due_s is None:
             self._due_s = now + GATHER_S
         if self._due_s is not None and (now >= self._due_s or self._have_all_come):
@@ -232,7 +239,8 @@ class Planner:
         if not self._chunks_of:
             return self.is_due
         still_s = now - max(relay.moved_s, self._planned_s)
-        least_s = UNTIMED_S if state.streaming_bytes and not state.hop.known else WITHHELD_S
+        is_starting = (state.streaming_bytes or self._children.awaited) and not state.hop.known
+        least_s = UNTIMED_S if is_starting else WITHHELD_S
         if self._is_over or still_s > max(least_s, state.hop.silence_s):
             return False
         lacking = [n for n in state.neighbours.values() if n.fit and not n.have.complete]
@@ -249,6 +257,9 @@ class Planner:
             self._begin(depth)
         self.version += 1
         self._due_s, self._planned_s = None, now
+        if rate := self._relay.bytes_per_s:
+            cost_s = min(PERIOD_MAX_S, TREES * MEMBER_BYTES * len(members) / (ROUTES_RATIO * rate))
+            self._earned_s = max(self._earned_s, now - VERSIONS_AT_ONCE * cost_s) + cost_s
         routes = []
         for tree in range(TREES):
             machines, sizes = self._trees.below(state.me, tree)

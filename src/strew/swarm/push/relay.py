@@ -72,6 +72,11 @@ class Relay:
             bits |= subscriber.wanted | subscriber.sending
         return bits
 
+    @property
+    def bytes_per_s(self) -> float:
+        """The recent rate of an origin's streams; 0 until it is known."""
+        return self._turns.bytes_per_s
+
     def subscribe(self, neighbour: Neighbour, chunks: int, first: int, now: float) -> None:
         """Add chunks to a neighbour's subscription."""
         subscriber = self.subscribers.setdefault(neighbour.id, Subscriber(neighbour, now))

@@ -42,14 +42,20 @@ class Turns:
         self._bytes = kept * self._bytes + length_bytes
         self._seconds = kept * self._seconds + seconds
 
+    @property
+    def bytes_per_s(self) -> float:
+        """The recent rate of both streams; 0 until it is known."""
+        is_known = self._runs >= MEASURE_RUNS and self._seconds >= MEASURE_S
+        return self._bytes / self._seconds if is_known else 0.0
+
     def on_level(self) -> None:
         self._due_s = None
 
     def take(self, length_bytes: float, now: float) -> bool:
         """Whether the leading stream may send a run now."""
-        if self._runs < MEASURE_RUNS or self._seconds < MEASURE_S:
+        rate = self.bytes_per_s
+        if not rate:
             return True
-        rate = self._bytes / self._seconds
         self._best = rate if self._due_s is None else max(rate, self._best)
         if rate < FALLEN_RATIO * self._best:
             self._due_s, self._free_until_s = None, now + FREE_S
