@@ -94,7 +94,7 @@ RECHECK_EVERY_S = 0.5
 """A neighbour can make this node hash a stored chunk again this often."""
 
 STREAM_TICK_S, STREAM_TICK_MAX_S = 0.1, 1.0
-"""A node that gets everything by streams has a tick after two hops, within these bounds."""
+"""A node that gets everything by streams has a tick after four hops, within these bounds."""
 
 
 class Swarm:
@@ -429,7 +429,7 @@ class Swarm:
         if planner is not None:
             return TICK_S if planner.is_due else min(max(TICK_S, state.hop.gap_s), TICK_MAX_S)
         if state.expected and not state.incoming.senders():
-            return min(max(STREAM_TICK_S, 2 * state.hop.seconds), STREAM_TICK_MAX_S)
+            return min(max(STREAM_TICK_S, state.hop.silence_s), STREAM_TICK_MAX_S)
         return TICK_S if self._pull.readers.positions else state.tick_s
 
     def _on_tick(self, event: Tick, now: float) -> None:

@@ -3,22 +3,15 @@ links. Everything counts: the kernel, other programs, and the time that a hyperv
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from itertools import pairwise
-from pathlib import Path
 from typing import NamedTuple
+
+from strew.store.system.cores import Ticks
 
 FULL_BUSY_RATIO, FULL_TIME_RATIO = 0.9, 0.2
 """The cores of a run were full if they were this busy for this share of its time. An average would
 hide a phase in which all machines compute."""
-
-
-class Ticks(NamedTuple):
-    """The clock ticks of some cores since the machine started."""
-
-    busy: int
-    total: int
 
 
 class Load(NamedTuple):
@@ -26,19 +19,6 @@ class Load(NamedTuple):
 
     busy_ratio: float = 0.0
     is_full: bool = False
-
-
-def read_ticks() -> Ticks:
-    """Read the ticks of the cores that this process may use (proc_stat(5))."""
-    names = {f"cpu{core}" for core in os.sched_getaffinity(0)}
-    idle = total = 0
-    for line in Path("/proc/stat").read_text().splitlines():
-        name, _, numbers = line.partition(" ")
-        if name in names:
-            ticks = [int(word) for word in numbers.split()[:8]]  # the rest is part of these
-            idle += ticks[3] + ticks[4]
-            total += sum(ticks)
-    return Ticks(total - idle, total)
 
 
 def load_of(samples: Sequence[Ticks]) -> Load:

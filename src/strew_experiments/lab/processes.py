@@ -14,10 +14,11 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from strew.errors import ConfigurationError
+from strew.store.system.cores import Ticks, read_ticks
 from strew.tasks import Tasks
 from strew_experiments.demo.measure import cpu_s, rss_peak_bytes
 from strew_experiments.lab import namespaces
-from strew_experiments.lab.cores import Load, Ticks, load_of, read_ticks
+from strew_experiments.lab.cores import Load, load_of
 
 LOOK_EVERY_S = 1.0
 """Sampling interval."""

@@ -4,7 +4,8 @@ from itertools import accumulate
 
 import pytest
 
-from strew_experiments.lab.cores import Load, Ticks, load_of, read_ticks
+from strew.store.system.cores import Ticks, read_ticks
+from strew_experiments.lab.cores import Load, load_of
 
 
 @pytest.mark.parametrize(

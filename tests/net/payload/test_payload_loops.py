@@ -80,26 +80,27 @@ async def test_no_thread_starts_while_there_is_a_rate_limit() -> None:
 
 
 @pytest.mark.parametrize(
-    ("core_ratio", "bytes_per_s", "is_high"),
+    ("core_ratio", "bytes_per_s", "idle_cores", "is_high"),
     [
-        pytest.param(0.95, 8 * BUSY_BYTES_PER_S, True, id="the loop is the limit"),
-        pytest.param(0.3, 2 * BUSY_BYTES_PER_S, False, id="the link, or a crowded machine"),
-        pytest.param(1.0, BUSY_BYTES_PER_S / 10, False, id="busy with other things"),
+        pytest.param(0.95, 8 * BUSY_BYTES_PER_S, 1, True, id="the loop is the limit"),
+        pytest.param(0.95, 8 * BUSY_BYTES_PER_S, 0.1, False, id="no other core has time"),
+        pytest.param(0.3, 2 * BUSY_BYTES_PER_S, 1, False, id="the link, or a crowded machine"),
+        pytest.param(1.0, BUSY_BYTES_PER_S / 10, 1, False, id="busy with other things"),
     ],
 )
 def test_the_load_is_high_if_payload_takes_most_of_a_core(
-    core_ratio: float, bytes_per_s: float, is_high: bool
+    core_ratio: float, bytes_per_s: float, idle_cores: float, is_high: bool
 ) -> None:
     now = cpu_s = 0.0
-    load = Load(lambda: now, lambda: cpu_s)
+    load = Load(lambda: now, lambda: cpu_s, lambda: idle_cores * now)
     now += 3600  # idle time does not count against what follows
     assert not load.is_high(1)
     answers = []
-    for _ in range(3):
+    for _ in range(6):
         step_s = 0.4 * LOAD_OVER_S
         now, cpu_s = now + step_s, cpu_s + core_ratio * step_s
         answers.append(load.is_high(int(bytes_per_s * step_s)))
-    assert answers == [False, False, is_high]
+    assert answers == [False] * 5 + [is_high]
 
 
 @pytest.mark.parametrize(

@@ -84,12 +84,9 @@ class PackedSending:
         """Send a chunk now, or when its record is made."""
         if link.is_far:
             self._answer(link, action.swarm)
-        if action.count > 1 and self._goes_one_by_one(link, action):
-            for index in range(action.index, action.index + action.count):
-                self.send(link, manifest, structs.replace(action, index=index, count=1))
-            return
         entry, queue = _Waiting(manifest, action), (link, action.swarm)
-        entry.is_decided = queue not in self._waiting and self._decide(link, entry)
+        is_next = queue not in self._waiting and not self._goes_one_by_one(link, action)
+        entry.is_decided = is_next and self._decide(link, entry)
         if entry.is_decided and entry.making is None:
             self._send_now(link, entry)
         else:
@@ -176,7 +173,7 @@ class PackedSending:
     def _goes_one_by_one(self, link: PeerLink, action: SendChunk) -> bool:
         """Whether the chunks of a run must measure the link, or may have been refused."""
         taken = self._taken_by(link, action.swarm)
-        if taken is None or link in self._speeds.fast:
+        if action.count == 1 or taken is None or link in self._speeds.fast:
             return False
         if taken.refused:
             return True
@@ -223,7 +220,13 @@ class PackedSending:
         """Decide about the chunks that wait, and send those that are ready. Sending may report an
         earlier chunk as sent, and so call this again."""
         waiting = self._waiting.get((link, swarm), deque())
-        for entry in waiting:
+        position = 0
+        while position < len(waiting):
+            entry, position = waiting[position], position + 1
+            if not entry.is_decided and self._goes_one_by_one(link, run := entry.action):
+                entry.action = structs.replace(run, count=1)
+                rest = structs.replace(run, index=run.index + 1, count=run.count - 1)
+                waiting.insert(position, _Waiting(entry.manifest, rest))
             entry.is_decided = entry.is_decided or self._decide(link, entry)
             if not entry.is_decided:
                 break

@@ -36,7 +36,10 @@ async def fetch_signatures(trusting: Trusting, trackers: Trackers, transfer: Tra
     within_s = FIRST_WITHIN_S + trackers.fleet_size / REQUESTS_PER_S
     for _ in range(ROUNDS):
         await asyncio.sleep(random.uniform(0.0, within_s))
-        for client in trackers.holders(transfer):
+        # the connection to the tracker is open, and each other one costs a handshake
+        first = [trackers.client(trackers.answering)] if trackers.answering else []
+        others = trackers.holders(transfer)
+        for client in others if transfer.demand.only_sources else dict.fromkeys(first + others):
             try:
                 signatures = await client.held_signatures(manifest.id)
                 await in_thread(trusting.witness, manifest.id, manifest.raw, signatures)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -22,7 +23,7 @@ from typing import Any, Protocol
 from strew import clocks
 from strew.net.payload.receiving import BUFFERS_MAX, BufferPool
 from strew.net.sockets.limits import RateBuckets
-from strew.store.system.cores import available_cores
+from strew.store.system.cores import available_cores, read_ticks
 from strew.tasks import Tasks, in_thread, together
 
 LOOPS_MAX = 8
@@ -41,6 +42,9 @@ for that long by chance; higher: more of a download passes on one core."""
 BUSY_RATIO = 0.75
 """Share of a core from which the main loop is the limit. Where many processes share few cores, none
 gets as much, and threads would only add to the load."""
+
+IDLE_CORES = 0.35
+"""The cores that must be idle meanwhile. Otherwise the threads would find none."""
 
 BUSY_BYTES_PER_S = 128 << 20
 """The least rate of payload, received and sent, at which threads start. A main loop that is busy
@@ -65,6 +69,14 @@ def threads_for(wanted: int | None) -> Threads:
     return Threads(min(cores, LOOPS_MAX), on_demand=True) if cores > 1 else Threads()
 
 
+def _idle_s() -> float:
+    """The idle time of all cores of this process. Where that is unknown, one counts as idle."""
+    with contextlib.suppress(OSError, ValueError):
+        if (ticks := read_ticks()).total:
+            return (ticks.total - ticks.busy) / os.sysconf("SC_CLK_TCK")
+    return clocks.monotonic_s()
+
+
 class Load:
     """Measures whether payload keeps the thread that calls it busy."""
 
@@ -72,7 +84,11 @@ class Load:
         self,
         clock: Callable[[], float] = clocks.monotonic_s,
         cpu_clock: Callable[[], float] = clocks.thread_s,
+        idle_clock: Callable[[], float] = _idle_s,
     ) -> None:
+        self._idle_clock = idle_clock
+        self._idle_s: float | None = None
+        """The idle clock at the end of the last interval, if that one was busy."""
         self._clock = clock
         self._cpu_clock = cpu_clock
         self._since_s = clock()
@@ -80,7 +96,7 @@ class Load:
         self._bytes = 0
 
     def is_high(self, chunk_bytes: int) -> bool:
-        """Count a chunk. True if it ends an interval in which the thread was busy."""
+        """Count a chunk. True if it ends a second busy interval, in which a core had time."""
         self._bytes += chunk_bytes
         now = self._clock()
         seconds = now - self._since_s
@@ -90,7 +106,10 @@ class Load:
         is_busy = cpu_s - self._cpu_s >= BUSY_RATIO * seconds
         is_fast = self._bytes >= BUSY_BYTES_PER_S * seconds
         self._since_s, self._cpu_s, self._bytes = now, cpu_s, 0
-        return is_busy and is_fast
+        before_s, self._idle_s = self._idle_s, self._idle_clock() if is_busy and is_fast else None
+        if before_s is None or self._idle_s is None:
+            return False
+        return self._idle_s - before_s >= IDLE_CORES * seconds
 
 
 class Calls:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import Future
 from functools import cache
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from strew.store.system.threads import ThreadPool
 
@@ -43,6 +43,26 @@ def _limit_of(file: Path, cores: int) -> int:
         return cores if quota == "max" else max(1, -(-int(quota) // int(period)))
     except (OSError, ValueError):
         return cores
+
+
+class Ticks(NamedTuple):
+    """The clock ticks of some cores since the machine started."""
+
+    busy: int
+    total: int
+
+
+def read_ticks() -> Ticks:
+    """Read the ticks of the cores that this process may use (proc_stat(5))."""
+    names = {f"cpu{core}" for core in os.sched_getaffinity(0)}
+    idle = total = 0
+    for line in Path("/proc/stat").read_text().splitlines():
+        name, _, numbers = line.partition(" ")
+        if name in names:
+            ticks = [int(word) for word in numbers.split()[:8]]  # the rest is part of these
+            idle += ticks[3] + ticks[4]
+            total += sum(ticks)
+    return Ticks(total - idle, total)
 
 
 def readers_for(buffer_bytes: int) -> int:
