@@ -47,6 +47,10 @@ HELD_AT_ONCE_MAX = 100
 wait for all nodes. Higher: more datagrams when many nodes finish together; lower: programs wait
 longer in more fleets."""
 
+TRACKED_PROGRESS_MAX = 12
+"""Among more members than this, a node that reports to a tracker leaves the progress of others to
+exchanges. These rumours would grow with the fleet, and keep all members probing."""
+
 TRACKED_AT_ONCE_MAX, FIRST_HOLDERS = 4, 2
 """Among more members than this, a node that reports to a tracker tells only the first holders at
 once that it is complete. A push waits at one of these, or at the tracker."""
@@ -203,7 +207,10 @@ class RumourHandler:
         member = self._membership.table.get(held.id)
         if member is None or member.state >= GONE:
             return
-        if self._holdings.apply(held) and forward:
+        is_progress = held.state == "fetching" and not held.is_deleted
+        is_large = self._membership.living > TRACKED_PROGRESS_MAX
+        is_spared = is_progress and is_large and self._own.is_tracked
+        if self._holdings.apply(held) and forward and not is_spared:
             self._queue_held(held, all_know=all_know)
 
     def _correct(self, claimed: Held) -> None:

@@ -18,6 +18,7 @@ from typing import NamedTuple, Protocol
 from strew.limits.bounded import BoundedMap
 from strew.net.payload.passing import PassingChunk
 from strew.protocol.codec import SLICE_BYTES_MAX, SLOW_RUN_S, ChunkHeader
+from strew.protocol.messages import Role
 
 HEAD_START_BYTES = 4 << 20
 """A swarm that was idle may send this much before the others go on, so a small artifact passes in
@@ -34,7 +35,8 @@ SLICE_BYTES_MIN = 16 << 10
 
 NEAR_WHOLE_BYTES = 512 << 10
 """Within a LAN a chunk of this size is never cut. Many connections share an uplink there, and with
-short slices in their sockets it idles whenever the process waits for a processor."""
+short slices in their sockets it idles whenever the process waits for a processor. The same holds
+for a stream on any link, because its plan has chosen the slices."""
 
 MEASURE_BYTES = 4 << 20
 """A link's rate is measured over WHOLE_S of sending, or over this many bytes if that is sooner."""
@@ -158,7 +160,8 @@ class Slicing:
         """The length for the slices of a chunk; None if it need not be cut. A run may take longer,
         as its link is more likely waiting for a processor, to whose work short slices would add."""
         whole_s = SLOW_RUN_S if header.further else WHOLE_S
-        if header.total <= max(self._whole_bytes, self.bytes_per_s * whole_s):
+        whole_bytes = NEAR_WHOLE_BYTES if header.role == Role.STREAMED else self._whole_bytes
+        if header.total <= max(whole_bytes, self.bytes_per_s * whole_s):
             return None
         return min(max(int(self.bytes_per_s * SLICE_S), SLICE_BYTES_MIN), SLICE_BYTES_MAX)
 

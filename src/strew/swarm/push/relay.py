@@ -22,7 +22,7 @@ from strew.swarm.state.state import SwarmState
 RUN_S = 0.2
 """A run has at most what its subscriber took in about this time. Higher: progress shows late."""
 
-CHEAP_S, CHEAP_BYTES = 0.06, 256 << 10
+CHEAP_S, CHEAP_BYTES = 0.035, 256 << 10
 """Whatever the plan says, a slice may have what flows in this time, up to this size. Shorter
 ones would cost the processor more time than they save."""
 
