@@ -27,7 +27,7 @@ from strew.node import (
     Withdrawn,
 )
 from strew.node.dialling import MESH_AFTER_S, MESH_DIALS_MAX, MESH_MEMBERS_MAX, MESH_OTHER_DIALS_S
-from strew.node.discovery import FEW_NEIGHBOURS
+from strew.node.discovery import ASKS_WITHIN_S, FEW_NEIGHBOURS
 from strew.node.mesh import SAMPLED, SUCCESSORS
 from strew.node.participation import PLAN_WITHIN_S, PLANNED_NEIGHBOURS
 from strew.node.peers import INDIRECT_FAILURES_MAX
@@ -165,11 +165,29 @@ def test_in_a_large_fleet_a_node_asks_a_holder_after_a_random_wait() -> None:
 def test_a_tracker_s_publication_goes_on_to_members() -> None:
     play = Play(trackers=("tracker",))
     play.receive(member(2))
-    assert named(play.do(Published(PUBLISHED)))
+    assert not named(play.do(Published(PUBLISHED))), "the tracker tells the others too"
+    assert PUBLISHED in piggybacked(play.wait(1.0))
     handed = Play(trackers=("tracker",))
     handed.receive(member(2))
     out = Handout(lease_s=30.0, interval_s=10.0, seen=1, peers={}, publications=(PUBLISHED,))
-    assert named(handed.do(AnnounceAnswered("tracker", out)))
+    handed.do(AnnounceAnswered("tracker", out))
+    assert PUBLISHED in piggybacked(handed.wait(1.0))
+
+
+def piggybacked(actions: list[Action]) -> list[Publication]:
+    messages = [action.message for action in of_type(SendDatagram, actions)]
+    rumours = [rumour for message in messages for rumour in getattr(message, "rumours", ())]
+    return [rumour.publication for rumour in rumours if isinstance(rumour, Named)]
+
+
+@pytest.mark.parametrize(("follows", "asks_early"), [("app:*", False), ("other:*", True)])
+def test_a_linked_node_among_many_followers_waits_longer_for_a_peer(follows, asks_early) -> None:
+    play, members = Play(), [member(number, (follows,)) for number in range(1, 113)]
+    play.receive(members[0], *members)
+    link(play, *members[:8])
+    assert not dialled(play.names(members[0], members[-1]))
+    assert bool(of_type(Obtain, play.wait(PLAN_WITHIN_S + spread_of(112) + 0.1))) == asks_early
+    assert bool(of_type(Obtain, play.wait(ASKS_WITHIN_S))) != asks_early
 
 
 def test_a_publication_that_no_handout_follows_is_asked_for_without() -> None:

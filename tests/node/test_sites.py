@@ -97,7 +97,7 @@ def test_a_link_whose_handshake_met_a_queue_becomes_near():
     sites = Sites("")
     link(sites, "a", rtt_s=WAN_S)
     assert sites.on_round_trip(PeerId("a"), LAN_S, 1.0) == [
-        Send(PeerId("a"), Distance(0, False)),
+        Send(PeerId("a"), Distance(0, False, streams=True)),
         DistanceChanged(PeerId("a"), False),
     ]
 
@@ -140,7 +140,7 @@ def test_an_origin_plans_for_its_own_site_and_for_a_peer_that_turns_out_near():
     play = Play()
     for name, rtt_s in ((LOWER, LAN_S), (HIGHER, WAN_S)):
         play.do(LinkUp(name, f"10.0.0.{name[0]}", 7301, "", False, rtt_s))
-        play.do(MessageReceived(name, Distance(0, False)))
+        play.do(MessageReceived(name, Distance(0, False, streams=True)))
     play.opens(have=40, origin=True)
     play.handed(peer(1), peer(9))
 
@@ -163,3 +163,15 @@ def test_successors_connect_each_of_many_small_sites():
         site, _, number = me.host.rpartition(".")
         in_site = [m.host for m in mesh.successors if m.host.startswith(f"{site}.")]
         assert in_site == [f"{site}.{n}" for n in range(int(number) + 1, 6)][:3]
+
+
+@pytest.mark.parametrize(("earlier", "plans"), [(1, True), (2, False)])
+def test_an_origin_makes_no_plan_among_many_earlier_releases(earlier, plans):
+    play = Play()
+    for number, name in enumerate((PeerId("2" * 32), PeerId("3" * 32), LOWER, HIGHER)):
+        play.do(LinkUp(name, f"10.0.0.{name[0]}", 7301, "", False, LAN_S))
+        play.do(MessageReceived(name, Distance(0, False, streams=number >= earlier)))
+    play.opens(have=40, origin=True)
+    actions = play.joins(LOWER) + play.joins(HIGHER) + play.wait(0.5)
+    kinds = {type(action.message).__name__ for action in actions if isinstance(action, Send)}
+    assert kinds & {"Route", "Offer"} == {"Route" if plans else "Offer"}

@@ -100,7 +100,7 @@ def test_bursts_out_of_the_kernel_do_not_make_a_slow_link_look_fast(chunks: int)
 
 
 def test_samples_get_rarer_in_a_long_transfer() -> None:
-    assert [sample_every_s(elapsed_s) for elapsed_s in (0.2, 3.0, 60.0)] == [0.05, 0.5, 1.0]
+    assert [sample_every_s(elapsed_s) for elapsed_s in (0.2, 3.0, 60.0)] == [0.05, 0.75, 1.0]
 
 
 def test_a_failed_fetch_is_reported_with_its_timeline() -> None:

@@ -124,8 +124,8 @@ ASKS_PER_FOLLOWER_S, ASKS_WITHIN_S = 0.12, 15.0
 NEW_NAMES_MAX = 16
 """More names at once are no news but a member's whole list, and are not passed on over links."""
 
-REFRESH_S, STEADY_REFRESH_S = 1.0, 4.0
-"""How often a node that fetches notes its progress for gossip, and how often if streams feed it."""
+REFRESH_S, STEADY_REFRESH_S = 1.0, 3.0
+"""How often a node that fetches looks at its progress, and how often if streams feed it."""
 
 EARLY_JOINS_MAX = 16
 """Joins kept for each peer, for swarms that this node is not in yet. It may learn of them a moment
@@ -186,7 +186,6 @@ class Discovery:
         """Swarms of which this node is an origin and for which it connects to new members."""
         self._refresh_s: float | None = None
         """When to look at the fetches again; None without any."""
-        self._steady_s = 0.0
         self._reports_progress = False
         """A listed swarm has been fetching since the last look."""
         self._resting: Resting | None = None
@@ -278,11 +277,11 @@ class Discovery:
         if any(part.is_starved(now) for part in fetching) and self.book.banned.shorten(now):
             for part in fetching:
                 actions += self.look_for_peers(part.swarm.key, now)
-        self._refresh_s = now + REFRESH_S if fetching else None
+        is_steady = all(part.swarm.is_pushed_to for part in fetching)
+        every_s = STEADY_REFRESH_S if is_steady else REFRESH_S
+        self._refresh_s = now + every_s if fetching else None
         any_listed = any(part.listed for part in fetching)
-        is_steady = any_listed and all(part.swarm.is_pushed_to for part in fetching)
-        if (any_listed or self._reports_progress) and not (is_steady and now < self._steady_s):
-            self._steady_s = now + STEADY_REFRESH_S
+        if any_listed or self._reports_progress:
             actions += self.report(now)
         self._reports_progress = any_listed
         for part in fetching:
@@ -316,8 +315,8 @@ class Discovery:
             self._reports_progress |= not is_complete
             if event.origin:
                 self._origins[key] = None
-        if not is_complete and self._refresh_s is None:
-            self._refresh_s = now + REFRESH_S
+        if not is_complete:
+            self._refresh_s = min(self._refresh_s or math.inf, now + REFRESH_S)
         self._dialler.opened(key, event.sources, now)
         if is_complete and not event.origin:
             return []

@@ -449,7 +449,7 @@ class Node:
             credit=self._credit,
             stall_s=self._stall_s,
         )
-        swarm.earlier_traffic = event.traffic
+        swarm.earlier_traffic, swarm.may_plan = event.traffic, not self.sites.is_mixed
         part = self.participations[key] = Participation(swarm, event, now)
         chosen = self._first_neighbours(part)
         for peer in chosen if part.listed and not part.only_sources else ():

@@ -174,11 +174,13 @@ class Distance(Wire, frozen=True, array_like=True, gc=False):
     """Whether the sender takes the receiver to be in another site (strew.protocol.sites). It is the
     first message on a link, and about no swarm.
 
-    `apart_s`: for this long the zone of both is a site of its own.
+    `apart_s`: for this long the zone of both is a site of its own. `streams`: the sender's
+    release has streams, which an origin must know before any Join comes.
     """
 
     is_far: bool
     apart_s: float = 0.0
+    streams: bool = False
 
 
 # --- datagrams ----------------------------------------------------------------------------------

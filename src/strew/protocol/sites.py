@@ -37,6 +37,10 @@ FAR_ZONE_RATIO = 0.125
 """If this share of the linked machines of a zone is far, others of that zone may be too. Machines
 without a zone count as one zone."""
 
+MIXED_RATIO = 0.25
+"""The share of earlier releases that a site with streams can serve. Streams leave them little of
+each uplink: with half of the machines, they need 2.3 times one download, and pull alone 1.4."""
+
 APART_S = 3600.0
 """How long a zone with a slow link is a site of its own. Then push is tried again."""
 
@@ -91,6 +95,13 @@ class Sites:
         """The linked peers in other sites, or in this one. Earlier releases are in neither list."""
         links = self._links.items()
         return [peer for peer, link in links if link.received is not None and link.is_far == far]
+
+    @property
+    def is_mixed(self) -> bool:
+        """Whether so many linked peers of this site lack streams that all should pull."""
+        links = self._links.values()
+        near = [link.received.streams for link in links if link.received and not link.is_far]
+        return near.count(False) > MIXED_RATIO * len(near)
 
     def far_zones(self) -> set[str]:
         """The zones whose machines cannot be taken to be in this site."""
@@ -201,7 +212,7 @@ class Sites:
         apart_s = max(0.0, self._apart_until_s - now) if link.zone == self._zone else 0.0
         sent = link.sent
         if sent is None or sent.is_far != seems_far or (apart_s > 0.0) != (sent.apart_s > 0.0):
-            link.sent = Distance(0, seems_far, apart_s)
+            link.sent = Distance(0, seems_far, apart_s, streams=True)
             actions.append(Send(peer, link.sent))
         is_far = link.received is not None and (seems_far or link.received.is_far)
         if is_far != link.is_far:

@@ -94,7 +94,8 @@ RECHECK_EVERY_S = 0.5
 """A neighbour can make this node hash a stored chunk again this often."""
 
 STREAM_TICK_S, STREAM_TICK_MAX_S = 0.1, 1.0
-"""A node that gets everything by streams has a tick after four hops, within these bounds."""
+"""A node that gets everything by streams has a tick after four hops, within these bounds. Until
+it has timed a hop, the pauses grow with the time that it has waited."""
 
 
 class Swarm:
@@ -126,6 +127,8 @@ class Swarm:
         self.fit = fit
         self.earlier_traffic: Mapping[str, int] = {}
         """What `traffic` starts with."""
+        self.may_plan = True
+        """False if this node, as an origin or gateway, only serves requests."""
         state = SwarmState(key, me, zone, lengths, have.copy(), slots, rng, origin)
         self._state = state
         state.takes_offers = not origin or takes_over or have.complete
@@ -144,6 +147,7 @@ class Swarm:
             *(self._border.importing, self._haves, self._misbehaviour),
         )
         self._tick_s: float | None = None
+        self._first_tick_s = 0.0
         self._on_event = self._event_handlers()
         self._on_wire = self._message_handlers()
 
@@ -221,7 +225,8 @@ class Swarm:
             state.was_complete = state.takes_offers = True
             state.actions.append(Completed(self.key))
         if self._tick_s is None and self._active():
-            self._tick_s = now + self._tick_every_s()
+            self._first_tick_s = now
+            self._tick_s = now + self._tick_every_s(now)
         return state.take_actions()
 
     def _send_and_request(self, now: float) -> None:
@@ -229,7 +234,7 @@ class Swarm:
         even if it has lost chunks: the store's copy takes none until a repair has opened it, and
         that repair opens a new swarm."""
         state = self._state
-        if self._push.planner is not None:
+        if self._push.planner is not None and self.may_plan:
             self._push.planner.decide(now)
         if state.neighbours:
             if state.slots.free <= 0 or state.withheld:
@@ -420,7 +425,7 @@ class Swarm:
             return True
         return any(n.sending or not n.have.complete for n in state.neighbours.values())
 
-    def _tick_every_s(self) -> float:
+    def _tick_every_s(self, now: float) -> float:
         """The time between two ticks. The timeouts of chunks grow with the time that a chunk takes.
         Those of plans, gateways, readers and a hand-over do not."""
         state, planner = self._state, self._push.planner
@@ -429,7 +434,8 @@ class Swarm:
         if planner is not None:
             return TICK_S if planner.is_due else min(max(TICK_S, state.hop.gap_s), TICK_MAX_S)
         if state.expected and not state.incoming.senders():
-            return min(max(STREAM_TICK_S, state.hop.silence_s), STREAM_TICK_MAX_S)
+            waited_s = 0.0 if state.hop.gap_s else now - self._first_tick_s
+            return min(max(STREAM_TICK_S, state.hop.silence_s, waited_s / 2), STREAM_TICK_MAX_S)
         return TICK_S if self._pull.readers.positions else state.tick_s
 
     def _on_tick(self, event: Tick, now: float) -> None:
@@ -441,7 +447,7 @@ class Swarm:
             self._push.parents.shift_times(late_s)
             self._border.importing.shift_times(late_s)
             self._planning.election.shift_times(late_s)
-        self._tick_s = now + self._tick_every_s() if self._active() else None
+        self._tick_s = now + self._tick_every_s(now) if self._active() else None
         state.detach_slow_receivers(now)
         self._push.tick(now)
         if self.fit and state.neighbours:

@@ -37,7 +37,7 @@ from strew.telemetry.timeline import (
 SAMPLE_EVERY_S: Final = 0.05
 """Initial sampling interval. Lower: takes more processor time; higher: short waits are missed."""
 
-SAMPLE_EVERY_MAX_S, SAMPLE_EVERY_RATIO = 1.0, 1 / 6
+SAMPLE_EVERY_MAX_S, SAMPLE_EVERY_RATIO = 1.0, 1 / 4
 """The interval grows to this share of the time since the transfer began, up to this maximum. Lower:
 more processor time; higher: few samples per message."""
 

@@ -89,7 +89,7 @@ class Parts:
         have = Bitfield(self.manifest.chunk_count)
         have.update(has)
         swarm = SimpleNamespace(
-            neighbours={PEER: SimpleNamespace(publishes=True)}, have=have, subscribed=0
+            find={PEER: SimpleNamespace(publishes=True)}.get, have=have, subscribed=0
         )
         self.wants = wants
         self.arriving_from: list[PeerId] = []
@@ -410,3 +410,16 @@ def test_a_payload_loop_takes_a_run_of_which_a_chunk_is_missing(
 def test_a_run_that_cannot_be_ends_the_connection(parts: Parts, fields: dict, message: str) -> None:
     with pytest.raises(ProtocolError, match=message):
         parts.arrivals.begins(parts.link, parts.header(Role.STREAMED)._replace(**fields))
+
+
+def test_a_slice_that_a_download_limit_has_split_does_not_leave_from_memory(tmp_path) -> None:
+    parts = Parts(tmp_path)
+    data = b"".join(parts.full.read(parts.manifest.id, index) for index in range(2))
+    header = parts.header(Role.STREAMED)._replace(total=len(data), slice_bytes=len(data), further=1)
+    parts.arrivals.begins(parts.link, header)
+    for offset, part in ((0, data[:1000]), (1000, data[1000:])):
+        buffer = SimpleNamespace(view=memoryview(part.ljust(len(data))), release=lambda: None)
+        split = header._replace(offset=offset, slice_bytes=len(part))
+        parts.arrivals.on_slice(parts.link, split, buffer)
+    assert type(parts.events[-1]) is ChunkStored
+    assert parts.fresh == []

@@ -249,3 +249,22 @@ def test_names_and_holdings_of_an_exchange_are_applied() -> None:
     assert [type(action) for action in actions] == [MemberUpdated] + [NameUpdated] * len(many)
     assert play.holdings.count == 2
     assert play.waiting() == (member(77),)
+
+
+def test_a_name_is_no_longer_urgent_once_a_tracker_has_told_it() -> None:
+    play, name = Play(), named_rumour()
+    assert len(play.receive(name)) > 1 and play.queue.has_urgent
+    play.handler.apply_named(name, own=True, is_told=True)
+    assert not play.queue.has_urgent and play.waiting() == (name,)
+
+
+@pytest.mark.parametrize(("is_tracked", "told"), [(False, 30), (True, 1)])
+def test_a_tracked_node_tells_its_end_to_the_origin_and_spreads_no_progress(is_tracked, told):
+    play = Play(30)
+    play.own.is_tracked = is_tracked
+    progress = Held(peer_id(2), 7, 1, 9, b"a", 1, "fetching")
+    play.receive(Held(peer_id(1), 7, 9, 9, b"b", 1, "seeding"), progress)
+    assert (progress in play.waiting()) != is_tracked
+    play.handler.send_own(Held(ME.id, 7, 9, 9, b"b", 1, "seeding"), to_all=True)
+    hosts = [action.host for action in play.outbox.take()]
+    assert len(hosts) == told and member(1).host in hosts

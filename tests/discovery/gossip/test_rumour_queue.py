@@ -31,7 +31,7 @@ def test_the_number_of_retransmissions_is_bounded_at_both_ends() -> None:
 
 def test_publications_are_sent_most_often_and_holdings_least() -> None:
     often = [retransmits(1000, priority) for priority in SendOrder]
-    assert often[0] > often[1] >= often[2] > often[3]
+    assert often[0] > often[1] >= often[2] >= often[3] > often[4]
 
 
 def test_rumours_are_sent_by_priority_and_then_the_least_sent_first() -> None:

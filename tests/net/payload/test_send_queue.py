@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
+import socket
 from collections import Counter
 
 import pytest
 
+from strew.net.payload.passing import PassingChunk
 from strew.net.payload.send_queue import (
     BACKGROUND_WEIGHT,
     HEAD_START_BYTES,
@@ -17,8 +20,10 @@ from strew.net.payload.send_queue import (
     SendQueue,
     Slicing,
 )
-from strew.net.payload.sending import ConnectionRates
-from strew.protocol.codec import INTERLEAVED_MAX, ChunkHeader
+from strew.net.payload.sending import ChunkSender, ConnectionRates
+from strew.net.sockets.limits import ByteRate, RateBuckets
+from strew.protocol.codec import INTERLEAVED_MAX, TYPE_CHUNK, ChunkHeader
+from strew.protocol.messages import Role
 from tests.net.ends import StoredChunk, header, two_linked, until
 
 MIB = 1 << 20
@@ -130,3 +135,29 @@ async def test_many_swarms_stay_within_what_the_receiver_allows() -> None:
     assert high.owner.chunks == chunks
     await low.port.close()
     await high.port.close()
+
+
+async def test_a_cancelled_chunk_that_has_not_arrived_holds_up_no_other() -> None:
+    loop = asyncio.get_running_loop()
+    buckets = RateBuckets(ByteRate(None, loop.time), ByteRate(None, loop.time))
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as sock,
+    ):
+        sender = ChunkSender(loop, sock, buckets, lambda *sent: None, lambda reason: None)
+        for index in range(2):
+            header = ChunkHeader(TYPE_CHUNK, 1, index, 0, 9, Role.STREAMED, 0, 0)
+            chunk = PassingChunk(header)
+            if index:
+                chunk.append(bytes(9))
+                chunk.end(is_verified=True)
+            sender.put(Outgoing(header, [Piece(9, lambda chunk=chunk: chunk)], 1, chunk))
+        sender.cancel(1, 0)
+        sender.close()
+    assert sender.payload_bytes == 9
+
+
+@pytest.mark.parametrize("role", [Role.SERVED, Role.STREAMED])
+def test_a_distant_link_leaves_the_slices_of_a_stream_as_they_are(role) -> None:
+    header = ChunkHeader(TYPE_CHUNK, 1, 0, 0, 100_000, role, 0, 0)
+    assert (Slicing(is_distant=True).slice_bytes(header) is None) == (role == Role.STREAMED)

@@ -60,6 +60,11 @@ class SecuredChunkSender(ChunkSender):
             self._await_leaving(header)
         except OSError as error:
             self._lost(f"sending failed: {error.strerror}")
+        else:
+            if not self._encrypted and self._has_left():
+                self._leaving = None
+                self._sent(header, True)
+                return True
         self._pump()
         return True
 

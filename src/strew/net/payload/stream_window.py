@@ -18,6 +18,9 @@ from strew.protocol.streams import TREES
 LOOK_MIN_S, LOOK_MAX_S = 0.005, 0.1
 """The time between two looks, which doubles from the first to the second."""
 
+SLOW_LOOK_BYTES, SLOW_LOOK_S = 512 << 10, 2.0
+"""On a slow link it goes on doubling to the time of this many bytes, up to this limit."""
+
 RTT_MAX_S = 0.015
 """A longer round trip within a site was probably measured behind payload."""
 
@@ -73,7 +76,8 @@ class StreamWindow:
         if now > self.due_s + IDLE_S:
             self._start(arrived_bytes, now)
         own_bytes_per_s = (arrived_bytes - self._looked[1]) / max(now - self._looked[0], LOOK_MIN_S)
-        self._every_s = min(2 * self._every_s, LOOK_MAX_S)
+        slow_s = min(SLOW_LOOK_S, SLOW_LOOK_BYTES / max(1.0, node_bytes_per_s))
+        self._every_s = min(2 * self._every_s, max(LOOK_MAX_S, slow_s))
         self._looked, self.due_s = (now, arrived_bytes), now + self._every_s
         rtt_s = min(rtt_s, RTT_MAX_S)
         flight_s = 2 * rtt_s + slack_s

@@ -20,7 +20,8 @@ from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
 
 RUN_S = 0.2
-"""A run has at most what its subscriber took in about this time. Higher: progress shows late."""
+"""A run has at most what its subscriber took in about this time, or two chunks. Higher: progress
+shows late."""
 
 CHEAP_S, CHEAP_BYTES = 0.035, 256 << 10
 """Whatever the plan says, a slice may have what flows in this time, up to this size. Shorter
@@ -168,7 +169,9 @@ class Relay:
     def run_bytes(self, subscriber: Subscriber) -> float:
         """The usual length of a subscriber's next run."""
         long_bytes = max(LONG_BYTES, subscriber.recent_bytes * LONG_S / RUN_S)
-        length_bytes = min(self._slice_bytes(subscriber), subscriber.recent_bytes, long_bytes)
+        pair_bytes = min(subscriber.sent_bytes, 2 * self._state.average_bytes)
+        timely_bytes = max(pair_bytes, subscriber.recent_bytes)
+        length_bytes = min(self._slice_bytes(subscriber), timely_bytes, long_bytes)
         return max(length_bytes, self._state.average_bytes)
 
     def _slice_bytes(self, subscriber: Subscriber) -> float:
