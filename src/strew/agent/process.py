@@ -263,6 +263,7 @@ class Process:
             Dial: network.reach.dial,
             SendAnnounce: self.trackers.announce,
         }
+        node.slots.background = network.links.priorities.background
         self.driver.drive(node, handlers)
         pace = LoopTurns()
         for stored in await in_thread(self.store.artifacts):

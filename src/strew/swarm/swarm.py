@@ -87,7 +87,7 @@ from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.slots import UploadSlots
 from strew.swarm.state.state import SwarmState
 from strew.swarm.state.timing import TICK_MAX_S, TICK_S
-from strew.telemetry.protocol import Downlink
+from strew.telemetry.protocol import Downlink, Uplink
 from strew.telemetry.timeline import LinkStates
 
 RECHECK_EVERY_S = 0.5
@@ -402,6 +402,10 @@ class Swarm:
         """What keeps this node from receiving and sending more (strew.telemetry.protocol). Chunks
         that are expected by push count as unavailable: they are not to be requested."""
         state, up = self._state, self._serving.uplink()
+        if now < self._push.relay.moved_s + 2 * state.hop.seconds:
+            up = Uplink.SENDING  # the last run of a stream is still leaving the kernel
+        elif up is Uplink.UNANSWERED and (state.is_flowing(now) or state.expected):
+            up = Uplink.UNWANTED  # the neighbours wait for their own streams
         if state.have.complete:
             return LinkStates(Downlink.FINISHING, up)
         elsewhere = state.missing & state.held

@@ -43,7 +43,7 @@ class Priorities:
     ) -> None:
         self._driver = driver
         self._links = links
-        self._background = background
+        self.background = background
         self._known: BoundedMap[int, Priority] = BoundedMap(PRIORITIES_MAX)
         self._file = SavedFile(folder and folder / PRIORITIES_FILE, list[Priority])
         self._saving = asyncio.Lock()
@@ -99,11 +99,11 @@ class Priorities:
         oldest = next(iter(self._known), priority.swarm)
         self._known[priority.swarm] = priority
         if oldest not in self._known:
-            self._background.discard(oldest)
+            self.background.discard(oldest)
         if priority.is_background:
-            self._background.add(priority.swarm)
+            self.background.add(priority.swarm)
         else:
-            self._background.discard(priority.swarm)
+            self.background.discard(priority.swarm)
 
     async def _save(self) -> None:
         async with self._saving:

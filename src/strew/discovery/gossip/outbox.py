@@ -52,7 +52,7 @@ class SendOrder(IntEnum):
     SOON = 2
     """New members, and changes of strangers."""
     TOLD = 3
-    """Publications that a tracker tells its nodes. They are piggybacked, for all others."""
+    """Publications and completions of which a tracker knows. They are piggybacked."""
     LAZY = 4
     """Holdings that are not urgent. They are only piggybacked on other datagrams."""
 

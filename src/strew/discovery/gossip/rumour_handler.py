@@ -47,13 +47,10 @@ HELD_AT_ONCE_MAX = 100
 wait for all nodes. Higher: more datagrams when many nodes finish together; lower: programs wait
 longer in more fleets."""
 
-TRACKED_PROGRESS_MAX = 12
-"""Among more members than this, a node that reports to a tracker leaves the progress of others to
-exchanges. These rumours would grow with the fleet, and keep all members probing."""
-
-TRACKED_AT_ONCE_MAX, FIRST_HOLDERS = 4, 2
-"""Among more members than this, a node that reports to a tracker tells only the first holders at
-once that it is complete. A push waits at one of these, or at the tracker."""
+SMALL_FLEET, FIRST_HOLDERS = 12, 2
+"""Among more members than this, a node that reports to a tracker spreads no progress of others, and
+tells only the first holders at once that it is complete. A push waits at one of these, or at the
+tracker."""
 
 
 class RumourHandler:
@@ -208,10 +205,12 @@ class RumourHandler:
         if member is None or member.state >= GONE:
             return
         is_progress = held.state == "fetching" and not held.is_deleted
-        is_large = self._membership.living > TRACKED_PROGRESS_MAX
-        is_spared = is_progress and is_large and self._own.is_tracked
-        if self._holdings.apply(held) and forward and not is_spared:
+        if self._holdings.apply(held) and forward and not (is_progress and self._is_sparing):
             self._queue_held(held, all_know=all_know)
+
+    @property
+    def _is_sparing(self) -> bool:
+        return self._own.is_tracked and self._membership.living > SMALL_FLEET
 
     def _correct(self, claimed: Held) -> None:
         """Correct a holding of this node that others know, but this run has not reported."""
@@ -235,15 +234,17 @@ class RumourHandler:
         """The members that may wait for the end of this node's download."""
         membership, table = self._membership, self._membership.table
         whole = [h.id for h in self._holdings.in_swarm(held.swarm) if h.whole and h.id in table]
-        if whole and self._own.is_tracked and membership.living > TRACKED_AT_ONCE_MAX:
+        if whole and self._is_sparing:
             return [table[peer] for peer in whole[:FIRST_HOLDERS]]
         return membership.pick_many(HELD_AT_ONCE_MAX)
 
     def _queue_held(self, held: Held, *, all_know: bool) -> None:
-        is_tracked = self._own.is_tracked and held.id != self._membership.me.id
-        ends = ((held.whole and not is_tracked) or held.is_deleted) and not all_know
+        can_wait = self._is_sparing and held.id != self._membership.me.id
+        ends = ((held.whole and not can_wait) or held.is_deleted) and not all_know
         few = self._membership.living <= HELD_AT_ONCE_MAX
         priority = SendOrder.SOON if ends and few else SendOrder.LAZY
+        if held.whole and few and not ends and self._is_sparing:
+            priority = SendOrder.TOLD
         self._queue.push(f"{held.id}{held.swarm:x}", held, priority)
 
     # --- exchanges ------------------------------------------------------------------------------

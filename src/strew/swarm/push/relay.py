@@ -30,6 +30,10 @@ ones would cost the processor more time than they save."""
 LONG_BYTES, LONG_S = 512 << 10, 0.01
 """A run is longer than this only if it flows in this time. Higher: more memory, for no gain."""
 
+BACKGROUND_RATIO, FOREGROUND_S = 1 / 64, 0.3
+"""While other streams flow through a machine, and for this long after, each background stream that
+begins there gets this share. Their trees use other connections, whose queues cannot arrange it."""
+
 QUEUED_RUNS = 1.5
 """What is queued for a subscriber, at least. The second run fills the gap after the first."""
 
@@ -48,6 +52,8 @@ class Subscriber:
     sent_bytes: int = 0
     recent_bytes: float = 0.0
     """What it took in about the last `RUN_S`."""
+    turn_bytes: float = 0.0
+    """A background stream goes on when `UploadSlots.foreground_bytes` has reached this."""
 
 
 class Relay:
@@ -154,10 +160,13 @@ class Relay:
             subscriber.neighbour.count_sent(length_bytes, now - subscriber.moved_s)
             subscriber.sent_bytes += length_bytes
             subscriber.recent_bytes += length_bytes
-            if state.origin:
+            if state.origin and not self.gives_way(now):
                 state.hop.on_push(now)
                 self._turns.count(length_bytes, now - max(self.moved_s, subscriber.moved_s))
             subscriber.moved_s = self.moved_s = now
+            if state.key not in state.slots.background:
+                state.slots.foreground_bytes += length_bytes
+                state.slots.foreground_until_s = now + FOREGROUND_S + state.hop.silence_s
             self.sent_bytes += length_bytes
             state.sent_bytes += length_bytes
             state.sent_saved_bytes += event.saved_bytes
@@ -208,8 +217,19 @@ class Relay:
             peer = subscriber.neighbour.id
             state.actions.append(SendChunk(peer, state.key, index, Role.STREAMED, count, slices))
 
+    def gives_way(self, now: float) -> bool:
+        """Whether these are background streams, and others are flowing."""
+        slots = self._state.slots
+        return now < slots.foreground_until_s and self._state.key in slots.background
+
     def _has_turn(self, subscriber: Subscriber, run_bytes: float, now: float) -> bool:
         state = self._state
+        if self.gives_way(now):
+            subscriber.moved_s = self.moved_s = now  # nobody is to blame for this pause
+            if state.slots.foreground_bytes < subscriber.turn_bytes:
+                return False
+            subscriber.turn_bytes = state.slots.foreground_bytes + run_bytes / BACKGROUND_RATIO
+            return True
         waiting = [
             (each.wanted & state.have.bits).bit_count() for each in self.subscribers.values()
         ]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+from collections.abc import Container
 from enum import Enum
 
 SLOTS_DEFAULT = 3
@@ -41,12 +43,18 @@ class UploadSlots:
     it goes on, and its slot is free, so that slow receivers never leave the uplink idle.
     """
 
-    __slots__ = ("detached", "limit", "serving")
+    __slots__ = ("background", "detached", "foreground_bytes", "foreground_until_s", "limit", "serving")
 
     def __init__(self, limit: int = SLOTS_DEFAULT) -> None:
         self.limit = limit
         self.serving = 0
         self.detached = 0
+        self.background: Container[int] = ()
+        """The keys of the background swarms, as a live view."""
+        self.foreground_bytes = 0
+        """What the streams of all other swarms have sent."""
+        self.foreground_until_s = -math.inf
+        """Until this time those streams count as flowing."""
 
     @property
     def free(self) -> int:
