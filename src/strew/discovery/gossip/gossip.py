@@ -291,8 +291,6 @@ class Gossip:
 
     def handle(self, event: GossipEvent, now: float) -> list[Action]:
         """Process an event; returns messages to send and changes for the node."""
-        if self._left and isinstance(event, ExchangeRequested):
-            return [AnswerExchange(event.token, Entries(self.me))]  # or it would delay the stop
         if self._left:
             return []
         if now - self._due_s > PAUSE_S:

@@ -73,6 +73,9 @@ GAP_MAX_S, GAPS_MIN = 0.05, 4
 """A gap between two runs counts with at most this time, or `SILENT_HOPS`, once there were this
 many: a pause is no rate."""
 
+BURST_GAPS, BURST_S = 16, 1.0
+"""Up to this many gaps within this time are no rate either, because empty buffers take them."""
+
 
 LATE_MAX_S, LATE_HALVES_S = 1.0, 5.0
 """A process that was late allows its peers the same, up to the first time, or up to the second if
@@ -153,7 +156,8 @@ class HopTime:
     @property
     def known(self) -> bool:
         """Whether enough gaps were timed to rely on a short one."""
-        return self._gaps > GAPS_MIN
+        gaps = self._gaps
+        return gaps > BURST_GAPS or (gaps > GAPS_MIN and gaps * self.gap_s > BURST_S)
 
     @property
     def silence_s(self) -> float:

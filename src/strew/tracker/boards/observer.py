@@ -553,6 +553,9 @@ class Observer:
         for completing in [self._completing(kept) for kept in self._kept.values()]:
             yield from completing
             yield
+        for board in boards if self._only_watched else ():
+            self._add_local_telemetry(board)
+            yield
         return (yield from self._history.transfers(boards, self._fleet.index, self._clock()))
 
     def nodes_missing(self) -> int:
