@@ -96,3 +96,10 @@ def test_a_child_whose_dial_fails_is_reported_at_once_unless_it_is_linked() -> N
     assert not board.play(DialFailed(child.host, child.port + 1, "refused"))
     lines = board.play(DialFailed(child.host, child.port, "refused"))
     assert lines == ["p: Report GONE b", "q: Report GONE b"]
+
+
+def test_a_child_has_the_longest_time_to_subscribe_while_nothing_has_flowed() -> None:
+    board = fed()
+    board.routes("p", 0, "a")
+    assert not containing(board.wait(ABSENT_MAX_S - 1.0), "GONE")
+    assert "p: Report GONE a" in board.wait(2.0)

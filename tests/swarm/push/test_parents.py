@@ -6,11 +6,14 @@ import pytest
 
 from strew.protocol.messages import (
     ChunksFound,
+    PeerId,
     Role,
+    SourceFound,
 )
 from strew.protocol.streams import (
     Subscribe,
     Unroute,
+    Unsubscribe,
 )
 from strew.swarm.push.parents import BEGINS_S, ORPHANED_S, SILENT_S
 from strew.swarm.state.timing import TICK_S
@@ -111,3 +114,24 @@ def test_both_streams_are_expected_from_the_first_route_on() -> None:
     board.routes("p", 0)
     assert not board.offers("a") + board.wait(SILENT_S / 2)
     assert containing(board.wait(SILENT_S), "a: Request"), "the other route has not come"
+
+
+def test_a_wrong_chunk_is_requested_elsewhere_and_not_subscribed_at_the_same_parent() -> None:
+    board = fed()
+    board.joins("a", {2})
+    board.begins("p", 2, Role.STREAMED)
+    assert "p: Subscribe" not in board.corrupts("p", 2) + board.wait(SILENT_S / 2)
+    assert "a: Request 2" in board.offers("a")
+
+
+def test_a_source_that_is_replaced_stops_its_stream() -> None:
+    board, source = Board(origin=True, fills=True), Board(have=ALL, me="a")
+    for name in "ab":
+        board.joins(name, ALL, streams=True)
+    board.play(SourceFound(PeerId("a")))
+    board.wait(2 * SILENT_S)
+    assert "b: Subscribe" in board.play(SourceFound(PeerId("b")))
+    source.joins("m", fit=False, streams=True)
+    assert source.receives("m", board.last("a", Subscribe))
+    source.receives("m", board.last("a", Unsubscribe))
+    assert not containing(source.takes("m"), "streamed")
