@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from strew.protocol.codec import encode
 from strew.protocol.messages import (
     MembersNamed,
     PlanMember,
@@ -13,7 +14,8 @@ from strew.protocol.streams import (
     Report,
     Route,
 )
-from strew.swarm.push.planner import WITHHELD_S
+from strew.swarm.push.planner import ROUTES_RATIO, WITHHELD_S
+from strew.swarm.state.timing import GAPS_MIN, TICK_S, UNTIMED_S
 from tests.swarm.board import (
     ALL,
     KEY,
@@ -57,10 +59,20 @@ def test_released_unfit_and_complete_machines_lose_their_place(terms: dict) -> N
 
 
 def test_an_origin_serves_requests_only_while_its_streams_stand_still() -> None:
-    board = planning("ab")
+    board = planning("ab", Board(1000, origin=True))
     board.joins("x")
     assert board.requests("x", 0) == ["x: Nack 0"]
-    assert "x: Offer" in board.wait(WITHHELD_S)
+    for name in "ab":
+        board.subscribes(name)
+    for name in "ab" * GAPS_MIN:
+        board.takes(name)
+    assert "x: Offer" in board.wait(WITHHELD_S + 2 * TICK_S)
+
+
+def test_an_origin_waits_longer_for_streams_that_have_not_begun() -> None:
+    board = planning("ab")
+    assert "x: Offer" not in board.joins("x") + board.wait(UNTIMED_S - 1.0)
+    assert "x: Offer" in board.wait(1.0)
 
 
 def test_an_origin_serves_a_fleet_of_mostly_released_nodes() -> None:
@@ -122,3 +134,53 @@ def test_a_named_machine_without_a_port_gets_no_place() -> None:
     board = planning("a")
     board.play(MembersNamed(((PlanMember("x", "10.0.0.1", 0), ""),)))
     assert planned(board) == {"a"}
+
+
+def test_routes_keep_to_their_share_of_the_uplink_when_many_machines_come_late() -> None:
+    board = planning("ab", Board(1000, origin=True, chunk_bytes=16_000))
+    for name in "ab":
+        board.subscribes(name)
+    for number in range(200):
+        board.names(f"{number:032x}")
+        for name in "ab":
+            board.wait(0.1)
+            if board.queued[name]:
+                board.takes(name)
+    routes = [message for _, message in board.messages if isinstance(message, Route)]
+    payload_bytes = sum(board.neighbour(name).sent_bytes for name in "ab")
+    assert sum(len(encode(route)) for route in routes) < 1.25 * ROUTES_RATIO * payload_bytes
+    assert len(routes[-1].below) > 170
+
+
+def test_a_slow_machine_keeps_its_place_until_it_would_get_a_child() -> None:
+    board = planning("abc")
+    reports(board, "a", Finding.SLOW, "c")
+    assert planned(board) == set("abc")
+    board.joins("d", streams=True)
+    assert planned(board) == set("abd")
+
+
+def test_a_slow_sender_comes_back_only_while_no_machine_follows_it() -> None:
+    board = planning(CROWD)
+    reports(board, "a", Finding.BEHIND, "c", "e")
+    assert "a" not in planned(board)
+    reports(board, "a", Finding.BACK, "a")
+    assert "a" in planned(board)
+    board.joins("x", streams=True)
+    assert planned(board) & set("ax") == {"x"}
+
+
+def test_a_slow_edge_does_not_count_against_a_parent_once_its_child_is_blamed() -> None:
+    board = planning(CROWD)
+    reports(board, "a", Finding.BEHIND, "c")
+    reports(board, "a", Finding.SLOW, "c")
+    reports(board, "a", Finding.BEHIND, "e")
+    assert planned(board) == set(CROWD) - {"c"}
+
+
+def test_a_report_of_a_slow_child_counts_although_it_has_crossed_a_new_version() -> None:
+    board = planning(CROWD)
+    board.leaves("b")
+    assert "h" in planned(board)  # it has moved from below d to the first place
+    reports(board, "d", Finding.SLOW, "h")
+    assert "h" not in planned(board)

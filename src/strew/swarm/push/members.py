@@ -69,6 +69,10 @@ class PlanMembers:
     def zone_of(self, peer: str) -> str:
         return self._present[peer].zone
 
+    def has_failed(self, peer: str) -> bool:
+        """Whether a machine has lost its place, now or before."""
+        return peer not in self._present or self._present[peer].failures > 0
+
     def add(self, member: PlanMember, zone: str, *, seen: bool) -> None:
         """Add a machine. One that was removed must have been `seen` since, and not only named."""
         peer = member.id

@@ -6,6 +6,7 @@ A report can only cost a machine its place. It then requests its chunks, and is 
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Iterable
 
 from strew.limits.bounded import BoundedMap
@@ -50,6 +51,8 @@ class Planner:
         self._children = children
         self._members = PlanMembers(state.me, state.zone)
         self._trees = Trees()
+        self._former: deque[Trees] = deque(maxlen=VERSIONS_AT_ONCE)
+        """The versions before. Reports about them may still be on their way."""
         self._probe = UplinkProbe(state, relay)
         self._plan = 0
         self.version = 0
@@ -64,6 +67,8 @@ class Planner:
         """What had been sent when the open batches began."""
         self._doubts: BoundedMap[str, set[str]] = BoundedMap(MEMBERS_MAX)
         """By machine: the other ends of its edges that have failed, by the fault of either."""
+        self._spared: BoundedMap[str, None] = BoundedMap(MEMBERS_MAX)
+        """Slow machines that keep their place for as long as they have no children."""
         self._near: BoundedMap[str, None] = BoundedMap(MEMBERS_MAX)
         """Machines that are known to be in this site. Others were only named."""
         self._far_zones: set[str] = set()
@@ -99,6 +104,7 @@ class Planner:
         """Forget a plan whose first machines are complete. Later ones need a plan of their own."""
         if self._is_over:
             self._chunks_of = []
+            self._spared.clear()
             for peer in list(self._members):
                 self._members.remove(peer)
 
@@ -132,7 +138,7 @@ class Planner:
                 self._members.remove(neighbour.id)
 
     def on_report(self, report: Report, now: float) -> None:
-        """Judge a report. It counts only for the reporter and its present parents and children."""
+        """Judge a report. It counts only for the reporter, its parents and its children."""
         members, reporter, below = self._members, report.reporter, self._trees.children_of
         if report.plan != self._plan or not self._chunks_of:
             return
@@ -146,6 +152,8 @@ class Planner:
             for peer in report.peers
             if peer in members and (peer in (reporter, *below(reporter)) or reporter in below(peer))
         ]
+        if report.finding == Finding.SLOW:
+            peers += self._moved_children(report)
         if report.finding == Finding.BEHIND:
             self._on_behind(reporter, peers, now)
         for peer in peers:
@@ -157,6 +165,12 @@ class Planner:
                 members.remove(peer)
                 if peer in self._state.neighbours and self._doubt(reporter, peer) >= UNREACHED_MAX:
                     self._leave_out(reporter, now)
+
+    def _moved_children(self, report: Report) -> list[str]:
+        """The machines of a report that have just got another parent, which would need as long
+        again to find them slow. Those that have lost their place are not blamed twice."""
+        before = [peer for trees in self._former for peer in trees.children_of(report.reporter)]
+        return [p for p in report.peers if p in before and not self._members.has_failed(p)]
 
     def _on_behind(self, parent: str, children: list[str], now: float) -> None:
         """An edge is slow. The end that has another slow edge is at fault. If the report comes
@@ -176,10 +190,10 @@ class Planner:
             ):
                 self._leave_out(child, now)
             elif self._doubt(parent, child) > 1:
-                self._leave_out(parent, now)
+                self._leave_out(parent, now, is_sender=True)
             elif is_repeated and len(children) == 1:
                 is_only = self._trees.children_of(parent).count(child) == TREES
-                self._leave_out(child if is_only else parent, now)
+                self._leave_out(child if is_only else parent, now, is_sender=not is_only)
 
     def on_passed(self, sender: Neighbour, message: Passed, now: float) -> None:
         """A probe has arrived."""
@@ -192,10 +206,17 @@ class Planner:
             others.add(other)
         return len(others)
 
-    def _leave_out(self, peer: str, now: float) -> None:
-        if self._trees.children_of(peer):  # otherwise it delays nobody
-            self._doubts.pop(peer, None)
+    def _leave_out(self, peer: str, now: float, *, is_sender: bool = False) -> None:
+        """Blame a machine, which clears the other ends of its edges. Without children it delays
+        nobody, and stays. A slow sender may come back, but only to such a place."""
+        self._doubts.pop(peer, None)
+        for others in self._doubts.values():
+            others.discard(peer)
+        children = self._trees.children_of(peer)
+        if children:
             self._members.leave_out(peer, now)
+        if is_sender or not children:
+            self._spared[peer] = None
 
     # --- versions --------------------------------------------------------------------------------
 
@@ -251,7 +272,12 @@ class Planner:
         if self._relay.sent_bytes > self._batch_bytes + LATE_RATIO * self._size_bytes:
             self._batch_bytes = self._relay.sent_bytes
             members.close_batches()
-        self._trees = members.wire(state.neighbours.__contains__)
+        self._former.append(self._trees)
+        while members.changed:
+            self._trees = members.wire(state.neighbours.__contains__)
+            for peer in list(filter(self._trees.children_of, self._spared)):
+                del self._spared[peer]
+                self._leave_out(peer, now)
         depth = members.depth
         if not self._chunks_of:
             self._begin(depth)
