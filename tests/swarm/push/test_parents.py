@@ -135,3 +135,19 @@ def test_a_source_that_is_replaced_stops_its_stream() -> None:
     assert source.receives("m", board.last("a", Subscribe))
     source.receives("m", board.last("a", Unsubscribe))
     assert not containing(source.takes("m"), "streamed")
+
+
+@pytest.mark.parametrize(("streamed", "dismissing"), [(10, "pq"), (10, "p"), (2, "pq")])
+def test_a_node_that_is_left_out_of_flowing_streams_asks_once_without_a_have(
+    streamed: int, dismissing: str
+) -> None:
+    board = fed()
+    board.joins("a", streams=True)
+    board.offers("a")
+    for index in range(streamed):
+        board.streams("pq"[index % 2], index)
+    for tree, name in enumerate(dismissing):
+        board.receives(name, Unroute(KEY, tree))
+    requests = containing(board.wait(SILENT_S / 2), "Request")
+    assert requests == (["a: Request 10"] if (streamed, dismissing) == (10, "pq") else [])
+    assert not containing(board.refuses("a", 10) + board.offers("a") + board.wait(1.0), "Request")

@@ -83,6 +83,8 @@ class Pull:
         self._offers: dict[PeerId, Neighbour] = {}
         self._useful: dict[PeerId, Neighbour] = {}
         """Offers that may have a wanted chunk; the others were of no use at the last look."""
+        self._guessed: set[PeerId] = set()
+        """Neighbours that were asked for a chunk which they had not announced."""
         self._excluded_before = (0, 0, 0)
         self._any_far_ahead = False
         self._busy_s: float | None = None
@@ -184,6 +186,24 @@ class Pull:
             if holders:
                 best = min(holders, key=lambda n: (n.refusals, self._preference(n)))
                 self._request(best, index, now)
+
+    def _request_unannounced(self, now: float) -> None:
+        """When the streams have stopped, ask each neighbour once for one of their next chunks. It
+        probably has them, but sends few Haves to a node that requests nothing (`haves`)."""
+        state, incoming = self._state, self._incoming
+        if state.expected or state.origin or not state.streamed_bytes:
+            return
+        wanted = state.missing & ~incoming.in_flight
+        silent = [
+            n
+            for n in self._offers.values()
+            if n.streams and n.near and not (n.origin or n.have.bits & state.missing)
+            if n.id not in self._guessed
+        ]
+        room = max(0, self._credit - incoming.request_count)
+        for neighbour, index in zip(silent[:room], indexes_of(wanted), strict=False):
+            self._guessed.add(neighbour.id)
+            self._request(neighbour, index, now)
 
     def _senders_far_ahead(self) -> list[Neighbour]:
         """Neighbours far ahead that are asked or are sending."""
@@ -339,6 +359,7 @@ class Pull:
     def on_left(self, neighbour: Neighbour) -> None:
         """Forget a neighbour that has left, so that its chunks may be requested elsewhere."""
         self._incoming.remove_sender(neighbour)
+        self._guessed.discard(neighbour.id)
         self.end_offer(neighbour)
 
     # --- what is late ----------------------------------------------------------------------------
@@ -364,6 +385,7 @@ class Pull:
                     break
             self.renew(sender, now)
         self._request_twice(now)
+        self._request_unannounced(now)
         if self.readers.positions and not self._state.origin:
             self.readers.tick(now)
             self._request_overdue(now)

@@ -310,9 +310,10 @@ class Parents:
         self._unasked &= missing ^ again
         elsewhere = state.obtainable
         next_count = self._next_count(now)
+        is_left_out = state.hop.known and all(s.former for s in self._streams.values())
         for stream in self._streams.values():
             wanted = stream.chunks & missing & ~stream.wrong
-            is_due = wanted and (wanted & elsewhere or stream.is_stalled)
+            is_due = wanted and (wanted & elsewhere or stream.is_stalled or is_left_out)
             if state.origin and wanted & arriving:  # a request to a slow source would only queue
                 others = [n for n in state.neighbours.values() if n is not stream.parent]
                 is_due = any(n.have.bits & wanted for n in others)
