@@ -14,7 +14,7 @@ from strew.protocol.streams import (
     Report,
     Route,
 )
-from strew.swarm.push.planner import ROUTES_RATIO, WITHHELD_S
+from strew.swarm.push.planner import ROUTES_RATIO, UNREACHED_MAX, WITHHELD_S
 from strew.swarm.state.timing import GAPS_MIN, TICK_S, UNTIMED_S
 from tests.swarm.board import (
     ALL,
@@ -184,3 +184,15 @@ def test_a_report_of_a_slow_child_counts_although_it_has_crossed_a_new_version()
     assert "h" in planned(board)  # it has moved from below d to the first place
     reports(board, "d", Finding.SLOW, "h")
     assert "h" not in planned(board)
+
+
+@pytest.mark.parametrize("come_back", [False, True])
+def test_a_parent_is_not_blamed_for_absent_children_that_were_only_late(come_back: bool) -> None:
+    board = planning(CROWD)
+    for _ in range(UNREACHED_MAX):
+        child = board.last("a", Route).below[0].id
+        reports(board, "a", Finding.GONE, child)
+        planned(board)
+        if come_back:
+            reports(board, "a", Finding.BACK, child)
+    assert ("a" in planned(board)) == come_back

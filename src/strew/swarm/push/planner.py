@@ -145,6 +145,7 @@ class Planner:
         if report.finding == Finding.BACK:
             for peer in report.peers:
                 (members.pardon if peer == reporter else members.restore)(peer)
+                self._doubts.get(reporter, set()).discard(peer)  # it could be reached after all
         if reporter != self._state.me and reporter not in members:
             return
         peers = [
