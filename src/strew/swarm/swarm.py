@@ -438,8 +438,8 @@ class Swarm:
         if planner is not None:
             return TICK_S if planner.is_due else min(max(TICK_S, state.hop.gap_s), TICK_MAX_S)
         if state.expected and not state.incoming.senders():
-            waited_s = 0.0 if state.hop.gap_s else now - self._first_tick_s
-            return min(max(STREAM_TICK_S, state.hop.silence_s, waited_s / 2), STREAM_TICK_MAX_S)
+            every_s = state.hop.silence_s if state.hop.known else (now - self._first_tick_s) / 2
+            return min(max(STREAM_TICK_S, every_s), STREAM_TICK_MAX_S)
         return TICK_S if self._pull.readers.positions else state.tick_s
 
     def _on_tick(self, event: Tick, now: float) -> None:

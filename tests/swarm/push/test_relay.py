@@ -10,11 +10,13 @@ from strew.protocol.messages import (
     Role,
 )
 from strew.swarm.push.children import FILLED_MAX
+from strew.telemetry.protocol import Uplink
 from tests.swarm.board import (
     ALL,
     KEY,
     Board,
     fed,
+    planning,
 )
 
 
@@ -65,3 +67,26 @@ def test_beside_children_only_a_few_uploads_may_subscribe(fit: bool, served: int
         board.joins(name, fit=fit, streams=True)
         board.subscribes(name)
     assert len(board.queued) == served
+
+
+def test_a_background_origin_gives_way_and_blames_nobody_for_it() -> None:
+    board = planning("ab")
+    board.slots.background, board.slots.foreground_until_s = {KEY}, board.now + 20.0
+    board.subscribes("a"), board.subscribes("b")
+    assert len(drained(board, "a")) == len(drained(board, "b")) == 1
+    assert not board.wait(15.0)
+    board.slots.foreground_bytes += 64_000
+    board.wait(1.0)
+    assert len(drained(board, "a")) == len(drained(board, "b")) == 1
+    board.wait(5.0)
+    assert len(drained(board, "a")) > 1
+
+
+def test_a_relay_counts_as_sending_between_two_runs() -> None:
+    board = fed(below="a")
+    for index in (0, 2, 4):
+        board.wait(0.1)
+        board.streams("p", index)
+        drained(board, "a")
+    assert board.swarm.link_states(board.now + 0.05).up is Uplink.SENDING
+    assert board.slots.foreground_bytes == 3000

@@ -16,7 +16,7 @@ from strew.swarm.push.children import Children
 from strew.swarm.push.members import PlanMembers
 from strew.swarm.push.probe import UplinkProbe
 from strew.swarm.push.relay import CHEAP_BYTES, Relay
-from strew.swarm.push.trees import BLOCKS_MIN, Trees, deal, slice_bytes_for
+from strew.swarm.push.trees import BLOCKS_MIN, DEEP, Trees, deal, slice_bytes_for
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
 from strew.swarm.state.timing import UNTIMED_S
@@ -311,6 +311,8 @@ class Planner:
         self._size_bytes = state.average_bytes * (len(state.lengths) - held[0].bit_count())
         slice_bytes = slice_bytes_for(self._size_bytes, depth)
         block_bytes = max(slice_bytes, min(CHEAP_BYTES, int(self._size_bytes / BLOCKS_MIN)))
+        if depth >= DEEP:  # a rest would be a run of its own
+            block_bytes -= block_bytes % slice_bytes
         first = deal(state.lengths, held[-1], block_bytes)
         first |= deal(state.lengths, state.all ^ held[-1], block_bytes)
         self._chunks_of = [state.to_wire(first), state.to_wire(state.all ^ first)]

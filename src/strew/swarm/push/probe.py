@@ -50,7 +50,7 @@ class UplinkProbe:
         """Send a probe, if one is due."""
         state, relay, roots = self._state, self._relay, trees.children_of(self._state.me)
         waiting = (relay.wanted & state.have.bits).bit_count()
-        if roots != self._roots:
+        if roots != self._roots or relay.gives_way(now):
             self._roots, self._tried, self._probe = roots, set(), None
         elif waiting >= LEFT_CHUNKS and len(self._tried) < PROBES_MAX:
             seconds, sent_bytes = now - self._since_s, relay.sent_bytes - self._since_bytes

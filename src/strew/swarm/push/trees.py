@@ -28,6 +28,10 @@ verification."""
 SLICES_MAX, SHORT_BYTES = 250, 64 << 10
 """However deep the trees are, a file has no more slices than this if they are shorter than this."""
 
+DEEP, DEEP_FACTOR = 6, 2
+"""From this depth on, such slices are this many times as long. Most edges then need a handshake,
+behind which the delay of a hop disappears."""
+
 
 class Group(NamedTuple):
     """Machines that are wired among each other."""
@@ -98,7 +102,8 @@ class Trees:
 def slice_bytes_for(size_bytes: float, depth: int) -> int:
     """How much is forwarded at once. Each hop but the first adds the time of two slices."""
     wanted = min(DELAY_RATIO / (TREES * max(1, depth - 1)), 1 / BLOCKS_MIN) * size_bytes
-    wanted = max(wanted, min(size_bytes / SLICES_MAX, SHORT_BYTES))
+    factor = DEEP_FACTOR if depth >= DEEP else 1
+    wanted = max(wanted, factor * min(size_bytes / SLICES_MAX, SHORT_BYTES))
     return min(max(int(wanted), SLICE_BYTES_MIN), RUN_BYTES_MAX)
 
 
