@@ -411,7 +411,10 @@ class Swarm:
         elsewhere = state.missing & state.held
         elsewhere ^= elsewhere & (state.incoming.in_flight | state.expected)
         awaiting = not elsewhere
-        down = Downlink.RECEIVING if self._push.parents.arriving else self._pull.downlink(awaiting)
+        down = self._pull.downlink(awaiting, now)
+        is_between_runs = not state.origin and now < state.hop.pushed_s + state.hop.seconds
+        if self._push.parents.arriving or is_between_runs:
+            down = Downlink.RECEIVING
         return LinkStates(down, up, self.unavailable.bit_count(), awaiting)
 
     # --- time ------------------------------------------------------------------------------------

@@ -491,9 +491,11 @@ class Artifacts:
             case OpenSwarm(terms):
                 self._open(owned, terms)
             case ChangeSwarm(before, terms):
-                self._swarms.change(owned.artifact, before, terms)
-                if before.chunks is Chunks.NONE and terms.chunks is not Chunks.NONE:
+                has_reused = before.chunks is Chunks.NONE and terms.chunks is not Chunks.NONE
+                if has_reused:  # first, or a new source would be asked for these chunks
                     self._swarms.offer(owned.artifact, self._chunks(owned, terms))
+                self._swarms.change(owned.artifact, before, terms)
+                if has_reused:
                     self._on_joined(owned)
             case CloseSwarm(is_void):
                 self._carry(owned)

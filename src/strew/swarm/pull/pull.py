@@ -62,6 +62,10 @@ they have."""
 UNRESTRICTED_S = 5.0
 """For this long after `IDLE_AFTER_S`, chunks are requested from any neighbour."""
 
+ANSWERED_S = 0.01
+"""A request that is older than this and two round trips waits for its sender, and not for the
+network."""
+
 
 class Pull:
     """Chooses which chunk to request from which neighbour."""
@@ -110,13 +114,17 @@ class Pull:
         if neighbour.offers:
             self._useful[neighbour.id] = neighbour
 
-    def downlink(self, awaiting: bool) -> Downlink:
+    def downlink(self, awaiting: bool, now: float) -> Downlink:
         """What the downlink does, for reports. `awaiting`: no missing chunk can be requested."""
         state = self._state
         if self._incoming.arrival_count or state.imports.arrival_count:
             return Downlink.RECEIVING
         if not (state.neighbours or state.far):
             return Downlink.STARTING
+        for sender in self._incoming.senders():  # a limited sender lets whole chunks go at once
+            asked_s = min([each.since_s for each in self._incoming.requests(sender)], default=now)
+            if sender.received_bytes and now - asked_s > 2 * sender.rtt_s + ANSWERED_S:
+                return Downlink.RECEIVING
         if self._incoming.request_count or state.imports.request_count:
             return Downlink.ASKED
         return Downlink.NOWHERE if awaiting else Downlink.UNOFFERED
