@@ -239,7 +239,7 @@ class Swarm:
         if state.neighbours:
             if state.slots.free <= 0 or state.withheld:
                 self._serving.close()
-            elif not self._push.children.need_uplink:
+            elif not self._push.children.need_uplink(now):
                 self._serving.offer(now)
         if state.was_complete:
             return
@@ -442,6 +442,8 @@ class Swarm:
             return TICK_S if planner.is_due else min(max(TICK_S, state.hop.gap_s), TICK_MAX_S)
         if state.expected and not state.incoming.senders():
             every_s = state.hop.silence_s if state.hop.known else (now - self._first_tick_s) / 2
+            if state.streaming_bytes:  # a child may be falling behind
+                every_s = min(every_s, state.hop.seconds)
             return min(max(STREAM_TICK_S, every_s), STREAM_TICK_MAX_S)
         return TICK_S if self._pull.readers.positions else state.tick_s
 
@@ -635,7 +637,7 @@ class Swarm:
 
     def _on_request(self, neighbour: Neighbour, message: Request | Renew, now: float) -> None:
         """Serve a request, unless the machines below this one need its uplink."""
-        busy = self._state.is_leaving or (neighbour.fit and self._push.children.need_uplink)
+        busy = self._state.is_leaving or (neighbour.fit and self._push.children.need_uplink(now))
         renew = isinstance(message, Renew)
         self._serving.on_request(neighbour, message.index, now, renew=renew, busy=busy)
 

@@ -103,3 +103,16 @@ def test_a_child_has_the_longest_time_to_subscribe_while_nothing_has_flowed() ->
     board.routes("p", 0, "a")
     assert not containing(board.wait(ABSENT_MAX_S - 1.0), "GONE")
     assert "p: Report GONE a" in board.wait(2.0)
+
+
+@pytest.mark.parametrize("streams", [True, False])
+def test_a_relay_leaves_a_single_requester_to_others_unless_it_lacks_streams(streams) -> None:
+    board = fed(below="ab")
+    board.joins("x", streams=streams)
+    for index in (0, 2):
+        board.wait(0.1)
+        board.streams("p", index)
+        board.takes("a"), board.takes("b")
+    board.requests("x", 0)
+    board.sent("x", 0)
+    assert ("x << 2" in board.requests("x", 2)) != streams

@@ -3,6 +3,7 @@ reports those that are gone or lag."""
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -44,6 +45,10 @@ FILLED_MAX = 8
 
 SERVED_RATIO = 0.1
 """While children wait, requests get this share of what the streams take."""
+
+FEW_REQUESTERS, FEW_RATIO = 2, 0.005
+"""So few machines get only this share, even if no child waits yet. The last machines of the trees
+have room for them, and what children lose to the kernel's queues they never catch up."""
 
 
 @dataclass(slots=True, eq=False)
@@ -102,16 +107,22 @@ class Children:
         neighbours = self._state.neighbours
         return all(p in neighbours and neighbours[p].have.complete for _, p in self._children)
 
-    @property
-    def need_uplink(self) -> bool:
+    def need_uplink(self, now: float) -> bool:
         """Whether chunks wait for children, and requests have had their share of the uplink."""
         state, relay = self._state, self._relay
         streams = sum([peer not in self._lagging for _, peer in self._children])
-        if state.origin or state.sent_bytes * streams <= relay.sent_bytes * TREES * (
-            1 + SERVED_RATIO
-        ):
+        if state.origin or not relay.sent_bytes:
             return False
-        return any(
+        share = state.sent_bytes * streams / (relay.sent_bytes * TREES) - 1
+        if share > FEW_RATIO and now < relay.moved_s + state.hop.silence_s:
+            asking = [n for n in state.neighbours.values() if n.requested_s > -math.inf]
+            if (
+                0 < len(asking) <= FEW_REQUESTERS
+                and all(n.streams for n in asking)
+                and relay.wanted
+            ):
+                return True
+        return share > SERVED_RATIO and any(
             each.wanted & state.have.bits and peer not in self._lagging
             for peer, each in relay.subscribers.items()
         )

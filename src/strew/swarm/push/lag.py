@@ -22,8 +22,11 @@ INFLOW_RATIO, SIBLING_RATIO = 0.7, 0.45
 takes if the chunks come from the file. Higher: an uneven division of the uplink seems a fault."""
 
 LAG_S, LAG_RUNS, LAG_RATIO = 0.12, 2.0, 0.005
-"""A child may lag for this time, and by this many runs plus this share of the file. Lower: a lost
+"""A child may lag for this time, by this many runs, and by this share of the file. Lower: a lost
 packet costs a machine its place."""
+
+UNEVEN_BYTES = 320 << 10
+"""Up to this much, the runs and the share add up. On a slow link TCP alone causes such a lag."""
 
 STILL_S = 2.0
 """A child that takes nothing for this long is behind, even if nothing can be compared with it."""
@@ -86,7 +89,7 @@ class LagWatch:
         lag.waiting, lag.sent_bytes = waiting, subscriber.sent_bytes
         runs_bytes = LAG_RUNS * self._relay.run_bytes(subscriber)
         share_bytes = LAG_RATIO * state.average_bytes * len(state.lengths)
-        allowed_bytes = runs_bytes + share_bytes
+        allowed_bytes = max(runs_bytes, share_bytes, min(runs_bytes + share_bytes, UNEVEN_BYTES))
         lag_s = (now - lag.since_s) * lag.lag_bytes / max(lag.due_bytes, lag.lag_bytes, 1.0)
         still_s = now - max(lag.since_s, subscriber.moved_s)
         still_max_s = max(STILL_S, 2 * state.hop.silence_s) if state.hop.known else 2 * UNTIMED_S

@@ -43,7 +43,14 @@ class UploadSlots:
     it goes on, and its slot is free, so that slow receivers never leave the uplink idle.
     """
 
-    __slots__ = ("background", "detached", "foreground_bytes", "foreground_until_s", "limit", "serving")
+    __slots__ = (
+        "background",
+        "detached",
+        "foreground_bytes",
+        "foreground_until_s",
+        "limit",
+        "serving",
+    )
 
     def __init__(self, limit: int = SLOTS_DEFAULT) -> None:
         self.limit = limit
