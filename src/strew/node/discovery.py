@@ -466,9 +466,8 @@ class Discovery:
         if known is not None and known.publication.version >= publication.version:
             return []
         if is_withdrawn(publication) or self.sources.follows(publication.reference):
-            return self._spread(publication, now) + self._on_publication(
-                Published(publication), now
-            )
+            actions = self._spread(publication, now)  # at once, because no tracker has told it
+            return actions + self._on_publication(Published(publication), now)
         return self._spread(publication, now)
 
     def on_early_join(self, peer: PeerId, join: Join, now: float) -> list[Action]:
@@ -706,9 +705,8 @@ class Discovery:
             holders = (Peer(h.id, h.host, h.port) for h in update.holders if h.id != self._me)
             others = self.sources.dialable(holders)
             holder = (others[0].host, others[0].port) if others else None
-            wait_s = self._peer_within_s(publication) + self._rng.uniform(
-                0.0, self.sources.spread_s
-            )
+            wait_s = self._peer_within_s(publication)
+            wait_s += self._rng.uniform(0.0, self.sources.spread_s)
             actions += self._expect(publication, holder, now + wait_s)
             actions += self._pending.due(now)
         return actions + self._name_members(publication.artifact, now)

@@ -8,13 +8,17 @@ import pytest
 from strew.agent.fleet.publishing import GossipPublisher
 from strew.api.formats.values import SwarmNode, SwarmReport
 from strew.api.server.events import EventFeed
+from strew.content.bitfield import Bitfield
 from strew.content.digest import artifact_id_of
 from strew.discovery.announce.naming import withdrawal_of
-from strew.discovery.gossip.protocol import MemberState
+from strew.discovery.gossip.holdings import HoldingsUpdated
+from strew.discovery.gossip.protocol import Held, MemberState
 from strew.errors import NotFoundError
+from strew.protocol.messages import swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.telemetry.board import LOOKS_APART_S
 from strew.telemetry.bound import LATE_S
+from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.telemetry.rows import COME_BACK_S
 from strew.tracker.boards.observer import Observer
 from strew.tracker.view.fleet import FleetByGossip
@@ -174,3 +178,24 @@ def test_one_member_is_found_by_its_id() -> None:
         found = view.node(known.id)
         assert found is not None and (found.id, found.port) == (known.id, known.port)
     assert view.node(peer_id(7)) is None
+
+
+async def test_the_list_of_transfers_has_what_an_origin_has_sent_by_now() -> None:
+    node, sent_bytes = Node(), 100
+    whole = Held(ME.id, swarm_key_of(FIRST.artifact), CHUNKS, CHUNKS, b"a", 1, "seeding")
+    node.rumours.gossip.handle(HoldingsUpdated((whole,)), 0.0)
+
+    def telemetry(artifact: str) -> list[Telemetry]:
+        have = Bitfield.full(CHUNKS).to_wire()
+        swarm = SwarmTelemetry(
+            artifact=artifact, have=have, chunk_count=CHUNKS, origin=True, sent_bytes=sent_bytes
+        )
+        return [Telemetry(node=ME.id, at_s=node.now, swarms=(swarm,))]
+
+    node.observer = Observer(
+        node.view, EventFeed(), node.clock, only_watched=True, local_telemetry=telemetry
+    )
+    await node.report(1.0)
+    sent_bytes = FIRST.size_bytes
+    (transfer,) = await node.observer.listed()
+    assert transfer.origin_sent_ratio == 1.0

@@ -259,12 +259,12 @@ def test_a_name_is_no_longer_urgent_once_a_tracker_has_told_it() -> None:
 
 
 @pytest.mark.parametrize(("is_tracked", "told"), [(False, 30), (True, 1)])
-def test_a_tracked_node_tells_its_end_to_the_origin_and_spreads_no_progress(is_tracked, told):
+def test_a_tracked_node_tells_its_end_to_the_origin_and_still_spreads_progress(is_tracked, told):
     play = Play(30)
     play.own.is_tracked = is_tracked
     progress = Held(peer_id(2), 7, 1, 9, b"a", 1, "fetching")
     play.receive(Held(peer_id(1), 7, 9, 9, b"b", 1, "seeding"), progress)
-    assert (progress in play.waiting()) != is_tracked
+    assert progress in play.waiting(), "a command that waits at any node needs it"
     play.handler.send_own(Held(ME.id, 7, 9, 9, b"b", 1, "seeding"), to_all=True)
     hosts = [action.host for action in play.outbox.take()]
     assert len(hosts) == told and member(1).host in hosts

@@ -115,4 +115,4 @@ def test_a_relay_leaves_a_single_requester_to_others_unless_it_lacks_streams(str
         board.takes("a"), board.takes("b")
     board.requests("x", 0)
     board.sent("x", 0)
-    assert ("x << 2" in board.requests("x", 2)) != streams
+    assert ("x << 2 served" in board.requests("x", 2)) != streams

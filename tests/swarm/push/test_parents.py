@@ -137,7 +137,7 @@ def test_a_source_that_is_replaced_stops_its_stream() -> None:
     assert not containing(source.takes("m"), "streamed")
 
 
-@pytest.mark.parametrize(("streamed", "dismissing"), [(10, "pq"), (10, "p"), (2, "pq")])
+@pytest.mark.parametrize(("streamed", "dismissing"), [(20, "pq"), (20, "p"), (2, "pq")])
 def test_a_node_that_is_left_out_of_flowing_streams_asks_once_without_a_have(
     streamed: int, dismissing: str
 ) -> None:
@@ -149,5 +149,5 @@ def test_a_node_that_is_left_out_of_flowing_streams_asks_once_without_a_have(
     for tree, name in enumerate(dismissing):
         board.receives(name, Unroute(KEY, tree))
     requests = containing(board.wait(SILENT_S / 2), "Request")
-    assert requests == (["a: Request 10"] if (streamed, dismissing) == (10, "pq") else [])
-    assert not containing(board.refuses("a", 10) + board.offers("a") + board.wait(1.0), "Request")
+    assert requests == (["a: Request 20"] if (streamed, dismissing) == (20, "pq") else [])
+    assert not containing(board.refuses("a", 20) + board.offers("a") + board.wait(1.0), "Request")

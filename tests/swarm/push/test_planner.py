@@ -15,7 +15,7 @@ from strew.protocol.streams import (
     Route,
 )
 from strew.swarm.push.planner import ROUTES_RATIO, UNREACHED_MAX, WITHHELD_S
-from strew.swarm.state.timing import GAPS_MIN, TICK_S, UNTIMED_S
+from strew.swarm.state.timing import BURST_GAPS, TICK_S, UNTIMED_S
 from tests.swarm.board import (
     ALL,
     KEY,
@@ -64,7 +64,7 @@ def test_an_origin_serves_requests_only_while_its_streams_stand_still() -> None:
     assert board.requests("x", 0) == ["x: Nack 0"]
     for name in "ab":
         board.subscribes(name)
-    for name in "ab" * GAPS_MIN:
+    for name in "ab" * BURST_GAPS:
         board.takes(name)
     assert "x: Offer" in board.wait(WITHHELD_S + 2 * TICK_S)
 

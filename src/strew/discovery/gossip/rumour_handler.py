@@ -48,9 +48,8 @@ wait for all nodes. Higher: more datagrams when many nodes finish together; lowe
 longer in more fleets."""
 
 SMALL_FLEET, FIRST_HOLDERS = 12, 2
-"""Among more members than this, a node that reports to a tracker spreads no progress of others, and
-tells only the first holders at once that it is complete. A push waits at one of these, or at the
-tracker."""
+"""Among more members than this, a node that reports to a tracker tells only the first holders at
+once that it is complete. A push waits at one of these, or at the tracker."""
 
 
 class RumourHandler:
@@ -204,8 +203,7 @@ class RumourHandler:
         member = self._membership.table.get(held.id)
         if member is None or member.state >= GONE:
             return
-        is_progress = held.state == "fetching" and not held.is_deleted
-        if self._holdings.apply(held) and forward and not (is_progress and self._is_sparing):
+        if self._holdings.apply(held) and forward:
             self._queue_held(held, all_know=all_know)
 
     @property
@@ -239,12 +237,12 @@ class RumourHandler:
         return membership.pick_many(HELD_AT_ONCE_MAX)
 
     def _queue_held(self, held: Held, *, all_know: bool) -> None:
-        can_wait = self._is_sparing and held.id != self._membership.me.id
-        ends = ((held.whole and not can_wait) or held.is_deleted) and not all_know
-        few = self._membership.living <= HELD_AT_ONCE_MAX
-        priority = SendOrder.SOON if ends and few else SendOrder.LAZY
-        if held.whole and few and not ends and self._is_sparing:
-            priority = SendOrder.TOLD
+        priority, is_own = SendOrder.LAZY, held.id == self._membership.me.id
+        if self._membership.living <= HELD_AT_ONCE_MAX:
+            if held.whole and self._is_sparing and (all_know or not is_own):
+                priority = SendOrder.TOLD
+            elif (held.whole or held.is_deleted) and not all_know:
+                priority = SendOrder.SOON
         self._queue.push(f"{held.id}{held.swarm:x}", held, priority)
 
     # --- exchanges ------------------------------------------------------------------------------
