@@ -47,6 +47,10 @@ REPORTS_WITHIN_S: Final = 5.0
 """The time that a node has after its start to report its releases. A node that has just started
 announces before it has read what it runs."""
 
+GOSSIPS_WITHIN_S: Final = 2.0
+"""The time that it has to gossip its saved names. They come in any order, so the active version may
+arrive before the one to which a rollback leads."""
+
 
 def history_report(
     name: str, names: NameIndex, nodes: Iterable[NodeReport], stored: Collection[str]
@@ -77,7 +81,7 @@ def _may_know_more(
         deployment = node.deployment or Deployment()
         own = [release for release in deployment.releases if release.name == name]
         known = newest_pointer if deployment.layout == "releases" else newest
-        if not own and is_inherited and node.up_s < REPORTS_WITHIN_S:
+        if is_inherited and node.up_s < (GOSSIPS_WITHIN_S if own else REPORTS_WITHIN_S):
             return True
         # a pointer may also arrive before its version
         lacks_tag = is_inherited and any(r.tag and f"{name}:{r.tag}" not in tags for r in own)
