@@ -93,6 +93,9 @@ from strew.telemetry.timeline import LinkStates
 RECHECK_EVERY_S = 0.5
 """A neighbour can make this node hash a stored chunk again this often."""
 
+BETWEEN_RUNS_S = 0.05
+"""A node counts as receiving for this long after a run, because a rate limit sends in bursts."""
+
 STREAM_TICK_S, STREAM_TICK_MAX_S = 0.1, 1.0
 """A node that gets everything by streams has a tick after four hops, within these bounds. Until
 it has timed a hop, the pauses grow with the time that it has waited."""
@@ -412,7 +415,7 @@ class Swarm:
         elsewhere ^= elsewhere & (state.incoming.in_flight | state.expected)
         awaiting = not elsewhere
         down = self._pull.downlink(awaiting, now)
-        is_between_runs = not state.origin and now < state.hop.pushed_s + state.hop.seconds
+        is_between_runs = not state.origin and now < state.hop.pushed_s + BETWEEN_RUNS_S
         if self._push.parents.arriving or is_between_runs:
             down = Downlink.RECEIVING
         return LinkStates(down, up, self.unavailable.bit_count(), awaiting)

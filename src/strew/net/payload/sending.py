@@ -38,6 +38,10 @@ _log = Logger(__name__)
 TURN_BYTES_MAX = SLICE_BYTES_MAX
 """Maximum number of bytes sent in one iteration of the event loop."""
 
+YIELD_S = 0.0005
+"""A connection that has just used up the node's limit wakes this much later than those that wait
+for it. Otherwise it could be first each time, and their peers would seem slow."""
+
 UNSENT_BYTES_MAX = 16 << 10
 """TCP_NOTSENT_LOWAT at the end of a chunk. The kernel reports the socket as writable again when
 less than half of this is unsent."""
@@ -274,7 +278,7 @@ class ChunkSender:
             wait_s = self._wait_s()
             if wait_s > 0:
                 self._want_writable(False)
-                self._timer = self._loop.call_later(wait_s, self._pump)
+                self._timer = self._loop.call_later(wait_s + bool(turn_bytes) * YIELD_S, self._pump)
                 return
             if turn_bytes >= TURN_BYTES_MAX:
                 self._want_writable(False)
