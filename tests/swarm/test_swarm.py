@@ -247,6 +247,8 @@ def test_expected_chunks_cannot_be_requested() -> None:
     board = fed()
     board.streams("q", 1)
     board.joins("a", {3})
+    assert link_states(board).down is Downlink.RECEIVING, "a run has just come"
+    board.wait(0.1)
     assert link_states(board).down is Downlink.NOWHERE
     board.wait(1.5 * SILENT_S)
     assert link_states(board).down is Downlink.UNOFFERED, "the stream stands still"
