@@ -16,7 +16,7 @@ from strew.cli.inputs.parameters import CommandApp
 from strew.cli.inputs.plain_arguments import bind_plain
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.streams import finish_writing
-from strew.client.loading import without_authorities
+from strew.client.loading import lean_aiohttp
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -98,7 +98,7 @@ def command_app(name: str, about: str) -> CommandApp:
 
 def app_of(command: "Command") -> CommandApp:
     """Import the module of a command, and return its `app`."""
-    with without_authorities():
+    with lean_aiohttp():
         app: CommandApp = importlib.import_module(command.module).app
     return app
 

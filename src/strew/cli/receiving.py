@@ -12,13 +12,13 @@ from strew.cli.inputs.packaged import with_unit
 from strew.cli.signals import end_with_terminal, interruptible
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.printer import Printer
-from strew.client.loading import without_authorities
+from strew.client.loading import lean_aiohttp
 from strew.settings.config import load
 
 
 def run_receiver(out: Printer) -> int:
     """Be a host of a copy. Returns the exit code. Raises StrewError."""
-    with without_authorities():
+    with lean_aiohttp():
         from strew.client.copy.receiver import receive
 
     found = with_unit(load({}, role="client"), "client", transfers=True, as_running=False)

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-_AUTHORITIES = "SSL_CERT_FILE"
+_LEAN_AIOHTTP = {"SSL_CERT_FILE": os.devnull, "FROZENLIST_NO_EXTENSIONS": "1"}
 
 
 @contextmanager
@@ -23,17 +23,19 @@ def without_collection() -> Iterator[None]:
 
 
 @contextmanager
-def without_authorities() -> Iterator[None]:
-    """Keep an import from loading the public certificate authorities. aiohttp loads all their
-    certificates when it is imported, in a tenth of a command's time. strew never uses these: a
-    fleet has its own authority, and sources get their TLS settings from
-    strew.mirrors.sources.authorities."""
-    before = os.environ.get(_AUTHORITIES)
-    os.environ[_AUTHORITIES] = os.devnull
+def lean_aiohttp() -> Iterator[None]:
+    """Keep an import of aiohttp from loading what strew never needs.
+
+    The public certificate authorities take a tenth of a command's time. A fleet has its own
+    authority, and sources get their TLS settings from strew.mirrors.sources.authorities. The
+    compiled lists of signal handlers bring the C++ library, which takes 1 MiB of memory."""
+    before = {name: os.environ.get(name) for name in _LEAN_AIOHTTP}
+    os.environ.update(_LEAN_AIOHTTP)
     try:
         yield
     finally:
-        if before is None:
-            del os.environ[_AUTHORITIES]
-        else:
-            os.environ[_AUTHORITIES] = before
+        for name, value in before.items():
+            if value is None:
+                del os.environ[name]
+            else:
+                os.environ[name] = value

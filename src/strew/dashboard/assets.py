@@ -14,8 +14,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator, Mapping
 from functools import cache
-from importlib.resources import files
-from importlib.resources.abc import Traversable
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
@@ -74,7 +73,7 @@ class Asset(NamedTuple):
 @cache
 def assets() -> Mapping[str, Asset]:
     """All served files, by their path below /ui/."""
-    return dict(_found(files("strew.dashboard") / "static", ""))
+    return dict(_found(Path(__file__).with_name("static"), ""))
 
 
 def handlers(key: FleetKey) -> dict[str, Handler]:
@@ -105,7 +104,7 @@ def handlers(key: FleetKey) -> dict[str, Handler]:
     return {"page": page, "asset": asset, "session": session}
 
 
-def _found(folder: Traversable, above: str) -> Iterator[tuple[str, Asset]]:
+def _found(folder: Path, above: str) -> Iterator[tuple[str, Asset]]:
     for entry in folder.iterdir():
         if entry.is_dir():
             yield from _found(entry, f"{above}{entry.name}/")

@@ -41,8 +41,6 @@ HOLDERS_AT_ONCE = 5000
 _GCM_NONCE = bytes(12)
 """The nonce for AES-GCM. It can be fixed, because each key encrypts only once."""
 
-_ECDSA = ec.ECDSA(hashes.SHA256())
-
 
 class Copy(msgspec.Struct, frozen=True):
     """What has changed after the cursor of a request. `authority` and `signing_key` are in PEM.
@@ -81,7 +79,7 @@ def applicant_of(asked: FellowRequest) -> Applicant:
     try:
         if not isinstance(applicant.public, ec.EllipticCurvePublicKey):
             raise ValueError("no key of a tracker")
-        applicant.public.verify(asked.signature, _statement(asked), _ECDSA)
+        applicant.public.verify(asked.signature, _statement(asked), ec.ECDSA(hashes.SHA256()))
     except UNREADABLE:
         raise DeniedError("the request is not signed by its key") from None
     return applicant

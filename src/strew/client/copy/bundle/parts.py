@@ -26,8 +26,8 @@ import gc, sys
 gc.disable()
 names, *sys.path[:] = sys.argv[1:]
 import strew.cli.receiving
-from strew.client.loading import without_authorities
-with without_authorities():
+from strew.client.loading import lean_aiohttp
+with lean_aiohttp():
     import strew.client.copy.receiver
 from strew.client.copy.bundle.making import write_parts
 write_parts(names.split())
