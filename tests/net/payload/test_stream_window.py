@@ -46,3 +46,10 @@ def test_a_trial_that_only_doubles_the_rate_is_undone_and_seldom_repeated() -> N
     factors = course(StreamWindow(), lambda window: min(window, 2 * USUAL) / 0.01)
     assert set(factors) == {1, WIDER}
     assert factors.count(WIDER) < 0.05 * len(factors)
+
+
+def test_a_long_first_run_does_not_wait_behind_the_smallest_window() -> None:
+    stream = StreamWindow()
+    stream.run_bytes = 4_000_000
+    assert stream.look(0.0, 0.002, SLACK_S, MINIMUM, 0, 0.0) == 160_000
+    assert stream.look(0.0, 0.002, SLACK_S, MINIMUM, 4_000_000, 8.0) == MINIMUM

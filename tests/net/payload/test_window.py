@@ -222,3 +222,22 @@ async def test_a_buffer_is_released_when_the_download_limit_ends() -> None:
             buckets.down.set_rate(rate)
             window.fit()
             assert bool(two.getsockopt(socket.SOL_SOCKET, SO_BUF_LOCK)) == (rate is not None)
+
+
+@pytest.mark.parametrize("passes_on", [True, False])
+async def test_a_close_site_gets_the_window_of_a_stream_only_from_a_gateway(
+    passes_on: bool,
+) -> None:
+    now_s = 100.0
+    buckets = RateBuckets.limited(None, None, lambda: now_s)
+    one, two = socket_pair(segment_bytes=8000)
+    with one, two:
+        window = Window(two, buckets, BufferPool())
+        window.is_far = True
+        for _ in range(3):
+            buckets.down.take(100_000)
+            buckets.up.take(100_000 * passes_on)
+            now_s += 1.1 * MEASURE_S
+            window.fit()
+        offered = two.getsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP)
+        assert (offered < WIDE_BYTES) == passes_on

@@ -308,7 +308,8 @@ class DataConnection:
 
     def chunk_begins(self, header: ChunkHeader) -> bool:
         if self._window is not None and header.role == Role.STREAMED:
-            self._window.fit_stream(FILLING_SLACK_S if self._owner.is_filling else SLACK_S)
+            slack_s = FILLING_SLACK_S if self._owner.is_filling else SLACK_S
+            self._window.fit_stream(slack_s, header.total)
         elif self._window is not None and self._owner.is_filling:
             self._window.fit(FILLING_SLACK_S, FILLING_SENDERS_MAX)
         elif self._window is not None:

@@ -27,6 +27,9 @@ RTT_MAX_S = 0.015
 IDLE_S = 10.0
 """After this long without a look, the next stream starts anew."""
 
+FIRST_RUN_S = 0.05
+"""The first window lets the first run come in this time, as the next look is only after it."""
+
 TRIAL_S, TRIAL_WINDOWS = 0.1, 6
 """A rate is measured over this time, and over this many windows."""
 
@@ -49,6 +52,8 @@ class StreamWindow:
     """Chooses the window of one connection."""
 
     def __init__(self) -> None:
+        self.run_bytes = 0
+        """The length of the run that begins at this look."""
         self._start(0, -math.inf)
 
     def _start(self, arrived_bytes: int, now: float) -> None:
@@ -75,6 +80,7 @@ class StreamWindow:
         """The window in bytes, when the connection has received `arrived_bytes` in all."""
         if now > self.due_s + IDLE_S:
             self._start(arrived_bytes, now)
+            minimum = max(minimum, int(self.run_bytes * min(rtt_s, RTT_MAX_S) / FIRST_RUN_S))
         own_bytes_per_s = (arrived_bytes - self._looked[1]) / max(now - self._looked[0], LOOK_MIN_S)
         slow_s = min(SLOW_LOOK_S, SLOW_LOOK_BYTES / max(1.0, node_bytes_per_s))
         self._every_s = min(2 * self._every_s, max(LOOK_MAX_S, slow_s))

@@ -6,7 +6,8 @@ Congestion Control for TCP", CoNEXT 2010). Senders write whole chunks to the soc
 keep the link busy while the processes wait for a CPU.
 
 No window is less than twice what its connection delivered in a round trip, so that it never keeps a
-distant sender below the rate of the path. The windows of far links are left to the kernel.
+distant sender below the rate of the path. The windows of far links are left to the kernel,
+unless they feed this node's streams from close by.
 
 The process sleeps until much of a slice has arrived (SO_RCVLOWAT). Else a link that is slower than
 the processor wakes it for every few packets, which costs more than hashing and writing them.
@@ -24,7 +25,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Protocol
 
-from strew.net.payload.stream_window import StreamWindow
+from strew.net.payload.stream_window import RTT_MAX_S, StreamWindow
 from strew.net.sockets.limits import RECEIVE_QUEUE_LIMITED_BYTES, ByteRate, RateBuckets
 from strew.protocol.streams import TREES
 
@@ -187,9 +188,10 @@ class Window:
         """
         self._fit(slack_s, min(self._senders.in_use, senders_max))
 
-    def fit_stream(self, slack_s: float) -> None:
+    def fit_stream(self, slack_s: float, run_bytes: int) -> None:
         """Like `fit`, for a run of a stream (strew.net.payload.stream_window)."""
         if self._buckets.down.clock() >= self._stream.due_s:
+            self._stream.run_bytes = run_bytes
             self._fit(slack_s, None)
 
     def _fit(self, slack_s: float, senders: int | None) -> None:
@@ -218,7 +220,7 @@ class Window:
         self._arrived_bytes = arrived_bytes
         rate, own = self._buckets.pace_bytes_per_s, self._arrivals.pace_bytes_per_s
         wanted = None
-        if senders is None:
+        if senders is None or self._feeds_streams(1e-6 * min_rtt_us):
             now = self._buckets.down.clock()
             wanted = self._stream.look(
                 rate, 1e-6 * min_rtt_us, slack_s, self._minimum, arrived_bytes, now
@@ -231,6 +233,13 @@ class Window:
         self._lock_buffer(wanted is not None)
         self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, clamp)
         return wanted
+
+    def _feeds_streams(self, rtt_s: float) -> bool:
+        """Whether this node passes on what comes from a close site. The kernel's window would fill
+        the queue of its downlink, where the acknowledgements of its children wait too."""
+        if not self.is_far or rtt_s > RTT_MAX_S:
+            return False
+        return 0.0 < self._buckets.down.pace_bytes_per_s < 2 * self._buckets.up.pace_bytes_per_s
 
     def _lock_buffer(self, lock: bool) -> None:
         """Stop the kernel from resizing the receive buffer, or allow it again. Each time the buffer
