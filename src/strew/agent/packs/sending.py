@@ -171,13 +171,15 @@ class PackedSending:
         return link.is_far if rate is None else self._speeds.effort_at(rate) is not None
 
     def _goes_one_by_one(self, link: PeerLink, action: SendChunk) -> bool:
-        """Whether the chunks of a run must measure the link, or may have been refused."""
+        """Whether the chunks of a run may have been refused, or must measure the link. Whole runs
+        measure it unless patches are possible, which save much more than compression."""
         taken = self._taken_by(link, action.swarm)
         if action.count == 1 or taken is None or link in self._speeds.fast:
             return False
         if taken.refused:
             return True
-        return not self._is_settled(action, taken.bases) and self._rate_of(link, taken) is None
+        may_patch = bool(taken.bases) and not self._is_settled(action, taken.bases)
+        return may_patch and self._rate_of(link, taken) is None
 
     def _is_settled(self, action: SendChunk, bases: tuple[OfferedBase, ...]) -> bool:
         if not bases and self._are_incompressible(action):

@@ -5,13 +5,12 @@ from __future__ import annotations
 import mmap
 import threading
 
+from strew.protocol.codec import SLICE_BYTES_MAX
+
 PIECE_BYTES = 256 << 10
 """The bytes that are encrypted, or read from the network, at once. Lower: more calls (at 64 KiB a
 fifth slower). Higher: longer iterations of the event loop, and more memory for each connection
 whose socket is full."""
-
-FRAME_BYTES = 3 * PIECE_BYTES
-"""A slice of up to this length is encrypted in one call, which costs less than several."""
 
 
 class _Scratch(threading.local):
@@ -20,18 +19,24 @@ class _Scratch(threading.local):
 
     def __init__(self) -> None:
         self.received = _memory(PIECE_BYTES)
-        self.plain = _memory(FRAME_BYTES + mmap.PAGESIZE)  # with room for headers and tags
-        self.encrypted = _memory(FRAME_BYTES + mmap.PAGESIZE)
+        self.plain = slice_memory()
+        self.encrypted = slice_memory()
         self._spare: list[memoryview] = []
 
     def take_encrypted(self) -> memoryview:
         """Keep `encrypted` until `give_back`. A copy of a long frame would need new pages."""
         taken = self.encrypted
-        self.encrypted = self._spare.pop() if self._spare else _memory(len(taken))
+        self.encrypted = self._spare.pop() if self._spare else slice_memory()
         return taken
 
     def give_back(self, buffer: memoryview) -> None:
         self._spare = [*self._spare[-1:], buffer]
+
+
+def slice_memory() -> memoryview:
+    """Room for a slice and the next header with their tags. Its pages are allocated when they are
+    written. A bytearray would be zeroed first, which takes 0.3 to 0.5 ms."""
+    return _memory(SLICE_BYTES_MAX + mmap.PAGESIZE)
 
 
 def _memory(size_bytes: int) -> memoryview:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import mmap
 from collections.abc import Callable
 from typing import Protocol
 
 from strew.errors import ProtocolError, UnavailableError
+from strew.net.encryption.scratch import scratch, slice_memory
 from strew.net.encryption.slice_cipher import TAG_BYTES, SliceDecryptor
 from strew.net.payload.progress import StallCheck
 from strew.net.payload.window import Window
@@ -15,7 +15,6 @@ from strew.net.sockets.limits import ByteRate
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     INTERLEAVED_MAX,
-    SLICE_BYTES_MAX,
     SLOW_RUN_S,
     TYPE_BREAK,
     TYPE_CHUNK,
@@ -34,26 +33,22 @@ KEPT_MAX = 16
 
 
 class SliceBuffer:
-    """A buffer of the pool. Whoever gets one must `release` it.
-
-    It has room for a slice and the next header with their tags, which usually arrive in one read.
-    Its memory is an anonymous mmap(2), whose pages are allocated when they are written. A bytearray
-    would be zeroed first, which takes 0.3 to 0.5 ms for each new link.
-    """
+    """A buffer of the pool. Whoever gets one must `release` it."""
 
     __slots__ = ("_pool", "view")
 
     def __init__(self, pool: BufferPool) -> None:
-        self.view = _slice_memory()
+        self.view = slice_memory()
         self._pool = pool
 
     def release(self) -> None:
         self._pool.put_back(self)
 
-
-def _slice_memory() -> memoryview:
-    size_bytes = SLICE_BYTES_MAX + CHUNK_HEADER_BYTES + 2 * TAG_BYTES
-    return memoryview(mmap.mmap(-1, size_bytes, mmap.MAP_PRIVATE))
+    def exchange(self) -> memoryview:
+        """Take other memory to decrypt into, and return the old one. The thread encrypts into that
+        next, while it is still in the processor's cache."""
+        self.view, scratch.encrypted = scratch.encrypted, self.view
+        return scratch.encrypted
 
 
 class BufferPool:
@@ -68,7 +63,6 @@ class BufferPool:
         self.limit = limit
         self._kept_max = -(-KEPT_MAX * limit // BUFFERS_MAX)
         self._free: list[SliceBuffer] = []
-        self._spare: memoryview | None = None
         self._made = 0
         self._waiting: list[Callable[[], None]] = []
 
@@ -100,15 +94,8 @@ class BufferPool:
         if self._waiting:
             self._waiting.pop(0)()
 
-    def exchange(self, buffer: SliceBuffer) -> memoryview:
-        """Give a buffer other memory to decrypt into. The old one is returned, and is valid until
-        the next call."""
-        buffer.view, self._spare = self._spare or _slice_memory(), buffer.view
-        return self._spare
-
     def free_unused(self) -> None:
         """Give the memory of all unused buffers back."""
-        self._spare = None
         self._made -= len(self._free)
         self._free.clear()
 
@@ -295,7 +282,7 @@ class ChunkReceiver(asyncio.BufferedProtocol):
             if beyond:
                 self._head[:beyond] = buffer.view[end : end + beyond]
             if self._decryptor is not None:
-                encrypted = self._pool.exchange(buffer)
+                encrypted = buffer.exchange()
                 try:
                     self._decryptor.decrypt_rest(encrypted[:end], buffer.view)
                 except UnavailableError as error:
@@ -320,7 +307,7 @@ class ChunkReceiver(asyncio.BufferedProtocol):
             self._header = header._replace(offset=offset, slice_bytes=rest_bytes)
             self._buffer, self._filled = next_buffer, 0
             if self._decryptor is not None:
-                encrypted = self._pool.exchange(buffer)
+                encrypted = buffer.exchange()
                 self._decryptor.decrypt_part(encrypted[:filled], buffer.view)
             self._sink.on_slice(header._replace(slice_bytes=filled), buffer)
 

@@ -15,12 +15,13 @@ import socket
 from collections import deque
 from collections.abc import Callable
 
-from strew.net.encryption.scratch import FRAME_BYTES, PIECE_BYTES, scratch
+from strew.net.encryption.scratch import PIECE_BYTES, scratch
 from strew.net.encryption.secured import SecuredTransport
 from strew.net.encryption.slice_cipher import SliceEncryptor
 from strew.net.payload.sending import ChunkSender
 from strew.net.sockets.limits import RateBuckets
 from strew.protocol.codec import CHUNK_HEADER_BYTES, ChunkHeader, pack_chunk_header
+from strew.protocol.messages import Role
 
 
 class SecuredChunkSender(ChunkSender):
@@ -47,7 +48,7 @@ class SecuredChunkSender(ChunkSender):
 
     def send_at_once(self, header: ChunkHeader, data: memoryview) -> bool:
         cipher = self._cipher
-        if self._encrypted or len(data) > FRAME_BYTES or type(cipher) is not SliceEncryptor:
+        if self._encrypted or type(cipher) is not SliceEncryptor:
             return False
         if not self._is_free(len(data)):
             return False
@@ -81,7 +82,8 @@ class SecuredChunkSender(ChunkSender):
         view = scratch.plain
         head_bytes = len(self._pending)
         view[:head_bytes] = self._pending
-        is_whole = head_bytes and wanted <= FRAME_BYTES and type(self._cipher) is SliceEncryptor
+        # streams are few, so each may keep a whole slice while its socket is full
+        is_whole = header.role == Role.STREAMED and type(self._cipher) is SliceEncryptor
         end = head_bytes + (wanted if is_whole else min(wanted, PIECE_BYTES))
         try:
             count = os.preadv(fd, (view[head_bytes:end],), offset)

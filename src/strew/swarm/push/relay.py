@@ -23,11 +23,11 @@ RUN_S = 0.2
 """A run has at most what its subscriber took in about this time, or two chunks. Higher: progress
 shows late."""
 
-CHEAP_S, CHEAP_BYTES = 0.035, 256 << 10
+CHEAP_S, CHEAP_BYTES = 0.045, 320 << 10
 """Whatever the plan says, a slice may have what flows in this time, up to this size. Shorter
 ones would cost the processor more time than they save."""
 
-LONG_BYTES, LONG_S = 512 << 10, 0.01
+LONG_BYTES, LONG_S = 512 << 10, 0.02
 """A run is longer than this only if it flows in this time. Higher: more memory, for no gain."""
 
 BACKGROUND_RATIO, FOREGROUND_S = 1 / 64, 0.3
