@@ -175,3 +175,12 @@ def test_an_origin_makes_no_plan_among_many_earlier_releases(earlier, plans):
     actions = play.joins(LOWER) + play.joins(HIGHER) + play.wait(0.5)
     kinds = {type(action.message).__name__ for action in actions if isinstance(action, Send)}
     assert kinds & {"Route", "Offer"} == {"Route" if plans else "Offer"}
+
+
+@pytest.mark.parametrize(("earlier", "is_mixed"), [(0, False), (2, False), (3, True)])
+def test_a_site_is_mixed_if_over_a_quarter_lacks_streams(earlier: int, is_mixed: bool) -> None:
+    sites = Sites("")
+    for number in range(8):
+        sites.on_link(f"n{number}", "", 0.001, 0.0)
+        sites.on_distance(f"n{number}", Distance(0, False, streams=number >= earlier), 0.0)
+    assert sites.is_mixed == is_mixed

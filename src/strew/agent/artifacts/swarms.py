@@ -14,6 +14,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import Peer
 from strew.lifecycle.messages import Terms
+from strew.logs import Logger
 from strew.node import PeersNamed, SourceNamed
 from strew.protocol.messages import (
     BecameOrigin,
@@ -27,6 +28,8 @@ from strew.protocol.messages import (
     swarm_key_of,
 )
 from strew.security.trust.notice import Notice, encode_notice
+
+_log = Logger(__name__)
 
 
 class ReadPosition(Struct, eq=False):
@@ -79,6 +82,9 @@ class Swarms:
                 traffic=counters,
             )
         )
+        part = self._driver.participation(swarm_key_of(artifact))
+        if terms.origin and notice and part is not None and not part.swarm.may_plan:
+            _log.info("not using streams, as many peers run an earlier release", artifact=artifact)
         if artifact in self._waiting:
             self._tell_wanted(artifact)
 
