@@ -269,7 +269,8 @@ class Traitor(Liar):
 
 
 class Drip(Liar):
-    """Sends what it is asked for, a byte a second."""
+    """Sends what it is asked for, a byte a second. A machine that follows a plan asks for nothing,
+    so a chunk that it lacks is sent to it as if in a stream."""
 
     def __init__(self, key: FleetKey, tracker: Address, manifest: Manifest, seed: int) -> None:
         super().__init__(key, tracker, manifest, seed)
@@ -291,14 +292,14 @@ class Drip(Liar):
             if chunk in self._arrived_s
         ]
 
-    def on_request(self, link: Link, index: int) -> None:
+    def on_request(self, link: Link, index: int, role: Role = Role.SERVED) -> None:
         self._requested_s.setdefault((link.peer, index), asyncio.get_running_loop().time())
-        self.peer.spawn(self._drip(link, index))
+        self.peer.spawn(self._drip(link, index, role))
 
-    async def _drip(self, link: Link, index: int) -> None:
+    async def _drip(self, link: Link, index: int, role: Role) -> None:
         data = self.garbage(index)[:SLICE_BYTES_MAX]
         head = ChunkHeader(TYPE_CHUNK, self.swarm, index, 0, self.manifest.lengths[index], 0, 0, 1)
-        head = head._replace(slice_bytes=len(data))
+        head = head._replace(role=role, slice_bytes=len(data))
         link.data.write(pack_chunk_header(head))
         while not link.data.writer.is_closing():
             link.data.write(data[:1])
@@ -309,6 +310,9 @@ class Drip(Liar):
         if isinstance(message, Have):
             for index in message.indexes:
                 self._arrived_s.setdefault((link.peer, index), asyncio.get_running_loop().time())
+            if all(peer != link.peer for peer, _ in self._requested_s):
+                count = self.manifest.chunk_count
+                self.on_request(link, self.rng.randrange(count // 2, count), Role.STREAMED)
 
 
 KINDS: dict[str, type[Liar]] = {

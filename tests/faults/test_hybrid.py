@@ -260,12 +260,14 @@ class Liar:
             Peer(announce.node, "127.0.0.1", announce.port, complete=True),
             Peer(_anybody(), "127.0.0.1", announce.port, complete=True),  # itself, by another id
         ]
-        self.lies += len(announce.wants) * len(named)
+        # a node that follows a plan asks for no peers
+        fetched = [each.artifact for each in announce.holdings if each.state == "fetching"]
+        self.lies += len(fetched) * len(named)
         handout = Handout(
             lease_s=10 * self.LIES_EVERY_S,
             interval_s=self.LIES_EVERY_S,
             seen=0,
-            peers={wanted: tuple(named) for wanted in announce.wants},
+            peers={wanted: tuple(named) for wanted in (*announce.wants, *fetched)},
         )
         return web.Response(
             body=encode(handout),

@@ -1,5 +1,6 @@
 """`status --watch` on terminals of 80 and 120 columns, in a log, and while a tracker is away."""
 
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -23,11 +24,18 @@ def crowd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Crowd]:
 
 
 @pytest.mark.parametrize("columns", [80, 120])
-def test_a_transfer_is_drawn_in_place_until_it_is_over(crowd: Crowd, columns: int) -> None:
+def test_a_transfer_is_drawn_in_place_until_it_is_over(
+    request: pytest.FixtureRequest, tmp_path: Path, columns: int
+) -> None:
+    crowd = Crowd(tmp_path)
+    request.addfinalizer(crowd.stop)
+    crowd.process.send_signal(signal.SIGSTOP)  # or it could be done before the command has started
     watching = OnTerminal(
         *("status", REFERENCE, "--watch"), env=crowd.env, cwd=crowd.folder, columns=columns
     )
     try:
+        until(lambda: f"{REFERENCE}  57.2 MiB" in "".join(watching.screen[:1]), "the first frame")
+        crowd.process.send_signal(signal.SIGCONT)
         until(lambda: "done" in "".join(watching.screen[1:2]), "the end of the bar")
     finally:
         code = watching.stop()
@@ -38,7 +46,7 @@ def test_a_transfer_is_drawn_in_place_until_it_is_over(crowd: Crowd, columns: in
     assert all(columns_of(line) < columns for line in screen[:-2]), screen
     assert any(line.startswith("rack1 ") for line in screen)
     frames = watching.written.count(f"{REFERENCE}\x1b[0m  57.2 MiB")
-    assert frames >= 2 or columns == 120  # the first of them saw it grow
+    assert frames >= 2
     assert sum(REFERENCE in line for line in screen) == 1, "frames were left standing"
 
 
