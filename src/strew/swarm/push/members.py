@@ -124,6 +124,13 @@ class PlanMembers:
             self.close_batches()
             self.restore(peer)
 
+    def acquit(self, peer: str) -> None:
+        """Undo the last failure of a machine, for which another one was to blame."""
+        if (known := self._present.get(peer) or self._away.get(peer)) and known.failures:
+            known.failures -= 1
+            if self._left_out_until_s.pop(peer, None) is not None:
+                self.restore(peer)
+
     def take_back(self, now: float) -> None:
         """Add the machines that were left out for long enough."""
         if min(self._left_out_until_s.values(), default=math.inf) <= now:

@@ -69,6 +69,8 @@ class Planner:
         """By machine: the other ends of its edges that have failed, by the fault of either."""
         self._spared: BoundedMap[str, None] = BoundedMap(MEMBERS_MAX)
         """Slow machines that keep their place for as long as they have no children."""
+        self._blamed_for: BoundedMap[str, str] = BoundedMap(MEMBERS_MAX)
+        """By machine: the sender that was blamed for a slow edge to it."""
         self._near: BoundedMap[str, None] = BoundedMap(MEMBERS_MAX)
         """Machines that are known to be in this site. Others were only named."""
         self._far_zones: set[str] = set()
@@ -209,8 +211,15 @@ class Planner:
 
     def _leave_out(self, peer: str, now: float, *, is_sender: bool = False) -> None:
         """Blame a machine, which clears the other ends of its edges. Without children it delays
-        nobody, and stays. A slow sender may come back, but only to such a place."""
-        self._doubts.pop(peer, None)
+        nobody, and stays. A slow sender may come back, but only to such a place, until one of its
+        children turns out to be slow by itself."""
+        other_ends = self._doubts.pop(peer, None) or ()
+        if is_sender:
+            for other in other_ends:
+                self._blamed_for[other] = peer
+        elif sender := self._blamed_for.pop(peer, None):
+            self._spared.pop(sender, None)
+            self._members.acquit(sender)
         for others in self._doubts.values():
             others.discard(peer)
         children = self._trees.children_of(peer)
@@ -277,7 +286,7 @@ class Planner:
         while members.changed:
             self._trees = members.wire(state.neighbours.__contains__)
             for peer in list(filter(self._trees.children_of, self._spared)):
-                del self._spared[peer]
+                self._spared.pop(peer, None)
                 self._leave_out(peer, now)
         depth = members.depth
         if not self._chunks_of:
