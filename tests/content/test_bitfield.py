@@ -115,6 +115,6 @@ def test_indexes_outside_are_refused(index: int) -> None:
     assert index not in field
 
 
-@given(st.lists(st.integers(0, SIZE_MAX - 1)))
+@given(st.lists(st.integers(0, SIZE_MAX - 1)) | st.lists(st.integers(0, SIZE_MAX - 1), min_size=33))
 def test_a_set_of_bits_has_the_indexes_it_was_made_of(indexes: list[int]) -> None:
     assert list(indexes_of(bits_of(indexes, SIZE_MAX))) == sorted(set(indexes))

@@ -18,6 +18,9 @@ _ZLIB_LEVEL = 1
 """The compression level of bitfields. A bitfield is a few hundred bytes to 128 KiB and sent once
 per neighbour: speed over ratio."""
 
+_SHIFTED_MAX = 32
+"""Up to this many indexes are added to a bit set one by one. Each costs a copy of the set."""
+
 
 class Bitfield:
     """A mutable subset of `range(size)`.
@@ -220,10 +223,12 @@ def bits_of(indexes: Sequence[int], size: int) -> int:
     """The set of these indexes, bit i for index i; IndexError for one outside of `range(size)`."""
     if not indexes:
         return 0
-    first = min(indexes)
-    if first < 0 or max(indexes) >= size:
-        raise IndexError(f"{first} to {max(indexes)} in a set of {size}")
-    bits = 0
+    first, last = min(indexes), max(indexes)
+    if first < 0 or last >= size:
+        raise IndexError(f"{first} to {last} in a set of {size}")
+    if len(indexes) <= _SHIFTED_MAX:
+        return sum([1 << (index - first) for index in set(indexes)]) << first
+    digits, one = bytearray(b"0") * (last - first + 1), ord("1")
     for index in indexes:
-        bits |= 1 << (index - first)
-    return bits << first
+        digits[last - index] = one
+    return int(digits, 2) << first
