@@ -154,4 +154,5 @@ async def test_a_node_with_few_links_takes_a_larger_manifest(links, is_sent):
         sites=SimpleNamespace(peers=lambda far: [0]),
     )
     asker.peers = LinkManifests(SimpleNamespace(node=node), dict.fromkeys(range(links), asker), {})
-    assert (await asker.peers.from_inviter(manifest.id, only_hidden=False) == raw) == is_sent
+    found = await asker.peers.from_inviter(manifest.id, only_hidden=False, asked=set())
+    assert (found == raw) == is_sent

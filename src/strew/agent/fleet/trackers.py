@@ -43,7 +43,7 @@ from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_active_name, is_pointer
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
-from strew.tasks import in_thread, next_beat
+from strew.tasks import Tasks, in_thread, next_beat
 
 if TYPE_CHECKING:
     from strew.agent.fleet.known_tokens import KnownTokens
@@ -441,11 +441,23 @@ class Trackers:
         """Get the exact bytes of a transfer's manifest from the first machine that has it. Raises
         the last error after MANIFEST_ROUNDS rounds, and DeniedError at once if all machines deny
         the request. It may travel as a patch against `base`."""
+        transfer.arriving, asked = Arriving(base), set[PeerId]()
+        async with Tasks() as tasks:
+            usual = tasks.submit(self._ask_holders(transfer, base, asked))
+            other = tasks.submit(
+                self._link_manifests.from_other_inviter(transfer.artifact, base, asked)
+            )
+            await asyncio.wait((usual, other), return_when=asyncio.FIRST_COMPLETED)
+            return other.result() if other.done() and other.result() else await usual
+
+    async def _ask_holders(
+        self, transfer: Transfer, base: Manifest | None, asked: set[PeerId]
+    ) -> bytes:
         last_error: StrewError = UnavailableError(
             f"no known tracker or peer has the manifest of {transfer.artifact}",
             hint="name one with --at or --join",
         )
-        transfer.arriving, from_inviter = Arriving(base), self._link_manifests.from_inviter
+        from_inviter = partial(self._link_manifests.from_inviter, asked=asked)
         for attempt in range(MANIFEST_ROUNDS):
             holders = self.holders(transfer)
             denials = 0

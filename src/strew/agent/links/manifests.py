@@ -39,6 +39,9 @@ FEW_LINKS, FEW_LINKS_FACTOR = 10, 4
 """A node with at most this many links takes a manifest that is this many times as large. Its
 inviter probably has as few to answer."""
 
+OTHER_INVITER_AFTER_S = (1.0, 2.0)
+"""The pauses before further inviters are asked. Lower: slow links carry manifests twice."""
+
 PACKING_PER_LINK_MAX = 8
 """The requests of one peer that may wait for packing. Further ones get the plain manifest."""
 
@@ -67,11 +70,16 @@ class LinkManifests:
         return [self._links[peer] for peer in hidden if peer in self._links]
 
     async def from_inviter(
-        self, artifact: ArtifactId, base: Manifest | None = None, *, only_hidden: bool
+        self,
+        artifact: ArtifactId,
+        base: Manifest | None = None,
+        *,
+        only_hidden: bool,
+        asked: set[PeerId],
     ) -> bytes:
         """Get the manifest from a peer that joined its swarm before this node. Returns no bytes
         if there is no such peer, or if it does not send the manifest. With `only_hidden`, only a
-        peer that HTTP cannot reach is asked."""
+        peer that HTTP cannot reach is asked. Any other is asked once, and added to `asked`."""
         node = self._driver.node
         peers = node.joined_early(swarm_key_of(artifact)) if node is not None else []
         links = [self._links[peer] for peer in peers if peer in self._links]
@@ -81,7 +89,9 @@ class LinkManifests:
             if node is not None and not all(link.is_far for link in links):
                 near = set(node.sites.peers(far=False))  # the first releases would not answer
                 links = [link for link in links if link.peer in near]
+            links = [link for link in links if link.peer not in asked]
             if links and not only_hidden:
+                asked.add(links[0].peer)
                 factor = FEW_LINKS_FACTOR if len(self._links) <= FEW_LINKS else 1
                 wanted_max = 0 if links[0].is_far else factor * NEAR_BYTES_MAX
                 async with asyncio.timeout(SHORTCUT_WITHIN_S):
@@ -90,6 +100,22 @@ class LinkManifests:
                     )
         except (StrewError, TimeoutError) as error:
             _log.debug("a link did not bring the manifest", artifact=artifact, reason=str(error))
+        return b""
+
+    async def from_other_inviter(
+        self, artifact: ArtifactId, base: Manifest | None, asked: set[PeerId]
+    ) -> bytes:
+        """Like `from_inviter`, for the case that the machine which is being asked is frozen or
+        lies. It waits first, and asks only within the site. Returns no bytes if none answers."""
+        for pause_s in OTHER_INVITER_AFTER_S:
+            await asyncio.sleep(pause_s)
+            node = self._driver.node
+            peers = node.joined_early(swarm_key_of(artifact)) if node is not None else []
+            if self.hidden(peers):
+                break
+            asked.update(peer for peer, link in self._links.items() if link.is_far)
+            if raw := await self.from_inviter(artifact, base, only_hidden=False, asked=asked):
+                return raw
         return b""
 
     async def manifest(
