@@ -356,3 +356,12 @@ def test_an_evicted_member_returns_only_after_it_started_again(known: Member) ->
     assert not membership.apply(dead(1, 9), 0.0)
     assert membership.apply(member(1, 10), 0.0)
     assert membership.living == 2
+
+
+def test_there_is_a_ring_once_half_of_the_members_are_met() -> None:
+    membership = table(member(1))
+    for number in (2, 3, 4):
+        membership.apply(member(number), 0.0)
+    assert membership.ring() == ()
+    membership.meet(peer_id(2))
+    assert membership.ring() == table(*map(member, range(1, 5))).ring() != ()

@@ -469,8 +469,10 @@ class Membership:
 
     def ring(self) -> tuple[PeerId, ...]:
         """The next and the previous member in the order of ids, among those that are probed. The
-        result is empty while there are strangers or NAT, because others may see another ring."""
-        if self.me.nat or not self.strangers.keys() <= self._apart:
+        result is empty with NAT or a full table, because others may see another ring. It is also
+        empty while most members are strangers, which random probes must meet first."""
+        is_new = len(self.strangers) > STRANGERS_SHARE_MAX * self.living
+        if self.me.nat or self.is_full or (is_new and not self.strangers.keys() <= self._apart):
             return ()
         if self._ring is None:
             probed = [member for member in self.alive() if member.id not in self._apart]
