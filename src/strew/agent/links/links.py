@@ -353,6 +353,9 @@ class Links:
         part = self._driver.participation(header.swarm)
         sender = part.swarm.find(link.peer) if part is not None else None
         is_filled = sender is not None and sender.origin and not sender.have.complete
+        if sender is not None and manifest is not None and header.role == Role.STREAMED:
+            # an upload builds no queue at the origin, and a wider window would build one here
+            is_filled &= manifest.is_provisional or not sender.publishes
         link.is_filling = is_filled or (transfer is not None and transfer.is_upload)
         self._tell_pacer(link, header)
         return self._arrivals.begins(link, header)
