@@ -17,9 +17,9 @@ from strew_experiments.lab.memory import usable_bytes
 MACHINE_BYTES = 32 << 20
 """What a machine writes besides its copy: the store's index, logs, a contender's files."""
 
-SOURCE_SPARE_BYTES = 16 << 30
-"""Free space for nodes that read from a source, since they leave a part of their disk unused. It
-takes no memory."""
+SPARE_BYTES = 16 << 30
+"""Free space, which takes no memory. Nodes that read from a source leave a part of their disk
+unused, and all nodes measure an almost full disk every second."""
 
 
 def copies_bytes(config: LabConfig) -> int:
@@ -39,8 +39,7 @@ def disks(config: LabConfig, folder: Path) -> Iterator[None]:
     if config.on_disk:
         yield
         return
-    spare_bytes = SOURCE_SPARE_BYTES if config.way.has_source else 0
-    size = f"size={copies_bytes(config) + spare_bytes}"
+    size = f"size={copies_bytes(config) + SPARE_BYTES}"
     namespaces.run(["mount", "-t", "tmpfs", "-o", size, "strewlab", str(folder)])
     try:
         yield
