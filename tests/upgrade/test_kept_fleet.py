@@ -14,7 +14,6 @@ import os
 import random
 import struct
 import sys
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -39,8 +38,6 @@ SOURCE_PORT = 24209
 SOURCE = f"127.0.0.1:{SOURCE_PORT}"
 
 MADE_IN = "/srv/strew-kept"
-
-TOKENS_LIVE_S = 365 * 86_400
 
 UPSTREAM = ("--mirror-upstream", f"http://{SOURCE}")
 COMMAND = 'echo "$STREW_NAME:$STREW_TAG" >> {log}; test "$STREW_NAME" != bad'
@@ -163,9 +160,6 @@ def check_mirror(mirror: Process) -> None:
 
 
 def check_tokens(fleet: Members, serve: Process, expected: dict[str, Any]) -> None:
-    age_s = time.time() - (fleet.folder / "expected.json").stat().st_mtime
-    if age_s > TOKENS_LIVE_S and not isinstance(fleet, DatedFleet):
-        return
     listed = fleet.call("token", "ls", "--data", str(serve.data)).final["tokens"]
     live = (token for token in listed if token["state"] == "live" and token["role"] != "admin")
     assert {token["id"]: [token["role"], token["scope"]] for token in live} == expected["tokens"]
@@ -284,8 +278,7 @@ def test_cp_updates_the_folder_of_a_release_and_keeps_the_users_files(
 @pytest.mark.timeout(900)  # each also waits for the others
 def test_names_files_commands_tokens_and_images_are_as_before(version: str, tmp_path: Path) -> None:
     expected = unpack_fleet(tmp_path, version)
-    kind = DatedFleet if version in (FIFTH, LAST) else Members  # only these have certificates
-    with source_of({}) as source, kind(tmp_path) as fleet:
+    with source_of({}) as source, DatedFleet(tmp_path) as fleet:
         source.limited, source.limiting = 1_000_000, (503, {})
         fleet.key = FleetKey.parse((tmp_path / "serve.data/fleet.key").read_text().strip())
         fleet.env |= {"STREW_FLEET_KEY": fleet.key.text, "STREW_NAME_LIFE": LIFE}
