@@ -7,7 +7,7 @@ import pytest
 
 from strew.settings.quantity import GIB, MIB
 from strew_experiments.lab.config import LabConfig
-from strew_experiments.lab.disks import copies_bytes, disks, fits_in_memory, unmount
+from strew_experiments.lab.disks import SPARE_BYTES, copies_bytes, disks, fits_in_memory, unmount
 from tests.experiments.lab.root import needs_root
 
 CONFIG = LabConfig(nodes=2, size_bytes=MIB)
@@ -19,7 +19,7 @@ CONFIG = LabConfig(nodes=2, size_bytes=MIB)
 def test_what_is_written_stays_in_memory_until_the_end(tmp_path: Path) -> None:
     with disks(CONFIG, tmp_path):
         room = os.statvfs(tmp_path)
-        assert room.f_blocks * room.f_frsize == copies_bytes(CONFIG) > 3 * MIB
+        assert room.f_blocks * room.f_frsize - SPARE_BYTES == copies_bytes(CONFIG) > 3 * MIB
         (tmp_path / "copy").write_bytes(b"x")
         with pytest.raises(RuntimeError), disks(CONFIG, tmp_path):
             raise RuntimeError("in the middle")
