@@ -37,6 +37,7 @@ from strew.logs import Logger
 from strew.net.ports.port import Port
 from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.node import Published, PublishedHere
+from strew.node.dialling import MESH_MEMBERS_MAX
 from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
@@ -442,6 +443,8 @@ class Trackers:
         the last error after MANIFEST_ROUNDS rounds, and DeniedError at once if all machines deny
         the request. It may travel as a patch against `base`."""
         transfer.arriving, asked = Arriving(base), set[PeerId]()
+        if self.fleet_size > MESH_MEMBERS_MAX:  # there a late answer mostly means a full link
+            return await self._ask_holders(transfer, base, asked)
         async with Tasks() as tasks:
             usual = tasks.submit(self._ask_holders(transfer, base, asked))
             other = tasks.submit(

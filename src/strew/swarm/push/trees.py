@@ -28,7 +28,7 @@ verification."""
 SLICES_MAX, SHORT_BYTES = 250, 64 << 10
 """However deep the trees are, a file has no more slices than this if they are shorter than this."""
 
-DEEP, DEEP_FACTOR = 6, 1.3
+DEEP, DEEP_FACTOR = 6, 1.7
 """From this depth on, such slices are this many times as long. Most edges then need a handshake,
 behind which the delay of a hop disappears."""
 
