@@ -443,7 +443,8 @@ class Trackers:
         the last error after MANIFEST_ROUNDS rounds, and DeniedError at once if all machines deny
         the request. It may travel as a patch against `base`."""
         transfer.arriving, asked = Arriving(base), set[PeerId]()
-        if self.fleet_size > MESH_MEMBERS_MAX:  # there a late answer mostly means a full link
+        if not 0 < self.fleet_size <= MESH_MEMBERS_MAX:
+            # the fleet may be large, where second requests add to links that are full already
             return await self._ask_holders(transfer, base, asked)
         async with Tasks() as tasks:
             usual = tasks.submit(self._ask_holders(transfer, base, asked))
