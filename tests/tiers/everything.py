@@ -48,7 +48,8 @@ OTHER_PYTHONS = {
 
 FAMILIES = {
     # In 196 and 913 the disk of a node with `keep` fills. In 781 a repair cannot end.
-    "tests.fleets": ("13-162,196,781,913", 50),
+    # In 512342 the origin restarts between two questions of an upload.
+    "tests.fleets": ("13-162,196,781,913,512342", 50),
     "tests.fleets.releasing": ("1-21", 6),
     "tests.fleets.lasting": ("1-12", 4),
 }

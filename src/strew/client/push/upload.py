@@ -204,7 +204,10 @@ async def _wait_for_origin(
             int(done * manifest.size_bytes), manifest.size_bytes, note=note, stage="uploading"
         )
         progress.update(manifest.name, row)
-        report = await anext(reports)
+        try:
+            report = await anext(reports)
+        except NotFoundError:
+            raise StoppingError(f"origin {client.address} has restarted") from None
     whole = TransferState(
         manifest.size_bytes, manifest.size_bytes, note="at the origin", stage="uploading"
     )
