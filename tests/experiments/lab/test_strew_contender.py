@@ -59,6 +59,7 @@ async def test_the_origin_has_the_file_before_the_clock_starts(
     monkeypatch.setattr(Bench, "warm", count_copies)  # the last step before the clock
     result = await run(config, temporary)
     assert (copies, result.clock) == ([1, 0], "publication")
+    assert result.origin_link_ratio > result.origin_sent_ratio >= 1.0
 
 
 async def test_one_killed_one_late_and_one_like_most(temporary: Path) -> None:
@@ -82,7 +83,7 @@ async def test_one_killed_one_late_and_one_like_most(temporary: Path) -> None:
     assert (early.nodes, late.nodes) == (2, 1)
     assert late.seconds_last < result.seconds_each[2] - 0.5
     assert result.origin_sent_ratio >= 1.0
-    assert result.origin_link_ratio > result.origin_sent_ratio
+    assert result.origin_link_ratio > 1.0  # what the kernel held for the killed node never left
     assert result.cpu_s_per_gib > 0
     assert result.rss_peak_bytes > 10 * MIB
 
