@@ -167,7 +167,11 @@ def test_a_slow_sender_comes_back_only_while_no_machine_follows_it() -> None:
     reports(board, "a", Finding.BACK, "a")
     assert "a" in planned(board)
     board.joins("x", streams=True)
-    assert planned(board) & set("ax") == {"x"}
+    assert planned(board) >= set("ax")  # the new machine stands before it
+    reports(board, "b", Finding.SLOW, "d")
+    planned(board)
+    reports(board, "d", Finding.BACK, "d")
+    assert planned(board) & set("ad") == {"d"}
 
 
 def test_a_slow_edge_does_not_count_against_a_parent_once_its_child_is_blamed() -> None:

@@ -83,6 +83,27 @@ def test_late_machines_change_no_edge() -> None:
     assert before < set(edges(members))
 
 
+def test_late_and_acquitted_machines_do_not_wait_behind_one_that_has_failed() -> None:
+    members = fleet(9)
+    for peer in "12":
+        members.leave_out(peer, 0.0)
+        members.pardon(peer)
+        members.wire(bool)
+    assert members.wire(bool).children_of("1") == ["2"] * TREES
+    members.acquit("2")
+    members.add(member("a"), "0", seen=True)
+    assert len(members) == 10 and members.wire(bool).children_of("1") == []
+
+
+def test_an_acquittal_covers_the_failures_that_followed_from_the_blame() -> None:
+    members = fleet(9)
+    for _ in range(2):
+        members.leave_out("1", 0.0)
+        members.pardon("1")
+    members.acquit("1")
+    assert not members.has_failed("1")
+
+
 def test_at_most_half_are_left_out_and_only_for_a_while() -> None:
     members = fleet(10)
     for peer in list(members):

@@ -2,7 +2,8 @@
 costs a handshake.
 
 A zone's machines stand in *batches*. Those that come late begin a new batch, which the last one
-feeds from its files. So they get the content in order, and delay nobody.
+feeds from its files. So they get the content in order, and delay nobody. Machines that have failed
+stand in batches of their own, after all others.
 """
 
 from __future__ import annotations
@@ -42,8 +43,8 @@ class PlanMembers:
         self._left_out_until_s: dict[str, float] = {}
         self._batches: dict[str, list[list[str]]] = {zone: []}
         self._other_zones: list[str] = []
-        self._open: dict[str, list[str]] = {}
-        """By zone: the batch that new machines join."""
+        self._open: dict[tuple[str, bool], list[str]] = {}
+        """By zone, and by whether they have failed: the batch that new machines join."""
         self.changed = False
         """Whether the next trees differ from the last."""
 
@@ -125,10 +126,11 @@ class PlanMembers:
             self.restore(peer)
 
     def acquit(self, peer: str) -> None:
-        """Undo the last failure of a machine, for which another one was to blame."""
+        """Forget the failures of a machine that was blamed for another one."""
         if (known := self._present.get(peer) or self._away.get(peer)) and known.failures:
-            known.failures -= 1
-            if self._left_out_until_s.pop(peer, None) is not None:
+            known.failures = 0
+            if self._left_out_until_s.pop(peer, None) is not None or peer in self._present:
+                self.remove(peer)  # its place was among those that have failed
                 self.restore(peer)
 
     def take_back(self, now: float) -> None:
@@ -150,7 +152,7 @@ class PlanMembers:
         for peer in sorted(new, key=is_linked, reverse=True):
             self._place(self._present[peer])
         for zone, batches in list(self._batches.items()):
-            batches[:] = filter(None, batches)
+            batches[:] = sorted(filter(None, batches), key=lambda batch: self.has_failed(batch[0]))
             if not batches and zone != self._zone:
                 del self._batches[zone]
                 self._other_zones[self._other_zones.index(zone)] = self._other_zones[-1]
@@ -170,8 +172,9 @@ class PlanMembers:
         if zone not in self._batches:
             self._batches[zone] = []
             self._other_zones.append(zone)
-        if not self._open.get(zone):
-            self._open[zone] = []
-            self._batches[zone].append(self._open[zone])
-        known.batch, known.place = self._open[zone], len(self._open[zone])
+        key = zone, known.failures > 0
+        if not self._open.get(key):
+            self._open[key] = []
+            self._batches[zone].append(self._open[key])
+        known.batch, known.place = self._open[key], len(self._open[key])
         known.batch.append(known.member.id)

@@ -286,8 +286,9 @@ class Planner:
         while members.changed:
             self._trees = members.wire(state.neighbours.__contains__)
             for peer in list(filter(self._trees.children_of, self._spared)):
-                self._spared.pop(peer, None)
-                self._leave_out(peer, now)
+                if peer in self._spared:  # an earlier one may have acquitted it
+                    del self._spared[peer]
+                    self._leave_out(peer, now)
         depth = members.depth
         if not self._chunks_of:
             self._begin(depth)
