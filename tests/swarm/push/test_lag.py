@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from strew.swarm.push.lag import LAG_S
+from strew.protocol.messages import Tick
+from strew.swarm.push.lag import BUSY_LAG_S, BUSY_S, LAG_S
 from strew.swarm.state.timing import UNTIMED_S
 from tests.swarm.board import (
     ALL,
@@ -29,6 +30,19 @@ def reports(board: Board, taking: str, seconds: float) -> set[str]:
 @pytest.mark.parametrize(("taking", "found"), [("ab", []), ("a", ["SLOW b"]), ("", ["BEHIND a b"])])
 def test_a_child_is_slow_only_if_its_sibling_keeps_up(taking: str, found: list[str]) -> None:
     assert reports(fed(1000, "ab"), taking, 4 * LAG_S) == set(found)
+
+
+@pytest.mark.parametrize(
+    ("late_s", "chunk_bytes", "is_patient"),
+    [(BUSY_S, 1 << 20, True), (0.0, 1 << 20, False), (BUSY_S, 1000, False)],
+)
+def test_a_child_may_lag_longer_where_processors_limit_the_rate(late_s, chunk_bytes, is_patient):
+    board = fed(1000, "ab", chunk_bytes=chunk_bytes)
+    reports(board, "ab", LAG_S)
+    board.now = board.swarm.deadline() + late_s
+    board.play(Tick())
+    assert reports(board, "a", 4 * LAG_S) == (set() if is_patient else {"SLOW b"})
+    assert reports(board, "a", BUSY_LAG_S) == {"SLOW b"}
 
 
 def test_short_delays_do_not_add_up() -> None:

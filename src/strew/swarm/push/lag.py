@@ -25,6 +25,11 @@ LAG_S, LAG_RUNS, LAG_RATIO = 0.12, 2.0, 0.005
 """A child may lag for this time, by this many runs, and by this share of the file. Lower: a lost
 packet costs a machine its place."""
 
+BUSY_S, BUSY_BYTES_PER_S, BUSY_LAG_S = 0.012, 8 << 20, 1.0
+"""Processors are the limit if processes wait this long for one, while a child is due this rate.
+Machines then advance in bursts, and another child would be no faster. So a lag may be this much
+longer."""
+
 UNEVEN_BYTES = 320 << 10
 """Up to this much, the runs and the share add up. On a slow link TCP alone causes such a lag."""
 
@@ -93,5 +98,8 @@ class LagWatch:
         lag_s = (now - lag.since_s) * lag.lag_bytes / max(lag.due_bytes, lag.lag_bytes, 1.0)
         still_s = now - max(lag.since_s, subscriber.moved_s)
         still_max_s = max(STILL_S, 2 * state.hop.silence_s) if state.hop.known else 2 * UNTIMED_S
-        excess = min(lag.lag_bytes / allowed_bytes, lag_s / (LAG_S + state.hop.busy_s))
+        allowed_s = LAG_S + state.hop.busy_s
+        if state.hop.busy_s > BUSY_S and lag.due_bytes > BUSY_BYTES_PER_S * (now - lag.since_s):
+            allowed_s += BUSY_LAG_S
+        excess = min(lag.lag_bytes / allowed_bytes, lag_s / allowed_s)
         return max(excess, still_s / still_max_s)
