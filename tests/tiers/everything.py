@@ -49,7 +49,8 @@ OTHER_PYTHONS = {
 FAMILIES = {
     # In 196 and 913 the disk of a node with `keep` fills. In 781 a repair cannot end.
     # In 512342 the origin restarts between two questions of an upload.
-    "tests.fleets": ("13-162,196,781,913,512342", 50),
+    # In 894749 a push moves to another tracker after its version was removed.
+    "tests.fleets": ("13-162,196,781,913,512342,894749", 50),
     "tests.fleets.releasing": ("1-21", 6),
     "tests.fleets.lasting": ("1-12", 4),
 }

@@ -25,6 +25,7 @@ from strew.discovery.announce.naming import draft_of, version_to_sign
 from strew.discovery.announce.records import ArtifactFacts
 from strew.errors import (
     DatabaseAwayError,
+    DeniedError,
     IntegrityError,
     NotFoundError,
     StrewError,
@@ -135,8 +136,9 @@ async def keep_published(
     A newer record stays, also one that withdraws the name. With `signatory` the manifest is signed
     here, as the tracker's own key may not be trusted. Raises UnavailableError."""
     name, artifact = parse_name(record.reference), ArtifactId(record.artifact)
+    present: Publication | None = None
     with contextlib.suppress(NotFoundError):
-        if (await client.resolve(name)).version >= record.version:
+        if (present := await client.resolve(name)).version >= record.version:
             return
     await client.put_manifest(artifact, raw)
     signatures = await in_detached_thread(signatory.sign_manifest, raw) if signatory else ()
@@ -144,6 +146,12 @@ async def keep_published(
     async def is_accepted() -> bool:
         try:
             await client.hand_in(name, record, signatures)
+        except DeniedError:  # also the answer to a record that is older than a withdrawal
+            if present is None:
+                with contextlib.suppress(NotFoundError):
+                    if (await client.withdraw(name, draft=True)).version >= record.version:
+                        return False
+            raise
         except UnavailableError:
             if (await client.artifact(artifact)).held:
                 return False  # other names were given there since
