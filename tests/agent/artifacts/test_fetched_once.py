@@ -8,9 +8,11 @@ from functools import partial
 
 import pytest
 
-from strew.agent.artifacts import twins
+from strew.agent.artifacts import store_steps, twins
+from strew.agent.artifacts.steps import Steps
 from strew.agent.install.late import UNAVAILABLE_S
 from strew.lifecycle.holds import HoldKind
+from strew.tasks import stoppable
 from tests.agent.gossiping_fleet import content, matching, member, push, serving, until, write
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -74,6 +76,37 @@ async def test_a_fix_during_a_download_costs_only_its_changes(tmp_path, layout, 
         await shop.push("app:1")
         await shop.until_received(0.67)
         _, fixed = await shop.push(f"app:{tag}", b"fix")
+        await shop.until_installed(fixed)
+        assert shop.received_bytes <= 1.1 * SIZE_BYTES
+
+
+@pytest.mark.parametrize("copier", [store_steps, twins], ids=["first copying", "later copying"])
+async def test_a_twin_that_ends_while_its_chunks_are_copied_is_read_again(
+    tmp_path, monkeypatch, copier
+):
+    async with open_shop(tmp_path, layout="releases") as shop:
+        first, _ = await shop.push("app:1")
+        await shop.until_received(0.3)
+        twin = shop.node.artifacts.running[first.artifact]
+        settling, copied = asyncio.Event(), asyncio.Event()
+        settle = Steps._settle
+
+        async def settle_slowly(steps, transfer, work):
+            if transfer is twin:
+                settling.set()
+                await copied.wait()
+            await settle(steps, transfer, work)
+
+        async def copy_slowly(work):
+            result = await stoppable(work)
+            if len(shop.node.artifacts.running) == 2:
+                await settling.wait()
+                copied.set()
+            return result
+
+        monkeypatch.setattr(Steps, "_settle", settle_slowly)
+        monkeypatch.setattr(copier, "stoppable", copy_slowly)
+        _, fixed = await shop.push("app:2", b"fix")
         await shop.until_installed(fixed)
         assert shop.received_bytes <= 1.1 * SIZE_BYTES
 

@@ -201,11 +201,12 @@ class Steps(StoreSteps):
     async def _reuse(self, transfer: Transfer) -> Bitfield:
         artifact, demand = transfer.artifact, transfer.demand
         unknown: dict[Manifest, Path] = {}
+        had_earlier = self._twins.has_earlier(transfer)
         async with Tasks() as tasks:
             if demand.is_filling:
                 tasks.start(self._offer_reused(artifact))
             await self._copy_known_chunks(transfer, unknown.__setitem__)
-        await self._twins.wait(transfer)
+        await self._twins.wait(transfer, had_earlier=had_earlier)
         assert transfer.manifest is not None
         for old, path in unknown.items():
             await self._predecessors.offer_unknown(transfer.manifest, old, path)

@@ -48,11 +48,20 @@ class Twins:
         self._store = store
         self._artifacts = artifacts
 
-    async def wait(self, transfer: Transfer) -> None:
+    def has_earlier(self, transfer: Transfer) -> bool:
+        """Whether another download runs that may be the twin of this one."""
+        return bool(self._earlier(transfer))
+
+    async def wait(self, transfer: Transfer, *, had_earlier: bool) -> None:
         """Return when a download has no twin, and has all chunks that its twins have brought. An
-        origin never waits, because its publisher would give up. Raises DiskError."""
+        origin never waits, because its publisher would give up. Raises DiskError.
+
+        `had_earlier` is what `has_earlier` said before the download first copied chunks. A twin may
+        have received more during that copying, and have ended."""
+        if not (had_earlier or self.has_earlier(transfer)):
+            return
         twin: Transfer | None = None
-        while twin is not None or self._earlier(transfer):
+        while True:
             earlier = self._earlier(transfer)  # first: what ends during the copying is read again
             reused_bytes, awaited = await stoppable(partial(self._reuse, transfer.artifact))
             transfer.reused_bytes += reused_bytes
@@ -96,8 +105,8 @@ class Twins:
             shared_bytes = awaited.get(other.artifact, 0)
             if not shared_bytes:
                 continue
-            if not other.is_running:  # it has ended just now, and may have left more
-                return other
+            if not other.is_running or other.state is LifeState.SETTLING:
+                return other  # it has ended just now, and may have left more
             if other.manifest is None or other.state not in _BRINGING:
                 continue
             have = self._store.bitfield(other.artifact)
