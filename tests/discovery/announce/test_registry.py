@@ -5,6 +5,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from strew.discovery.announce import peer_selection, registry
 from strew.discovery.announce.naming import PublishAsked
 from strew.discovery.announce.protocol import Announce, Handout, Holding, MachineFacts
 from strew.discovery.announce.records import Decision, Refused
@@ -154,6 +155,20 @@ def test_an_origin_gets_the_whole_fleet_and_others_24_peers(board: Board) -> Non
     origin = board.announce(announce(1, holding("app", 4, origin=True), wants=(APP,)))
     assert len(origin.peers[APP]) == 100
     assert len(board.announce(announce(2, follows=("app",))).peers[APP]) == 24
+
+
+@pytest.mark.parametrize("followers", [100, 101, 150])
+def test_an_origin_takes_no_place_in_its_own_list(
+    board: Board, monkeypatch: pytest.MonkeyPatch, followers: int
+) -> None:
+    for module in (registry, peer_selection):
+        monkeypatch.setattr(module, "PEERS_MAX", 100)
+    for number in range(followers):
+        board.announce(announce(2 + number, follows=("app",)))
+    board.with_origin()
+    board.publish()
+    origin = board.announce(announce(1, holding("app", 4, origin=True), wants=(APP,)))
+    assert len(origin.peers[APP]) == 100
 
 
 def test_a_large_manifest_is_not_sent_along(board: Board) -> None:

@@ -241,7 +241,7 @@ class Registry:
             limit = share_of_reply(position, len(wanted), given, origin=origin)
             if limit <= 0:
                 continue
-            sample = PEERS_MAX if origin else SAMPLE
+            sample = PEERS_MAX + 1 if origin else SAMPLE  # the origin itself is drawn too
             chosen = select_peers(
                 view.candidates(artifact, record.peer.zone, sample, self._rng),
                 asker=record.peer.id,
