@@ -40,9 +40,10 @@ from strew.content.bitfield import Bitfield
 from strew.content.chunker import params_for
 from strew.content.digest import artifact_id_of
 from strew.content.manifest import MAGIC_2, Manifest
+from strew.content.name_patterns import parse_pattern
 from strew.content.reference import Name, parse_address, parse_name, parse_reference
 from strew.discovery.announce import protocol as announces
-from strew.discovery.announce.patterns import follows, parse_pattern
+from strew.discovery.announce.patterns import follows
 from strew.discovery.dht import bencode, krpc
 from strew.discovery.gossip import protocol as gossip
 from strew.errors import (
@@ -69,9 +70,10 @@ from strew.security.certificates.parsing import certified_by, certified_by_der
 from strew.security.credentials import Credentials
 from strew.security.fleet_state import TOKENS_FILE
 from strew.security.trust import dsse
-from strew.security.trust.keys import PublicKey, SigningKey, member_key
+from strew.security.trust.anchors import PublicKey, parse_anchor
+from strew.security.trust.keys import SigningKey, member_key, public_key_from_pem
 from strew.security.trust.policy import Trust
-from strew.security.trust_file import TRUST_FILE, TrustFile, parse_anchor
+from strew.security.trust_file import TRUST_FILE, TrustFile
 from strew.security.vault import Vault
 from strew.settings.config import load
 from strew.settings.keys import KEYS
@@ -355,7 +357,7 @@ def keys(data: bytes) -> None:
     with contextlib.suppress(UsageError):
         assert is_token(parse_token(text))
     with contextlib.suppress(UsageError):
-        PublicKey.from_pem(data)
+        public_key_from_pem(data)
     with contextlib.suppress(ConfigurationError):
         SigningKey.from_pem(data)
     with contextlib.suppress(UsageError, ConfigurationError):

@@ -13,7 +13,7 @@ from msgspec import structs
 from strew.agent.process import Process
 from strew.agent.trust.trusting import trusting_of
 from strew.errors import ConfigurationError
-from strew.security.trust.policy import Anchor
+from strew.security.trust.anchors import Anchor
 from strew.settings.hook import parse_hook
 from strew.settings.timetable import parse_rate_or_timetable
 from tests.agent.artifacts.test_fetches import settings_in

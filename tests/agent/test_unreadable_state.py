@@ -16,7 +16,7 @@ from strew.agent.install.hooks import HOOKS_FILE, STARTS_FILE
 from strew.agent.install.places import VersionPlaces
 from strew.errors import DiskError
 from strew.security.signed_records import COPY_FILE, copied_floors, copy_floors
-from strew.security.trust.keys import KeyId
+from strew.security.trust.anchors import KeyId
 from strew.security.trust.policy import Floor
 from strew.security.vault import ADMIN_FILE, Vault
 from strew.store.disk import DiskStore

@@ -13,7 +13,7 @@ import pytest
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.records import PutPublication
 from strew.protocol.publication import Publication, Signature
-from strew.security.trust.keys import PublicKey
+from strew.security.trust.anchors import PublicKey
 from tests.discovery.announce.makers import facts
 from tests.discovery.gossip.makers import publication
 from tests.support.members import Members, Process, make_file

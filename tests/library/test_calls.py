@@ -23,7 +23,7 @@ from strew.errors import NoRoomError
 from strew.library import calls
 from strew.library.file import FolderError
 from strew.security.key_files import publisher_key
-from strew.security.trust.policy import Anchor
+from strew.security.trust.anchors import Anchor
 from tests.library.conftest import WEIGHTS, write_model
 from tests.support.machines import Fleet
 

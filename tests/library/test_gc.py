@@ -60,7 +60,7 @@ def test_a_version_that_an_ended_program_held_is_deleted(here: Path) -> None:
 
 
 def test_whatever_calls_keep_is_listed(here: Path) -> None:
-    """A new folder in the data folder needs a line in `strew.client.machine.kept`."""
+    """A new folder in the data folder needs a line in `strew.client.machine.leftovers`."""
     (here / "table").write_text("".join(f"{number},in stock\n" for number in range(400_000)))
     strew.push("table", "table:1", pack="always")
     strew.get("table:1", "got")

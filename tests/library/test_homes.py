@@ -20,7 +20,7 @@ from strew.client.versions import records as downloads
 from strew.content.digest import artifact_id_of
 from strew.content.reference import Address
 from strew.security.signed_records import COPY_FILE, SignedRecords, copied_floors, copy_floors
-from strew.security.trust.keys import KeyId
+from strew.security.trust.anchors import KeyId
 from strew.security.trust.policy import Floor
 from strew.settings.config import load
 from strew.store.disk import DiskStore

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from strew.content.name_patterns import parse_pattern
 from strew.content.paths import broken_name_rule
 from strew.content.reference import parse_name
-from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import UsageError
 from strew.protocol.publication import FileText, PatternText, ReferenceText, ZoneText
 from strew.settings.setting import parse_zone

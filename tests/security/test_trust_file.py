@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from strew.errors import ConfigurationError, DiskError, UsageError
-from strew.security.trust.policy import Anchor
-from strew.security.trust_file import TRUST_FILE, Policy, TrustFile, parse_anchor
+from strew.security.trust.anchors import Anchor, parse_anchor
+from strew.security.trust_file import TRUST_FILE, Policy, TrustFile
 from tests.security.trust.makers import ALICE, BOB, key
 from tests.support.users import OTHER, OWNER, ROOT_ONLY, as_user, entered_by_all, masked
 

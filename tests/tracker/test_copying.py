@@ -12,7 +12,7 @@ from strew.fleet_key import FleetKey
 from strew.security.access.tokens import Grant
 from strew.security.audit import AuditLog
 from strew.security.key_files import publisher_key
-from strew.security.trust.policy import Anchor
+from strew.security.trust.anchors import Anchor
 from strew.security.trust_file import TRUST_FILE, TrustFile
 from strew.security.vault import Vault
 from strew.tracker.recordings.recording_files import RecordingFiles

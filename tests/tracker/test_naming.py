@@ -12,8 +12,9 @@ from strew.discovery.announce.naming import AHEAD_MAX_S
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError, UsageError
 from strew.protocol.publication import Publication, Signature
 from strew.security.trust import dsse
+from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
-from strew.security.trust.policy import Anchor, Trust
+from strew.security.trust.policy import Trust
 from strew.security.trust.signing import Signatory
 from tests.discovery.announce.makers import announce
 from tests.security.trust.makers import ALICE, BOB, MALLORY, YEAR_S

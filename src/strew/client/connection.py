@@ -5,11 +5,10 @@ take as long as most commands (tests/cli/test_start.py)."""
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -27,13 +26,7 @@ from strew.client.machine.key_lookup import fleet_key, key_unless_token
 from strew.client.output.text import short_id
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Link, Name, Reference
-from strew.errors import (
-    ConfigurationError,
-    DeadlineExceededError,
-    IntegrityError,
-    StrewError,
-    UsageError,
-)
+from strew.errors import ConfigurationError, IntegrityError, StrewError, UsageError
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.sockets.paths import small_socket
 from strew.protocol.publication import Publication
@@ -49,7 +42,7 @@ if TYPE_CHECKING:
     from strew.client.output.listener import Listener
 
 Patience = Callable[[Callable[[], Awaitable[None]]], Awaitable[None]]
-"""Repeats a greeting until it is answered, or gives up; see strew.client.fleet.waiting."""
+"""Repeats a greeting until it is answered, or gives up; see strew.client.fleet.patience."""
 
 
 class Found(NamedTuple):
@@ -307,41 +300,3 @@ def display_trust(settings: Settings, key: FleetKey | None) -> Trusting:
     from strew.agent.trust.trusting import trusting_of
 
     return trusting_of(msgspec.structs.replace(settings, profile="lab"), key or _nobodys_key())
-
-
-class Reached(NamedTuple):
-    """How far a command has come, such as `1 of 5 nodes have it`, and where to look for the cause
-    if it comes no further."""
-
-    state: str = "not finished"
-    remedy: str = ""
-
-
-@dataclass(slots=True)
-class Deadline:
-    """What a command reports when its time is over. A command sets `reached` when it begins to
-    wait; it is called when the time is over. It sets `hint` once running it again would not resume
-    it."""
-
-    reached: Callable[[], Reached] = Reached
-    within_s: float | None = None
-    hint: str = ""
-
-
-@asynccontextmanager
-async def deadline(
-    within_s: float | None,
-    hint: str = "run the same command again, or use a longer --deadline",
-) -> AsyncIterator[Deadline]:
-    """Raise DeadlineExceededError when the time is over; None is no limit."""
-    limit = Deadline(within_s=within_s)
-    try:
-        async with asyncio.timeout(within_s) as scope:
-            yield limit
-    except TimeoutError:
-        if not scope.expired():
-            raise
-        (state, remedy), hint = limit.reached(), limit.hint or hint
-        raise DeadlineExceededError(
-            f"{state} after {within_s:g} s", hint=f"{hint}; {remedy}" if remedy else hint
-        ) from None

@@ -3,79 +3,27 @@
 import asyncio
 import contextlib
 import os
-import re
 import secrets
 from typing import Never
-from urllib.parse import unquote
 
 from strew.api.client.client import NodeClient
+from strew.api.formats.error_codes import error_kind
 from strew.api.formats.mirror_values import ImportReport, ImportRequest
-from strew.api.formats.problem import error_kind
-from strew.client.connection import Reached
+from strew.client.deadlines import Reached
 from strew.client.output.listener import Listener, TransferListener, TransferState
 from strew.client.output.text import one_line
+from strew.client.source_addresses import name_in
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.content.paths import broken_name_rule, display_name
-from strew.content.reference import BUCKET_SCHEMES, SOURCE_SCHEMES, Name, unknown_scheme
+from strew.content.reference import Name
 from strew.content.selection import EVERYTHING, Selection
-from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError, quoted
+from strew.errors import NotFoundError, ProtocolError, StrewError
 from strew.settings.hub import ENDPOINT, hub_in
 from strew.tasks import in_thread
 
 HOLD_EVERY_S = 15.0
 """How often a reading is asked for, to keep it going. This must be well within
 strew.mirrors.imports.imports.UNWANTED_S."""
-
-
-def is_address(text: str) -> bool:
-    """Whether the text is an address for the process at --at to read, rather than a path."""
-    return _scheme_of(text) in SOURCE_SCHEMES
-
-
-def check_scheme(source: str) -> None:
-    """Raise UsageError if a source is an address of a kind that strew does not read."""
-    if (scheme := _scheme_of(source)) and not is_address(source) and not os.path.lexists(source):
-        raise unknown_scheme(scheme)
-
-
-def _scheme_of(text: str) -> str:
-    found = re.match(r"([a-z][a-z0-9+.-]*)://", text.lower())
-    return found[1] if found else ""
-
-
-def unversioned(address: str) -> str:
-    """An address without the revision of a model, and without the query of a URL."""
-    scheme, _, rest = address.strip().partition("://")
-    if scheme.lower() == "hf":
-        rest = re.sub(r"@(refs/(pr|convert)/)?[^/]*", "", rest, count=1)
-    elif scheme.lower() not in BUCKET_SCHEMES:
-        rest = unquote(re.split("[?#]", rest)[0])
-    return f"{scheme.lower()}://{rest.rstrip('/')}"
-
-
-def name_in(address: str) -> str:
-    """The last part of an address."""
-    return display_name(unversioned(address).rpartition("/")[2])
-
-
-def file_name_in(text: str | None, source: str) -> str:
-    """The name of --file-name; empty without it. Raises UsageError."""
-    if text is None:
-        return ""
-    if not is_address(source):
-        raise UsageError("--file-name is for addresses, such as https://")
-    if rule := broken_name_rule(text):
-        raise UsageError(f"--file-name {quoted(text)}: {rule}")
-    return text
-
-
-def digest_in(text: str) -> str:
-    """The digest of --digest. Raises UsageError."""
-    found = text.strip().lower().removeprefix("sha256:")
-    if len(found) != 64 or not set(found) <= set("0123456789abcdef"):
-        raise UsageError(f"--digest {quoted(text)}: not sha256: and 64 hexadecimal digits")
-    return found
 
 
 class Import:

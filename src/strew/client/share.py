@@ -21,8 +21,9 @@ from strew.agent.process import Process
 from strew.agent.roles.sharer import open_sharer
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import PriorityRequest
-from strew.client.connection import Deadline, connected
-from strew.client.fleet.waiting import for_restart
+from strew.client.connection import connected
+from strew.client.deadlines import Deadline
+from strew.client.fleet.patience import for_restart
 from strew.client.machine.data_folders import from_this_machine
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.listener import Listener
@@ -38,8 +39,8 @@ from strew.client.push.local_input import (
 from strew.client.push.notice import UploadNotice
 from strew.client.push.request import Push, is_path
 from strew.client.push.tracker_steps import Deliver, Delivered, Pushing
-from strew.client.remote_sources import check_scheme, is_address
 from strew.client.share_request import Share
+from strew.client.source_addresses import check_scheme, is_address
 from strew.client.tickets.fleet import NAME, TicketFleet, all_interfaces, fleet_settings, hosts_of
 from strew.client.tickets.ticket import Ticket
 from strew.content.digest import ArtifactId

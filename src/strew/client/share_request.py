@@ -4,11 +4,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from strew.client.push.request import Push
+from strew.content.image import is_image_address
 from strew.content.paths import broken_name_rule
 from strew.content.reference import Address
 from strew.errors import UsageError, quoted
 from strew.net.sockets.listening import ALL_V4
-from strew.protocol.prefetches import is_image_address
 
 ANY_PORT: Final = Address(ALL_V4, 0)
 

@@ -197,6 +197,11 @@ def repository_at(registry: str, name: str) -> Repository:
     return Repository(registry, f"library/{name}" if is_official else name)
 
 
+def is_image_address(text: str) -> bool:
+    """Whether a text is written as the address of an image."""
+    return text.lstrip().lower().startswith(("oci://", "docker://"))
+
+
 def parse_image(text: str) -> Image:
     """[REGISTRY/]NAME[:TAG][@DIGEST], as `docker pull` reads it; oci:// may come first. Raises
     UsageError for any other text."""

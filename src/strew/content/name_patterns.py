@@ -4,12 +4,30 @@ A pattern is a reference (see strew.content.reference) in which ``*``, ``?`` and
 as in a shell; one without a tag matches every tag.
 """
 
+import re
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
+
+from strew.content.reference import REFERENCE_CHARS_MAX
+from strew.errors import UsageError, quoted
+
+PATTERN_CHARS_MAX = REFERENCE_CHARS_MAX
 
 _LETTERS = r"[A-Za-z0-9._/*?\[\]!-]*"
 PATTERN_PATTERN = rf"^{_LETTERS}(:{_LETTERS})?\Z"
 """The letters that patterns are made of: those of references, and the wild ones."""
+
+_PATTERN = re.compile(r"[A-Za-z0-9._/*?\[\]!:-]+", re.ASCII)
+
+
+def parse_pattern(text: str) -> str:
+    """Parse a pattern. UsageError names the rule that it breaks."""
+    if len(text) > PATTERN_CHARS_MAX or text.count(":") > 1 or not _PATTERN.fullmatch(text):
+        raise UsageError(
+            f"pattern {quoted(text)}: a pattern is NAME:TAG in which * ? and [..] are wild",
+            hint="for example 'app:*'",
+        )
+    return whole_pattern(text)
 
 
 def whole_pattern(pattern: str) -> str:

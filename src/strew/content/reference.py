@@ -59,6 +59,8 @@ NAME_MAX_CHARS = 128
 TAG_MAX_CHARS = 128
 """The limit of Docker's tags, which people will copy here."""
 
+REFERENCE_CHARS_MAX = NAME_MAX_CHARS + 1 + TAG_MAX_CHARS
+
 HOST_MAX_CHARS = 253
 """RFC 1035 section 2.3.4, in text form without the root's dot."""
 

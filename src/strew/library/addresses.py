@@ -13,9 +13,11 @@ import msgspec
 
 from strew.client.access import Access
 from strew.client.chunks.reader import GoneError
-from strew.client.connection import Deadline, Found, trackers_of
+from strew.client.connection import Found, trackers_of
+from strew.client.deadlines import Deadline
 from strew.client.versions.finding import find_version, patiently
 from strew.content.digest import ARTIFACT_ID_PREFIX, parse_artifact_id
+from strew.content.name_patterns import parse_pattern
 from strew.content.reference import (
     LINK_PREFIX,
     Address,
@@ -27,7 +29,6 @@ from strew.content.reference import (
     parse_reference,
     refuse_ticket,
 )
-from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import (
     ConfigurationError,
     DeniedError,

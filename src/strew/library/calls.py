@@ -19,7 +19,7 @@ from functools import wraps
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from strew import clocks
-from strew.client.connection import Deadline, deadline
+from strew.client.deadlines import Deadline, deadline
 from strew.client.output.listener import TransferState, Watch
 from strew.client.output.text import one_line
 from strew.errors import StrewError, UsageError

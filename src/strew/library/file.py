@@ -16,7 +16,8 @@ from msgspec import structs
 
 from strew.api.formats.places import signature_of
 from strew.client.access import Access
-from strew.client.connection import Deadline, connected
+from strew.client.connection import connected
+from strew.client.deadlines import Deadline
 from strew.client.machine.local_nodes import OnDisk
 from strew.client.read.reading import FileReading, Located, find_on_disk, locate
 from strew.client.remote_sources import Import

@@ -28,7 +28,8 @@ from fsspec.spec import AbstractBufferedFile
 
 from strew.client.access import Access
 from strew.client.chunks.reader import GoneError, gone
-from strew.client.connection import Deadline, Found
+from strew.client.connection import Found
+from strew.client.deadlines import Deadline
 from strew.client.read.reading import Located, locate
 from strew.client.read.tree import NoEntryError
 from strew.client.versions.finding import patiently, versions_here

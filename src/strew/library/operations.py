@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import Unpack
 
 from strew.client.access import Access
-from strew.client.connection import Deadline, Found, Reached, connected
+from strew.client.connection import Found, connected
+from strew.client.deadlines import Deadline, Reached
 from strew.client.fleet.status import reference_in, transfer_status
 from strew.client.fleet.volumes import ask_for_pods, warn_of_pods
 from strew.client.get.arrival import arrival, published
@@ -29,6 +30,7 @@ from strew.client.release.activate import Activate, run_activate
 from strew.client.release.waves import parse_share, parse_waves
 from strew.client.versions.finding import find_newest, patiently
 from strew.content.digest import ARTIFACT_ID_PREFIX
+from strew.content.image import is_image_address
 from strew.content.name_patterns import matches
 from strew.content.reference import LINK_PREFIX, Reference, parse_name
 from strew.content.selection import Patterns
@@ -37,7 +39,6 @@ from strew.library.addresses import name_meant, pattern_meant, version_found, ve
 from strew.library.calls import OnProgress, Operation, Reporter
 from strew.library.options import Options, StrPath, selection_of, settings_of
 from strew.library.results import Activated, Arrived, Fetched, Published, Pushed, Status, result_of
-from strew.protocol.prefetches import is_image_address
 from strew.protocol.publication import Publication
 from strew.settings.quantity import parse_duration
 from strew.settings.settings import Settings

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Generic, TypeVar, Unpack
 
-from strew.client.connection import Deadline
+from strew.client.deadlines import Deadline
 from strew.client.get.get import getting_patiently
 from strew.client.get.procedures import AND_SERVE
 from strew.client.get.request import Get

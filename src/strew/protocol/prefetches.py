@@ -98,11 +98,6 @@ class Group(NamedTuple):
         return (f"{PREFIX}.in{marks}:*", own) if marks else (own,)
 
 
-def is_image_address(text: str) -> bool:
-    """Whether a text is written as the address of an image."""
-    return text.lstrip().lower().startswith(("oci://", "docker://"))
-
-
 def group_of(reference: str) -> Group | None:
     """The machines that a name is meant for; None if it is not that of an image."""
     found = _NAME.match(reference)

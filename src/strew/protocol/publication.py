@@ -11,17 +11,14 @@ from typing import Annotated, Literal, TypeVar
 import msgspec
 
 from strew.content.digest import ArtifactId
-from strew.content.name_patterns import PATTERN_PATTERN
+from strew.content.name_patterns import PATTERN_CHARS_MAX, PATTERN_PATTERN
 from strew.content.paths import NAME_PATTERN
-from strew.content.reference import NAME_MAX_CHARS, REFERENCE_PATTERN, TAG_MAX_CHARS
+from strew.content.reference import REFERENCE_CHARS_MAX, REFERENCE_PATTERN
 from strew.protocol.messages import PeerId
 from strew.protocol.messages import ZoneText as ZoneText
 
 HoldingState = Literal["seeding", "fetching", "paused", "failed"]
 """State of an artifact on a node. `seeding`: complete and installed."""
-
-REFERENCE_CHARS_MAX = NAME_MAX_CHARS + 1 + TAG_MAX_CHARS
-PATTERN_CHARS_MAX = REFERENCE_CHARS_MAX
 
 COUNT_MAX = (1 << 63) - 1
 """Largest number in a message, which is also the largest in an SQLite column."""

@@ -21,6 +21,7 @@ import msgspec
 from blake3 import blake3
 
 from strew.content.digest import ArtifactId
+from strew.protocol.labels import LABELS_MAX, LabelText
 from strew.protocol.messages import Event, PeerId
 from strew.protocol.publication import (
     ArtifactText,
@@ -39,7 +40,6 @@ NUMBERS = 10_000
 """Machines are numbered from 0 to one below this, so that any share of them can be one wave.
 Several may have the same number."""
 
-LABELS_MAX = 16
 RELEASES_MAX = 256
 """Maximum number of releases that a node reports; it reports the newest ones, and failures."""
 
@@ -48,8 +48,6 @@ REPLACED_MAX = 16
 
 VOLUMES_MAX = 256
 """Maximum number of versions whose pods a node reports. A kubelet runs 110 pods by default."""
-
-LABEL_PATTERN = r"^[a-z][a-z0-9_-]*=[a-z][a-z0-9_-]*\Z"
 
 WAVE_LABEL = "wave"
 """The label that defines a machine's wave."""
@@ -65,8 +63,6 @@ HOOK_RUNS = "its hook runs"
 HOOK_FAILED = "its command "
 """How the reason of a failed node begins if it has the files, and its hook has failed. Released
 trackers and hooks recognise such a reason by these words. Users see it `reworded`."""
-
-LabelText = Annotated[str, msgspec.Meta(pattern=LABEL_PATTERN, max_length=64)]
 
 
 class Release(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):

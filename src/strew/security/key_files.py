@@ -7,7 +7,8 @@ from pathlib import Path
 from strew.errors import ConfigurationError, DiskError, UsageError, quoted
 from strew.logs import Logger
 from strew.security.certificates.files import private_bytes
-from strew.security.trust.keys import KEY_BYTES, PREFIX, PublicKey, SigningKey
+from strew.security.trust.anchors import KEY_BYTES, PREFIX, PublicKey
+from strew.security.trust.keys import SigningKey, public_key_from_pem
 from strew.store.system.linking import link_or_copy
 from strew.store.system.private import make_private
 from strew.store.system.textfile import decode_text, expanded
@@ -96,7 +97,7 @@ def read_public_key(text: str) -> PublicKey:
     try:
         if pem.startswith(PREFIX.encode()):  # the output of `strew key new`
             return PublicKey.parse(pem.decode("utf-8", "replace").strip())
-        return PublicKey.from_pem(pem)
+        return public_key_from_pem(pem)
     except UsageError as error:
         raise UsageError(f"{quoted(text)}: {error.message}", hint=error.hint) from None
 

@@ -22,7 +22,7 @@ from strew.content.digest import ArtifactId
 from strew.errors import ConfigurationError, DiskError
 from strew.logs import Logger
 from strew.protocol.publication import Signature, Signatures
-from strew.security.trust.keys import KeyId
+from strew.security.trust.anchors import KeyId
 from strew.security.trust.policy import Floor
 from strew.store.system.posix import full_disk_error, write_whole
 from strew.store.system.private import keep_database_private, make_private_folder

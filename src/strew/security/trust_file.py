@@ -13,11 +13,9 @@ from typing import Annotated
 
 import msgspec
 
-from strew.discovery.announce.patterns import parse_pattern
-from strew.errors import ConfigurationError, DiskError, UsageError, quoted
+from strew.errors import ConfigurationError, DiskError, UsageError
 from strew.protocol.publication import KeyIdText
-from strew.security.trust.keys import KeyId, PublicKey
-from strew.security.trust.policy import EVERY_NAME, Anchor
+from strew.security.trust.anchors import EVERY_NAME, Anchor, KeyId, PublicKey
 from strew.store.system.posix import write_whole
 from strew.store.system.private import keep_private, make_private_folder, remedy_for
 from strew.store.system.textfile import decode_text
@@ -60,14 +58,6 @@ class Policy(msgspec.Struct, frozen=True):
     def revoking(self, key: KeyId) -> "Policy":
         """Revoke a key. Its anchors stay: without any anchor all members would be trusted."""
         return Policy(self.anchors, tuple(dict.fromkeys((*self.revoked, key))))
-
-
-def parse_anchor(text: str) -> Anchor:
-    """Parse `KEY` or `KEY=PATTERN`. Raises UsageError."""
-    key, _, pattern = text.partition("=")
-    if not pattern and text.endswith("="):
-        raise UsageError(f"{quoted(text)}: the pattern is empty", hint="for example KEY='app:*'")
-    return Anchor(PublicKey.parse(key), parse_pattern(pattern) if pattern else EVERY_NAME)
 
 
 class TrustFile:

@@ -3,8 +3,7 @@
 import re
 from typing import NamedTuple
 
-from strew.content.name_patterns import matches
-from strew.discovery.announce.patterns import parse_pattern
+from strew.content.name_patterns import matches, parse_pattern
 from strew.errors import UsageError, quoted
 
 _WITH_PATTERN = re.compile(r"([^\s:]+(?::[^\s:]+)?):\s+(\S.*)", re.DOTALL)

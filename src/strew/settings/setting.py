@@ -16,7 +16,7 @@ import msgspec
 from strew.content.image import parse_image, parse_registry, parse_source, source_in
 from strew.content.reference import NODE_PORT, Address, parse_address
 from strew.errors import UsageError, may_be_key, quoted
-from strew.protocol.releases import LabelText
+from strew.protocol.labels import LabelText
 from strew.settings.quantity import UNLIMITED, exact_size, parse_size
 from strew.settings.timetable import Timetable
 from strew.store.system.textfile import expanded

@@ -10,17 +10,16 @@ from typing import Annotated, Literal, get_args
 
 import msgspec
 
+from strew.content.name_patterns import parse_pattern
 from strew.content.reference import NODE_PORT as NODE_PORT
 from strew.content.reference import TRACKER_PORT as TRACKER_PORT
 from strew.content.reference import Address, parse_address
 from strew.content.sizes import DiskShare
-from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import ConfigurationError
+from strew.protocol.labels import LABELS_MAX
 from strew.protocol.packing import PackMode
-from strew.protocol.releases import LABELS_MAX
 from strew.security.access.tokens import parse_token
-from strew.security.trust.policy import Anchor
-from strew.security.trust_file import parse_anchor
+from strew.security.trust.anchors import Anchor, parse_anchor
 from strew.settings.hook import Hook, parse_hook
 from strew.settings.networks import BACKGROUND, PACK, SITE_RATE
 from strew.settings.quantity import (

@@ -13,9 +13,9 @@ from strew.lifecycle.holds import HoldKind, Inside
 from strew.lifecycle.states import LifeState
 from strew.mirrors.host import Host
 from strew.protocol.messages import Invited
+from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
 from strew.security.trust.notice import Notice, encode_notice
-from strew.security.trust.policy import Anchor
 from strew.security.trust.signing import Signatory
 from strew.store.disk import DiskStore
 from strew.store.ingest.ingest import read_manifest

@@ -34,9 +34,9 @@ from strew.lifecycle.holds import HoldKind
 from strew.lifecycle.messages import Chunks, Terms
 from strew.protocol.messages import Invited
 from strew.protocol.publication import Publication
+from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
 from strew.security.trust.notice import Notice, encode_notice
-from strew.security.trust.policy import Anchor
 from strew.security.trust.signing import Signatory
 from strew.settings.hook import parse_hook
 from strew.store.disk import DiskStore

@@ -15,7 +15,7 @@ from strew.content.digest import ArtifactId
 from strew.errors import DiskError
 from strew.node import Remembered
 from strew.protocol.messages import Closed, swarm_key_of
-from strew.security.trust.policy import Anchor
+from strew.security.trust.anchors import Anchor
 from strew.security.trust_file import TrustFile
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import content, member, publish, until, write

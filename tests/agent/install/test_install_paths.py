@@ -20,7 +20,7 @@ from strew.agent.requests.transfers import require_member_at
 from strew.content.reference import Address
 from strew.errors import DeniedError
 from strew.security.audit import AUDIT_FILE
-from strew.security.trust.policy import Anchor
+from strew.security.trust.anchors import Anchor
 from strew.security.trust_file import TrustFile
 from strew.store.values import StoredArtifact
 from tests.agent.gossiping_fleet import KEY, content, member, publish, until, write

@@ -10,8 +10,8 @@ from strew.api.client.client import NodeClient
 from strew.api.formats.values import CheckRequest
 from strew.content.reference import Address, Name
 from strew.errors import DeniedError, DiskError
+from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
-from strew.security.trust.policy import Anchor
 from tests.agent.gossiping_fleet import member, push, serving, write
 
 NAME = Name("app", "1")

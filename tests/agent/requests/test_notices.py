@@ -9,9 +9,9 @@ from strew.agent.artifacts.targets import Followed
 from strew.agent.install.early_downloads import RUNNING_MAX
 from strew.lifecycle.holds import HoldKind
 from strew.protocol.messages import Invited
+from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
 from strew.security.trust.notice import Notice, encode_notice
-from strew.security.trust.policy import Anchor
 from strew.security.trust.signing import Signatory
 from tests.agent.artifacts.test_deleting import without_retention as without_retention
 from tests.agent.artifacts.test_holds import manifest_of

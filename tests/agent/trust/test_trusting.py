@@ -17,8 +17,8 @@ from strew.fleet_key import FleetKey
 from strew.protocol.publication import Publication
 from strew.security.key_files import new_signing_key, publisher_key
 from strew.security.trust import dsse
+from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import member_key
-from strew.security.trust.policy import Anchor
 from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.security.trust_file import TRUST_FILE, TrustFile
 from strew.settings.config import load

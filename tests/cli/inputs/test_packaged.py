@@ -16,7 +16,7 @@ from strew.client.machine.key_lookup import fleet_key
 from strew.client.machine.systemd import Unit
 from strew.content.reference import Address
 from strew.security.key_files import PUBLISHER_FILE, new_signing_key
-from strew.security.trust.policy import Anchor
+from strew.security.trust.anchors import Anchor
 from strew.security.trust_file import TrustFile
 from strew.settings.config import SECTIONS, load
 from strew.settings.settings import Settings

@@ -12,7 +12,6 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from strew.client.connection import Deadline
 from strew.client.copy import copying
 from strew.client.copy.copying import DESCRIPTORS_EACH, DESCRIPTORS_OWN, Copy, run_copy
 from strew.client.copy.messages import ORDER_BYTES_MAX, Order
@@ -20,6 +19,7 @@ from strew.client.copy.roster import UNSHARED
 from strew.client.copy.shells import Shell
 from strew.client.copy.ssh import Ssh
 from strew.client.copy.tunnel import frame
+from strew.client.deadlines import Deadline
 from strew.client.get.download import Downloaded
 from strew.client.push.request import Push
 from strew.client.share_request import Share

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from strew.client.fleet import waiting
+from strew.client.fleet.roster import NAMED_MAX
 from strew.protocol.releases import number_of
 from strew.telemetry.stragglers import PORT_CLOSED
 from tests.client.scripted import NEVER, NEW, OLD, OTHER, Machine, Tracker
@@ -131,9 +132,9 @@ def test_a_machine_whose_hook_failed_does_not_lack_the_files() -> None:
 
 
 def test_of_many_failed_machines_the_first_are_named() -> None:
-    machines = [stuck(number, state="failed") for number in range(1, waiting.NAMED_MAX + 4)]
+    machines = [stuck(number, state="failed") for number in range(1, NAMED_MAX + 4)]
     done = Tracker(*machines).run(*PUSH, "--wait")
-    assert done.err.count("does not have it") == waiting.NAMED_MAX
+    assert done.err.count("does not have it") == NAMED_MAX
     assert "and 3 more do not have it" in done.err
 
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from strew.discovery.announce.patterns import follower_of, follows, name_of, parse_pattern
+from strew.content.name_patterns import parse_pattern
+from strew.discovery.announce.patterns import follower_of, follows, name_of
 from strew.errors import UsageError
 
 

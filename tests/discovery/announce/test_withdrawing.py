@@ -29,7 +29,8 @@ from strew.discovery.announce.registry import (
 from strew.errors import ProtocolError
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_renewal, is_withdrawn
-from strew.security.trust.policy import Anchor, Trust
+from strew.security.trust.anchors import Anchor
+from strew.security.trust.policy import Trust
 from strew.security.trust.signing import Signatory
 from strew.tracker.state.state import MemoryState
 from tests.discovery.announce.makers import announce, artifact_id, facts, holding, publication

@@ -8,8 +8,9 @@ from strew.api.formats.values import NodeReport
 from strew.client.push.images import name_for, outdated
 from strew.content.digest import artifact_id_of
 from strew.content.image import Descriptor, Platform, entries_for, parse_image, platforms_of
+from strew.content.name_patterns import parse_pattern
 from strew.content.reference import parse_name
-from strew.discovery.announce.patterns import follows, parse_pattern
+from strew.discovery.announce.patterns import follows
 from strew.discovery.gossip.protocol import FOLLOWS_CHARS_MAX, encoded_follows
 from strew.errors import NotFoundError
 from strew.protocol.prefetches import FETCHED_FOR_S, Group, group_of

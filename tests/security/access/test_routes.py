@@ -28,8 +28,8 @@ from strew.security.access.routes import ADMIN, NODE, PUBLISH, READ, ROUTES, Pas
 from strew.security.access.signing import REPLAY_NONCE, RequestKey, sign
 from strew.security.access.tokens import DAY_S, is_token
 from strew.security.certificates.credentials import load
+from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import member_key
-from strew.security.trust.policy import Anchor
 from strew.settings.settings import Profile
 from strew.store.disk import DiskStore
 from tests.agent.artifacts.test_fetches import KEY, settings_in

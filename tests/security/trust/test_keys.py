@@ -4,7 +4,8 @@ import pytest
 
 from strew.errors import ConfigurationError, UsageError
 from strew.fleet_key import FleetKey
-from strew.security.trust.keys import PublicKey, SigningKey, is_key_id, member_key
+from strew.security.trust.anchors import PublicKey, is_key_id
+from strew.security.trust.keys import SigningKey, member_key, public_key_from_pem, verifies
 from tests.security.trust.makers import ALICE, BOB
 
 SEED = bytes.fromhex("9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60")
@@ -20,9 +21,9 @@ def test_keys_are_those_of_the_rfc() -> None:
     key = SigningKey(SEED)
     assert key.public.text == TEXT
     assert key.sign(b"") == SIGNATURE
-    assert key.public.verifies(SIGNATURE, b"")
-    assert not key.public.verifies(SIGNATURE, b" ")
-    assert not ALICE.public.verifies(SIGNATURE, b"")
+    assert verifies(key.public, SIGNATURE, b"")
+    assert not verifies(key.public, SIGNATURE, b" ")
+    assert not verifies(ALICE.public, SIGNATURE, b"")
     assert PublicKey.parse(TEXT) == key.public
 
 
@@ -66,9 +67,9 @@ MCowBQYDK2VwAyEA11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=
 
 
 def test_a_public_key_may_be_a_file_too() -> None:
-    assert PublicKey.from_pem(PUBLIC_PEM.encode()).text == TEXT
+    assert public_key_from_pem(PUBLIC_PEM.encode()).text == TEXT
     with pytest.raises(UsageError, match="not an Ed25519 key"):
-        PublicKey.from_pem(ALICE.pem)
+        public_key_from_pem(ALICE.pem)
 
 
 def test_every_holder_of_the_fleet_key_has_the_same_member_key_and_nobody_else() -> None:

@@ -6,8 +6,9 @@ import pytest
 from strew.content.name_patterns import matches
 from strew.protocol.publication import TAKEN_BACK_S, Publication, Signature
 from strew.security.trust import dsse, policy
-from strew.security.trust.keys import PublicKey, SigningKey
-from strew.security.trust.policy import Anchor, Floor, Trust
+from strew.security.trust.anchors import Anchor, PublicKey
+from strew.security.trust.keys import SigningKey
+from strew.security.trust.policy import Floor, Trust
 from strew.security.trust.record import signed
 from tests.discovery.gossip.makers import artifact_id, publication
 from tests.security.trust.makers import ALICE, BOB, MALLORY, MEMBER, YEAR_S, record

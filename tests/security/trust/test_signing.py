@@ -3,8 +3,9 @@
 import msgspec
 import pytest
 
+from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
-from strew.security.trust.policy import Anchor, Trust
+from strew.security.trust.policy import Trust
 from strew.security.trust.signing import UNSIGNED, Signatory
 from tests.discovery.gossip.makers import publication
 from tests.security.trust.makers import ALICE, BOB, MEMBER

@@ -26,7 +26,7 @@ from strew.errors import DeniedError, DiskError, NotFoundError
 from strew.net.ports.port import Identity, Port
 from strew.protocol.publication import Signature
 from strew.protocol.releases import CURRENT
-from strew.security.trust.keys import KeyId
+from strew.security.trust.anchors import KeyId
 from strew.settings.quantity import format_size
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread

@@ -24,7 +24,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol.records import Encryption, Issuing, Lock
 from strew.security.access.callers import AccessMethod, Callers
 from strew.security.access.tokens import Record
-from strew.security.trust.keys import PublicKey
+from strew.security.trust.anchors import PublicKey
 from strew.security.vault import Vault
 from strew.tasks import in_thread
 from strew.tracker.view.fleet import FleetView

@@ -36,7 +36,7 @@ from strew.security.certificates.identity import EVICTED_BACK_S
 from strew.security.certificates.keyring import FleetState, Keyring
 from strew.security.certificates.own import has_enrolled
 from strew.security.fleet_state import keep_state, state_in
-from strew.security.trust.keys import KEY_BYTES, PublicKey
+from strew.security.trust.anchors import KEY_BYTES, PublicKey
 
 if TYPE_CHECKING:
     from strew.agent.trust.hand_made import HandMade

@@ -30,7 +30,7 @@ from strew.protocol.name_index import rank
 from strew.protocol.publication import Admits, Publication
 from strew.protocol.records import Revocation, Signed, Spent
 from strew.security.access.tokens import Record
-from strew.security.trust.keys import KeyId
+from strew.security.trust.anchors import KeyId
 from strew.security.trust.policy import Trust
 from strew.security.vault import Vault
 from strew.tasks import Tasks, in_thread

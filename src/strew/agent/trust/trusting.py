@@ -23,8 +23,9 @@ from strew.logs import Logger
 from strew.protocol.publication import Publication, Signature, is_withdrawn
 from strew.security.key_files import publisher_key, read_signing_key
 from strew.security.signed_records import SignedRecords
-from strew.security.trust.keys import PublicKey, SigningKey, member_key
-from strew.security.trust.policy import EVERY_NAME, Anchor, Floor, Refusal, Trust
+from strew.security.trust.anchors import EVERY_NAME, Anchor, PublicKey
+from strew.security.trust.keys import SigningKey, member_key
+from strew.security.trust.policy import Floor, Refusal, Trust
 from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.security.trust_file import Policy, TrustFile
 from strew.settings.settings import Settings

@@ -8,7 +8,7 @@ from typing import Annotated
 import msgspec
 
 from strew.agent import control
-from strew.api.formats.problem import error_kind
+from strew.api.formats.error_codes import error_kind
 from strew.errors import UnavailableError, UsageError
 from strew.tasks import in_thread
 

@@ -6,10 +6,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from strew.api.formats.error_codes import error_kind
 from strew.discovery.announce.protocol import decoded
 from strew.errors import (
-    ConfigurationError,
-    DatabaseAwayError,
     DeniedError,
     DiskError,
     InputChangedError,
@@ -39,27 +38,6 @@ _STATUS: tuple[tuple[type[StrewError], int], ...] = (
     (DeniedError, 403),
     (DiskError, 507),
 )
-
-_BY_CODE: dict[str, type[StrewError]] = {
-    kind.code: kind
-    for kind in (
-        UsageError,
-        NotFoundError,
-        ConfigurationError,
-        InputChangedError,
-        IntegrityError,
-        ProtocolError,
-        UnavailableError,
-        DatabaseAwayError,
-        DeniedError,
-        DiskError,
-    )
-}
-
-
-def error_kind(code: str) -> type[StrewError]:
-    """The error that another process names by its code."""
-    return _BY_CODE.get(code, UnavailableError)
 
 
 _BY_STATUS: dict[int, type[StrewError]] = {
@@ -143,7 +121,7 @@ def error_of_answer(status: int, body: bytes, *, whence: str) -> StrewError:
         problem = decoded(body, _decoder, "problem")
     except ProtocolError:
         return fallback(f"{whence} answered {status}")
-    kind = _BY_CODE.get(problem.code, fallback)
+    kind = error_kind(problem.code, fallback)
     return kind(_line(f"{whence}: {problem.detail}"), hint=_line(problem.hint))
 
 

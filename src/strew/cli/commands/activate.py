@@ -17,7 +17,7 @@ from strew.cli.inputs.flags import (
 from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
-from strew.client.connection import deadline
+from strew.client.deadlines import deadline
 from strew.client.release.activate import Activate, run_activate
 from strew.client.release.waves import ALL, EVERY_MACHINE, NONE, parse_share, parse_waves
 from strew.content.reference import parse_name

@@ -10,8 +10,8 @@ from typing import Annotated, Final
 from msgspec import structs
 
 from strew.cli.call import command_app, root_app
-from strew.cli.commands.push import STDIN
 from strew.cli.inputs.flags import (
+    STDIN,
     ClientFlags,
     ConfigFlags,
     RateFlags,
@@ -29,13 +29,13 @@ from strew.cli.main import COMMANDS
 from strew.cli.signals import end_with_terminal, interruptible
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
-from strew.client.connection import deadline
 from strew.client.copy.copying import Copy, run_copy
 from strew.client.copy.host_files import read_hosts
 from strew.client.copy.hosts import parse_destination, unique
 from strew.client.copy.shells import shell_for
 from strew.client.copy.slurm import job_hosts
-from strew.client.remote_sources import is_address, name_in
+from strew.client.deadlines import deadline
+from strew.client.source_addresses import is_address, name_in
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.errors import UsageError, quoted
 from strew.store.system.textfile import expanded

@@ -11,9 +11,9 @@ from strew.cli.inputs.flags import ConfigFlags, DataFlags, Text, Texts, flag, ow
 from strew.cli.signals import EXIT_BY_SIGNAL, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
+from strew.content.name_patterns import parse_pattern
 from strew.csi.driver import CsiDriver
 from strew.csi.readiness import DriverReadiness, require_machine
-from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import ConfigurationError, UsageError, quoted
 from strew.tasks import in_thread, running
 

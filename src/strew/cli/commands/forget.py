@@ -17,7 +17,8 @@ from strew.cli.terminal.output import Output
 from strew.client.connection import connected
 from strew.client.fleet.addresses import is_called, label_of, with_addresses
 from strew.client.fleet.away import away_facts
-from strew.client.fleet.waiting import for_restart, listed
+from strew.client.fleet.patience import for_restart
+from strew.client.fleet.roster import listed
 from strew.client.naming import own_signatory, withdraw
 from strew.errors import NotFoundError, UsageError, quoted
 from strew.protocol.envelope import envelope_of

@@ -22,7 +22,8 @@ from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.client.machine import unfinished
-from strew.client.machine.kept import KEPT, Leftover, leftovers
+from strew.client.machine.kept import KEPT
+from strew.client.machine.leftovers import Leftover, leftovers
 from strew.content.digest import ArtifactId
 from strew.content.reference import parse_reference
 from strew.errors import ConfigurationError, DiskError, NotFoundError, UsageError

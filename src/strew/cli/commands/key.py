@@ -33,9 +33,15 @@ from strew.security.key_files import (
     own_public_key,
     read_public_key,
 )
-from strew.security.trust.keys import KeyId, PublicKey, is_key_id
-from strew.security.trust.policy import EVERY_NAME, Anchor
-from strew.security.trust_file import Policy, TrustFile, parse_anchor
+from strew.security.trust.anchors import (
+    EVERY_NAME,
+    Anchor,
+    KeyId,
+    PublicKey,
+    is_key_id,
+    parse_anchor,
+)
+from strew.security.trust_file import Policy, TrustFile
 from strew.settings.quantity import parse_duration
 from strew.settings.settings import Settings
 from strew.store.inspection import has_store, is_in_use

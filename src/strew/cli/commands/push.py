@@ -7,6 +7,8 @@ from typing import Annotated
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     AWAY_FLAG,
+    STDIN,
+    TIMES_FLAG,
     ClientFlags,
     ConfigFlags,
     RateFlags,
@@ -22,14 +24,12 @@ from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
-from strew.client.connection import deadline
+from strew.client.deadlines import deadline
 from strew.client.push.push import run_push
 from strew.client.push.request import Push, times_of
 from strew.errors import UsageError, quoted
 from strew.settings.quantity import parse_size
 from strew.store.ingest.scanning import KeptAttributes
-
-STDIN = "-"
 
 _DIGEST = flag("--digest", "Expected digest of an https:// file or of standard input: sha256:HEX.")
 _SIZE = flag("--size", "Expected size of standard input; exit code 4 if it ends early.")
@@ -50,11 +50,6 @@ _BASE = flag(
     "last push of NAME, if that was packed]",
 )
 _WAVE = flag("--wave", "Fetch an image only on this wave: a label such as canary, or 10%.")
-TIMES_FLAG = flag(
-    "--times",
-    "Modification times: 'keep', or one time for all files, such as 2026-01-31. [default: the time "
-    "of arrival]",
-)
 
 app = command_app(
     "push",

@@ -16,17 +16,17 @@ from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.client.connection import connected
+from strew.client.fleet.patience import for_restart
 from strew.client.fleet.status import names_of_image
 from strew.client.fleet.volumes import ask_for_pods, volume_facts, warn_of_pods
-from strew.client.fleet.waiting import for_restart
 from strew.client.machine.key_lookup import key_unless_token
 from strew.client.naming import own_signatory, withdraw
 from strew.content.digest import ArtifactId
-from strew.content.image import parse_image
+from strew.content.image import is_image_address, parse_image
 from strew.content.reference import Name, parse_name
 from strew.errors import NotFoundError, StrewError, UsageError
 from strew.fleet_key import FleetKey
-from strew.protocol.prefetches import is_image_address, is_image_name
+from strew.protocol.prefetches import is_image_name
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
 from strew.security.trust.keys import member_key

@@ -16,7 +16,7 @@ from strew.cli.inputs.flags import (
 from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
-from strew.client.connection import deadline
+from strew.client.deadlines import deadline
 from strew.client.release.rollback import run_rollback
 from strew.content.reference import LATEST, parse_name
 from strew.errors import UsageError

@@ -35,13 +35,13 @@ from strew.client.access import Access
 from strew.client.connection import (
     Found,
     connected,
-    deadline,
     display_trust,
     open_trust,
     require_trusted,
     resolve,
     trackers_of,
 )
+from strew.client.deadlines import deadline
 from strew.client.get.download import Job, download
 from strew.client.get.get import method_for
 from strew.client.machine.data_folders import is_loopback

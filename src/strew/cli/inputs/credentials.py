@@ -35,7 +35,8 @@ from strew.security.certificates.own import has_enrolled
 from strew.security.certificates.refusals import not_pinned, without_pin
 from strew.security.fleet_state import keep_state, state_in
 from strew.security.key_files import PUBLISHER_FILE
-from strew.security.trust_file import Policy, TrustFile, parse_anchor
+from strew.security.trust.anchors import parse_anchor
+from strew.security.trust_file import Policy, TrustFile
 from strew.security.vault import ADMIN_FILE, read_token
 from strew.settings.config import AUTHORITY_FILE, Configuration, Precedence
 from strew.settings.settings import Settings

@@ -147,6 +147,14 @@ def flag(name: str, about: str, *, short: str = "") -> Parameter:
     )
 
 
+STDIN = "-"
+
+TIMES_FLAG = flag(
+    "--times",
+    "Modification times: 'keep', or one time for all files, such as 2026-01-31. [default: the time "
+    "of arrival]",
+)
+
 AWAY_FLAG = flag(
     "--fail-if-away", "Fail with exit code 8 if a machine that follows the name is away."
 )

@@ -29,9 +29,7 @@ from strew.client.machine import systemd
 from strew.client.machine.data_folders import from_this_machine, own_folders
 from strew.client.machine.key_lookup import key_of_process
 from strew.errors import ConfigurationError
-from strew.security.trust.keys import SigningKey
-from strew.security.trust.policy import Anchor
-from strew.security.trust_file import TrustFile
+from strew.security.trust.anchors import Anchor
 from strew.settings.config import Configuration, Origin, Precedence, Role
 from strew.settings.keys import SETTINGS
 from strew.settings.settings import Settings
@@ -189,7 +187,9 @@ def for_clients(service: Configuration, unit: Role) -> Settings:
 
 def trusted_by(settings: Settings) -> tuple[Anchor, ...]:
     """The keys that a process trusts by its settings and its data folder."""
-    from strew.security.key_files import own_public_key  # takes long to import
+    from strew.security.key_files import own_public_key  # these take long to import
+    from strew.security.trust.keys import SigningKey
+    from strew.security.trust_file import TrustFile
 
     folder = settings.data_folder
     if not os.access(folder, os.R_OK):

@@ -5,12 +5,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Annotated
 
-from strew.cli.commands.push import STDIN, TIMES_FLAG
-from strew.cli.inputs.flags import SelectionFlags, Text, flag, read_flag
+from strew.cli.inputs.flags import STDIN, TIMES_FLAG, SelectionFlags, Text, flag, read_flag
 from strew.cli.inputs.parameters import Parameter
 from strew.client.push.request import Push, is_path, times_of
-from strew.client.remote_sources import is_address
 from strew.client.share_request import ANY_PORT, Share
+from strew.client.source_addresses import is_address
 from strew.errors import UsageError, quoted
 from strew.settings.quantity import parse_size
 from strew.settings.setting import parse_listen

@@ -11,7 +11,8 @@ from strew.content.digest import ArtifactId
 from strew.errors import IntegrityError, NotFoundError
 from strew.fleet_key import FleetKey
 from strew.protocol.publication import Publication, Signature
-from strew.security.trust.keys import KeyId, member_key
+from strew.security.trust.anchors import KeyId
+from strew.security.trust.keys import member_key
 
 
 class ShownSignature(msgspec.Struct, frozen=True):

@@ -17,8 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
-from strew.api.formats.problem import error_kind
-from strew.client.connection import Deadline
+from strew.api.formats.error_codes import error_kind
 from strew.client.copy.introductions import Introductions
 from strew.client.copy.logins import Logins
 from strew.client.copy.messages import ORDER_BYTES_MAX, HostAddresses, Introduction, Order
@@ -27,6 +26,7 @@ from strew.client.copy.roster import UNSHARED, Host, Hosts
 from strew.client.copy.shells import Session, Shell
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
+from strew.client.deadlines import Deadline
 from strew.client.get.download import Downloaded
 from strew.client.loading import without_collection
 from strew.client.output.listener import Listener, TransferListener

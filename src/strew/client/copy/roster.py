@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from strew.client.connection import Reached
+from strew.client.deadlines import Reached
 from strew.client.fleet.waiting import Awaited, KeyedRoster
 from strew.client.get.download import Downloaded
 from strew.client.output.listener import TransferState

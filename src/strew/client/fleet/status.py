@@ -26,13 +26,13 @@ from strew.client.fleet.of_name import (
 )
 from strew.client.fleet.sites import ASKED_MAX, Site, ask_for_sites, sites_of, with_sites
 from strew.client.fleet.volumes import volume_facts
-from strew.content.image import Image, parse_image
+from strew.content.image import Image, is_image_address, parse_image
 from strew.content.reference import Link, Name, Reference, parse_name, parse_reference
 from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.protocol import MachineFacts
 from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, UsageError
 from strew.protocol.messages import PeerId
-from strew.protocol.prefetches import is_image_address, is_image_name, is_name_of
+from strew.protocol.prefetches import is_image_name, is_name_of
 from strew.protocol.publication import Publication
 from strew.protocol.releases import HOOK_RUNS, Release
 from strew.settings.settings import Settings

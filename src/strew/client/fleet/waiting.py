@@ -1,24 +1,19 @@
 """How commands wait: the timeouts, the loop that repeats a request, and the record of the machines
-that a command waits for. Times are seconds of the event loop's clock."""
+that a command waits for. Times are seconds of the event loop's clock.
+
+This module imports nothing of the HTTP API, so that `strew cp` can log in early."""
 
 import asyncio
-import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from random import Random
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Final, Generic, TypeVar
 
-from strew.api.client.connection import NoAnswerError
-from strew.api.formats.values import NodeReport, SwarmNode
-from strew.client.connection import Patience
-from strew.client.fleet.addresses import Node, label_of
-from strew.client.output.listener import Listener
-from strew.client.output.text import first_few, one_line
+from strew.client.output.text import one_line
 from strew.errors import NotFoundError, StrewError, UnavailableError
 from strew.limits.backoff import Backoff
-from strew.protocol.messages import PeerId
 
 _T = TypeVar("_T")
 
@@ -115,29 +110,6 @@ async def retrying(
         await asyncio.sleep(pauses.pause_s(failures, rng))
 
 
-async def until_answered(
-    work: Callable[[], Awaitable[_T]], out: Listener, within_s: float = math.inf
-) -> _T:
-    """The result of `work`, which begins again whenever the tracker gives no answer. Raises
-    NoAnswerError after `within_s`; without it, only the caller's deadline ends that."""
-    has_warned = False
-
-    def warn(error: StrewError) -> None:
-        nonlocal has_warned
-        if not has_warned:
-            limit = "until the deadline" if math.isinf(within_s) else f"for {within_s:.0f} s"
-            out.warn(f"{error.message}: trying again {limit}")
-        has_warned = True
-
-    return await retrying(work, (NoAnswerError,), within_s, on_error=warn)
-
-
-def for_restart(out: Listener) -> Patience:
-    """The patience of a command that begins while its tracker restarts. It warns at once, as the
-    address may also be mistyped."""
-    return lambda greet: until_answered(greet, out, RESTART_S)
-
-
 async def poll(
     request: Callable[[], Awaitable[_T]],
     pauses: Callable[[_T], Backoff],
@@ -194,20 +166,6 @@ class Awaited:
         return one_line(self.why) + (f" ({one_line(self.remedy)})" if self.remedy else "")
 
 
-@dataclass(slots=True)
-class Machine(Awaited, Generic[Node]):
-    """A machine of a fleet that is waited for. `listed_s` is the time of the last report with
-    it."""
-
-    node: Node
-    listed_s: float
-    download: StallTimer
-
-    def on_download(self, report: SwarmNode, now: float) -> None:
-        amount = report.have_chunks, report.received_bytes
-        self.download.update(amount, now, is_busy=report.received_bytes_per_s > 0.0)
-
-
 _K = TypeVar("_K")
 _M = TypeVar("_M", bound=Awaited)
 
@@ -239,28 +197,3 @@ class KeyedRoster(Generic[_K, _M]):
     @property
     def awaited(self) -> list[_M]:
         return [machine for machine in self.missing if not machine.has_failed]
-
-
-Roster: TypeAlias = KeyedRoster[PeerId, _M]
-"""The machines of a fleet that a command waits for, by their peer ids."""
-
-# --- naming machines -----------------------------------------------------------------------------
-
-NAMED_MAX: Final = 20
-"""Machines named one by one; `strew status` shows all."""
-
-
-def tell_of(
-    machines: Sequence[Machine[Node]], say: Callable[[str], None], more: str, one: str = ""
-) -> None:
-    """Say a line about each machine. `more` follows the number of those left out, `one` each
-    name."""
-    for machine in machines[:NAMED_MAX]:
-        say(f"{label_of(machine.node)}{one}: {machine.explanation}")
-    if len(machines) > NAMED_MAX:
-        say(f"and {len(machines) - NAMED_MAX} more {more}")
-
-
-def listed(nodes: Iterable[NodeReport]) -> str:
-    """Some machines, for a message."""
-    return first_few(list(map(label_of, nodes)), NAMED_MAX)

@@ -10,10 +10,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from strew.api.client.client import NodeClient
+from strew.api.formats.error_codes import error_kind
 from strew.api.formats.places import signature_of
-from strew.api.formats.problem import error_kind
 from strew.client.access import Access
-from strew.client.connection import Deadline, Found, Reached
+from strew.client.connection import Found
+from strew.client.deadlines import Deadline, Reached
 from strew.client.fleet.waiting import START_S, retrying
 from strew.client.get.download_folder import store_folder_for, target_lock
 from strew.client.get.get import getting_unless_recorded

@@ -9,7 +9,8 @@ import msgspec
 
 from strew.client.access import Access
 from strew.client.chunks.reader import FETCHING_S, chunk_reader
-from strew.client.connection import Deadline, Found
+from strew.client.connection import Found
+from strew.client.deadlines import Deadline
 from strew.client.get.download import Downloaded, Job
 from strew.client.get.download_folder import without_new_folders
 from strew.client.get.http_method import HttpMethod
@@ -169,7 +170,7 @@ async def _recorded_for_ticket(request: Get, settings: Settings) -> Got | None:
 def _rules_for(request: Get, found: Found) -> MergeRules:
     name = found.reference.partition(":")[0] if found.publication is not None else ""
     if request.is_model:
-        from strew.client.remote_sources import unversioned
+        from strew.client.source_addresses import unversioned
 
         name = unversioned(request.reference)
     selection = EVERYTHING if request.hf_cache else request.selection  # a cache has other paths

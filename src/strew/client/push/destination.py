@@ -14,6 +14,7 @@ from strew.api.client.connection import NoAnswerError, StoppingError
 from strew.api.client.failover import MovedError, bound
 from strew.api.formats.values import CheckReport, CheckRequest
 from strew.client.fleet import waiting
+from strew.client.fleet.patience import until_answered
 from strew.client.output.listener import Listener
 from strew.content.paths import display_name
 from strew.content.reference import Name
@@ -87,7 +88,7 @@ class PushDestination(msgspec.Struct, frozen=True):
                     paused_s += STOPPING_PAUSE_S
                 else:
                     restarts += 1
-                await waiting.until_answered(self._require_answer, self.out, waiting.TRACKER_S)
+                await until_answered(self._require_answer, self.out, waiting.TRACKER_S)
 
     async def _require_answer(self) -> None:
         with suppress(DeniedError):  # that is an answer, and the push may sign with another key

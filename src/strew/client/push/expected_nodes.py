@@ -23,7 +23,8 @@ from typing import Final
 from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
 from strew.client.fleet import waiting
 from strew.client.fleet.of_name import is_in_hook
-from strew.client.fleet.waiting import Machine, Roster, StallTimer
+from strew.client.fleet.roster import Machine, Roster
+from strew.client.fleet.waiting import StallTimer
 from strew.client.release.wave_progress import WaveMachine, WaveProgress
 from strew.client.release.waves import keeps_versions
 from strew.protocol.messages import PeerId

@@ -13,11 +13,12 @@ import msgspec
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport, SwarmSummary
-from strew.client.connection import Reached
+from strew.client.deadlines import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
 from strew.client.fleet.away import Retirements, away_from, finish
 from strew.client.fleet.of_name import report_for
+from strew.client.fleet.roster import tell_of
 from strew.client.fleet.sites import limit_lines
 from strew.client.fleet.status import limited_sites
 from strew.client.naming import PublishedName
@@ -133,7 +134,7 @@ class FleetWait:
         timed = self._timed_nodes(report)
         done_s = sorted(node.done_s for node in timed if node.done_s is not None)
         received = _mean_received(timed)
-        waiting.tell_of(noted, out.note, "have messages")
+        tell_of(noted, out.note, "have messages")
         if nodes.total:
             traffic = _traffic(received, self._publication.size_bytes, sent_ratio)
             self._goal.note_summary(_summary(nodes, done_s), traffic)
@@ -359,8 +360,8 @@ class FleetWait:
     def _warn_of_missing(self) -> None:
         lacking = [machine for machine in self._nodes.missing if not machine.has_files]
         failed = [machine for machine in self._nodes.missing if machine.has_files]
-        waiting.tell_of(lacking, self._out.warn, "do not have it", one=" does not have it")
-        waiting.tell_of(failed, self._out.warn, "failed")
+        tell_of(lacking, self._out.warn, "do not have it", one=" does not have it")
+        tell_of(failed, self._out.warn, "failed")
 
 
 # --- reports -------------------------------------------------------------------------------------

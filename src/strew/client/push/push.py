@@ -17,8 +17,9 @@ import msgspec
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import PriorityRequest
-from strew.client.connection import Deadline, connected
-from strew.client.fleet.waiting import for_restart, until_answered
+from strew.client.connection import connected
+from strew.client.deadlines import Deadline
+from strew.client.fleet.patience import for_restart, until_answered
 from strew.client.naming import own_signatory
 from strew.client.output.listener import Listener
 from strew.client.output.text import counted, one_line, savings
@@ -36,12 +37,12 @@ from strew.client.push.sources import ImageSource, deliver_address, deliver_stor
 from strew.client.push.tracker_steps import Deliver, Pushed, Pushing
 from strew.client.release.rollout import require_staging
 from strew.client.release.waves import WaveRule
-from strew.client.remote_sources import check_scheme, is_address
+from strew.client.source_addresses import check_scheme, is_address
 from strew.content.digest import ArtifactId
-from strew.content.image import Image, parse_image
+from strew.content.image import Image, is_image_address, parse_image
 from strew.content.reference import LATEST, parse_name, parse_reference
 from strew.errors import UsageError
-from strew.protocol.prefetches import is_image_address, is_image_name
+from strew.protocol.prefetches import is_image_name
 from strew.protocol.releases import is_pointer
 from strew.protocol.zones import canonical
 from strew.settings.quantity import format_size

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import BinaryIO
 
-from strew.client.remote_sources import digest_in, file_name_in, is_address, name_in
+from strew.client.source_addresses import digest_in, file_name_in, is_address, name_in
 from strew.content.digest import ARTIFACT_ID_PREFIX
+from strew.content.image import is_image_address
 from strew.content.reference import LATEST, Name, parse_name
 from strew.errors import UsageError, quoted
-from strew.protocol.prefetches import is_image_address
 from strew.store.ingest.scanning import PLAIN, KeptAttributes
 from strew.store.system.textfile import expanded
 

@@ -11,7 +11,7 @@ from strew.api.client.client import NodeClient
 from strew.api.client.failover import bound
 from strew.api.formats.values import CheckReport, PriorityRequest
 from strew.client.access import member_key
-from strew.client.connection import Deadline
+from strew.client.deadlines import Deadline
 from strew.client.machine.temp_folder import size_of_input, temporary_folder
 from strew.client.output.listener import Listener
 from strew.client.push.destination import PushDestination, check, check_name
@@ -22,7 +22,8 @@ from strew.client.push.notice import UploadNotice
 from strew.client.push.request import Push
 from strew.client.push.tracker_steps import Deliver, Delivered
 from strew.client.push.upload import UPLOADING, is_intact_at, upload
-from strew.client.remote_sources import Import, name_in
+from strew.client.remote_sources import Import
+from strew.client.source_addresses import name_in
 from strew.content.digest import ArtifactId
 from strew.content.image import Image
 from strew.content.manifest import NEWEST_FORMAT

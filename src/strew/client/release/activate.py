@@ -12,10 +12,12 @@ from msgspec.structs import replace
 from strew import clocks
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import NodeReport
-from strew.client.connection import Deadline, Reached, connected
+from strew.client.connection import connected
+from strew.client.deadlines import Deadline, Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.away import away_from, away_text, finish
-from strew.client.fleet.waiting import for_restart
+from strew.client.fleet.patience import for_restart
+from strew.client.fleet.roster import listed, tell_of
 from strew.client.output.listener import Listener
 from strew.client.output.text import counted
 from strew.client.release.history import CHANGED_PAUSE_S, version_text
@@ -150,7 +152,7 @@ class _Waves:
             progress, present = await self._follow(wave, following, begun, readiness, present)
             reports.append({"wave": wave.rule.text, "tag": wave.tag, **progress.facts()})
             out.event("wave", **facts, **reports[-1])
-            waiting.tell_of(progress.failed, out.warn, "failed")
+            tell_of(progress.failed, out.warn, "failed")
             if progress.has_failed:
                 self._rollout.warn_of_unknown(out)
                 facts |= {"waves": reports, "complete": False}
@@ -217,7 +219,7 @@ class _Waves:
         if readiness.lacking:
             self._out.warn(
                 f"these machines do not have {self._name} yet, and activate it when they do: "
-                f"{waiting.listed(readiness.lacking)}"
+                f"{listed(readiness.lacking)}"
             )
         return readiness
 
@@ -261,7 +263,7 @@ class _Waves:
             self._out.note(f"waiting for {lacking} that still download {name}")
         self._limit.reached = lambda: Reached(
             f"{len(readiness.lacking)} of {readiness.total} machines do not have {name}",
-            f"not done: {waiting.listed(readiness.lacking)}",
+            f"not done: {listed(readiness.lacking)}",
         )
         timer = waiting.StallTimer(now())
         while readiness.lacking and self._refusal(readiness):

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
-from strew.client.fleet import waiting
+from strew.client.fleet.roster import listed
 from strew.client.output.text import counted
 from strew.client.release.wave_progress import Tolerance
 from strew.client.release.waves import Share, WaveRule, is_in_wave, keeps_versions, require_growth
@@ -78,7 +78,7 @@ class Readiness:
         if self.total - len(self.lacking) < needed:
             return PartialError(
                 f"{len(self.lacking)} of {self.total} machines do not have {version} yet: "
-                f"{waiting.listed(self.lacking)}",
+                f"{listed(self.lacking)}",
                 hint="wait until they have it, or accept fewer with --quorum: the others activate "
                 "it once they have it",
             )
@@ -86,7 +86,7 @@ class Readiness:
             candidates = members if rule.label else self.nodes
             if not rule.is_all and all(node.id in self._late for node in candidates):
                 return PartialError(
-                    f"no machine of wave {rule.text} has {version} yet: {waiting.listed(members)}",
+                    f"no machine of wave {rule.text} has {version} yet: {listed(members)}",
                     hint="wait until one has it: --quorum does not skip a wave",
                 )
         return None

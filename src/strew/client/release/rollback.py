@@ -8,10 +8,12 @@ from msgspec.structs import replace
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.api.formats.values import NodeReport
-from strew.client.connection import Deadline, connected
+from strew.client.connection import connected
+from strew.client.deadlines import Deadline
 from strew.client.fleet import waiting
 from strew.client.fleet.away import away_from, finish
-from strew.client.fleet.waiting import for_restart
+from strew.client.fleet.patience import for_restart
+from strew.client.fleet.roster import listed, tell_of
 from strew.client.naming import until_accepted
 from strew.client.output.listener import Listener
 from strew.client.release.history import CHANGED_PAUSE_S, NameState, read_history, version_text
@@ -188,7 +190,7 @@ async def roll_back(
     progress = await rollout.wait(
         record, nodes.values(), withdrawn=last, given_up=given_up, out=out
     )
-    waiting.tell_of(progress.failed, out.warn, "failed")
+    tell_of(progress.failed, out.warn, "failed")
     rollout.warn_of_unknown(out)
     named = sorted((other for other in names if other.artifact == record.artifact), key=rank)
     reference = (version_in(name, named) or record).reference
@@ -273,7 +275,7 @@ def _warn_of_staying(rollout: Rollout, name: str, nodes: list[NodeReport], out: 
     """Name those of the machines that a rollback does not reach."""
     if staying := [node for node in nodes if not rollout.reaches(node)]:
         out.warn(
-            f"these machines do not follow {name}:{CURRENT}: {waiting.listed(staying)}; they keep "
+            f"these machines do not follow {name}:{CURRENT}: {listed(staying)}; they keep "
             f"their version ({_PUSH_FOR_THEM})"
         )
 
@@ -304,7 +306,7 @@ async def _check_followers(
         )
     if nodes and len(unreached) == len(nodes) and all(r.reference != current for r in left):
         raise ConfigurationError(
-            f"these machines do not follow {current}: {waiting.listed(unreached)}",
+            f"these machines do not follow {current}: {listed(unreached)}",
             hint=_PUSH_FOR_THEM,
         )
     _warn_of_staying(rollout, name, unreached, out)
@@ -313,5 +315,5 @@ async def _check_followers(
     if flat and file not in (None, left[0].name):
         out.warn(
             f"{file!r} does not replace {left[0].name!r} on machines with the layout flat: "
-            f"{waiting.listed(flat)}"
+            f"{listed(flat)}"
         )

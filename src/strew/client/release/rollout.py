@@ -14,10 +14,11 @@ import msgspec
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
-from strew.client.connection import Reached
+from strew.client.deadlines import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import label_of
 from strew.client.fleet.away import Retirements, away_from
+from strew.client.fleet.roster import NAMED_MAX, listed
 from strew.client.output.listener import Listener
 from strew.client.output.text import first_few
 from strew.client.release.history import returning_text
@@ -109,9 +110,7 @@ class Rollout:
         series = f"they follow only some tags of {self._name}, and report no active version yet"
         for is_series, why in ((False, UNKNOWN_LAYOUT), (True, series)):
             if nodes := [node for node in self._unknown if keeps_versions(node) == is_series]:
-                out.warn(
-                    f"not waited for: {waiting.listed(nodes)} ({why}; check there what is active)"
-                )
+                out.warn(f"not waited for: {listed(nodes)} ({why}; check there what is active)")
 
     def _warn_of_previous(self, out: Listener) -> None:
         """Name the followers that take `previous` for the newest version until `current` comes.
@@ -121,7 +120,7 @@ class Rollout:
         if old := [node for node in followers if node.lease_s > 0 and not node.deployment]:
             out.warn(
                 f"nodes of release 0.1.0 may install {previous} for a moment: "
-                f"{waiting.listed(old)} (upgrade them, or start them with "
+                f"{listed(old)} (upgrade them, or start them with "
                 f"--follow {self._name}:{CURRENT} in place of their pattern)"
             )
 
@@ -261,13 +260,13 @@ async def require_staging(client: NodeClient, name: Name, out: Listener, otherwi
     if flat := [node for node in away if node.deployment and not keeps_versions(node)]:
         raise ConfigurationError(
             f"these machines are away and have the layout flat, so they would install {name} as "
-            f"soon as they return: {waiting.listed(flat)}",
+            f"soon as they return: {listed(flat)}",
             hint="start them with --layout releases, run 'strew forget HOST' for those that will "
             f"not return, or {otherwise}",
         )
     if unknown := [node for node in away if node.deployment is None]:
         out.warn(
-            f"these machines are away and their layout is unknown: {waiting.listed(unknown)}; "
+            f"these machines are away and their layout is unknown: {listed(unknown)}; "
             f"unless they run with --layout releases, they will install {name} as soon as they "
             "return, without waiting for its activation"
         )
@@ -285,6 +284,6 @@ def _require_releases(nodes: Iterable[NodeReport], name: Name, otherwise: str) -
     if not all(node.deployment for node in at_once):
         remedy = f"upgrade the older ones and {remedy}, name a tracker of the others with --at"
     raise ConfigurationError(
-        f"these machines would install {name} at once: {first_few(labels, waiting.NAMED_MAX)}",
+        f"these machines would install {name} at once: {first_few(labels, NAMED_MAX)}",
         hint=f"{remedy}, or {otherwise}",
     )

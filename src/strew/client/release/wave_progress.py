@@ -14,10 +14,11 @@ from msgspec.structs import replace
 
 from strew.api.formats.rows import NameRecords, ReleaseRow
 from strew.api.formats.values import NodeReport, SwarmNode
-from strew.client.connection import Reached
+from strew.client.deadlines import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
-from strew.client.fleet.waiting import Machine, Roster, StallTimer
+from strew.client.fleet.roster import Machine, Roster, listed
+from strew.client.fleet.waiting import StallTimer
 from strew.client.output.text import counted
 from strew.client.release.waves import ALL, Share, is_in_wave, keeps_versions
 from strew.discovery.announce.patterns import follower_of, name_of
@@ -109,16 +110,16 @@ class WaveProgress(Roster[WaveMachine]):
     def update(self, reports: Iterable[NodeReport], swarm: Iterable[SwarmNode], now: float) -> None:
         """Apply the newest reports of all machines, and of their downloads of the version."""
         downloads = {node.id: node for node in swarm}
-        listed = {node.id: node for node in reports if node.deployment is not None}
-        for peer, node in listed.items():
+        reported = {node.id: node for node in reports if node.deployment is not None}
+        for peer, node in reported.items():
             if peer not in self.machines and self._is_meant(node):
                 row = self.row_of(node)
                 if row is not None and row.state != "running":
                     self.add(node, now)
         for machine in self.machines.values():
             peer, why = machine.node.id, ""
-            if peer in listed:
-                why = self._apply(machine, listed[peer], downloads.get(peer), now)
+            if peer in reported:
+                why = self._apply(machine, reported[peer], downloads.get(peer), now)
             elif machine.row is not None and machine.row.state == "failed":
                 why = machine.row.reason
             elif machine.is_done and self._tolerance.may_leave:
@@ -219,7 +220,7 @@ class WaveProgress(Roster[WaveMachine]):
     def reached(self, wave: str = "") -> Reached:
         """How far the activation has come, which is that of this `wave` if there are several."""
         start, where = ("the rollout is unfinished: ", f" of wave {wave}") if wave else ("", "")
-        missing = waiting.listed(machine.node for machine in self.missing)
+        missing = listed(machine.node for machine in self.missing)
         return Reached(
             f"{start}{self.done} of {self.total} machines{where} have activated it",
             f"not done: {missing}" if missing else "",
@@ -228,7 +229,7 @@ class WaveProgress(Roster[WaveMachine]):
     @property
     def waiting_note(self) -> str:
         """What a command says once an activation takes long."""
-        awaited = waiting.listed(machine.node for machine in self.awaited)
+        awaited = listed(machine.node for machine in self.awaited)
         return f"waiting for the activation on {awaited}"
 
     def facts(self) -> dict[str, Any]:

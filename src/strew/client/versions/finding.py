@@ -11,13 +11,8 @@ from strew.api.client.arriving import Arriving
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.client.access import OUTAGE, Access
-from strew.client.connection import (
-    Deadline,
-    Found,
-    Reached,
-    require_trusted,
-    resolve_trusted,
-)
+from strew.client.connection import Found, require_trusted, resolve_trusted
+from strew.client.deadlines import Deadline, Reached
 from strew.client.fleet import waiting
 from strew.client.versions.records import forget_name, remembered_manifest, remembered_names
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId

@@ -1,24 +1,9 @@
 """Patterns with which nodes follow names (`app:*`); see strew.content.name_patterns."""
 
-import re
 from collections.abc import Callable, Iterable
 
-from strew.content.name_patterns import matches, whole_pattern
-from strew.errors import UsageError, quoted
+from strew.content.name_patterns import matches
 from strew.protocol.prefetches import is_image_name, is_meant, is_mirror_pattern
-from strew.protocol.publication import PATTERN_CHARS_MAX
-
-_PATTERN = re.compile(r"[A-Za-z0-9._/*?\[\]!:-]+", re.ASCII)
-
-
-def parse_pattern(text: str) -> str:
-    """Parse a pattern. UsageError names the rule that it breaks."""
-    if len(text) > PATTERN_CHARS_MAX or text.count(":") > 1 or not _PATTERN.fullmatch(text):
-        raise UsageError(
-            f"pattern {quoted(text)}: a pattern is NAME:TAG in which * ? and [..] are wild",
-            hint="for example 'app:*'",
-        )
-    return whole_pattern(text)
 
 
 def name_of(reference: str) -> str:

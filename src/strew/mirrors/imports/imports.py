@@ -23,6 +23,7 @@ from msgspec import structs
 
 from strew.api.formats.mirror_values import PART_OF_MAX, ImportReport, ImportRequest
 from strew.content.digest import ArtifactId
+from strew.content.image import is_image_address
 from strew.content.reference import BUCKET_SCHEMES
 from strew.content.selection import Selection
 from strew.errors import (
@@ -42,7 +43,6 @@ from strew.mirrors.oci.prefetch import Prefetcher
 from strew.mirrors.sources.addresses import Sources, lasting_part
 from strew.mirrors.sources.remote import Remote
 from strew.mirrors.sources.retries import Outages, Patience, SourceRefused, retried
-from strew.protocol.prefetches import is_image_address
 from strew.tasks import Tasks, in_thread
 
 WAIT_S, PUBLISHER_WAIT_S = 1.0, 0.25

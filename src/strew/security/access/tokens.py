@@ -19,16 +19,16 @@ import hmac
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import StrEnum
-from typing import Annotated, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import msgspec
 
-from strew.content.name_patterns import any_matches
-from strew.discovery.announce.patterns import parse_pattern
+from strew.content.name_patterns import PATTERN_CHARS_MAX, any_matches, parse_pattern
 from strew.errors import DeniedError, NotFoundError, UsageError, quoted
 from strew.fleet_key import Role
-from strew.protocol.publication import PATTERN_CHARS_MAX
-from strew.protocol.records import Spent
+
+if TYPE_CHECKING:
+    from strew.protocol.records import Spent
 
 TokenRole = Literal["publish", "admin", "read", "join"]
 

@@ -33,7 +33,8 @@ from strew.security.certificates.authority import (
 )
 from strew.security.certificates.holders import Holder
 from strew.security.certificates.parsing import UNREADABLE
-from strew.security.trust.keys import PublicKey, SigningKey
+from strew.security.trust.anchors import PublicKey
+from strew.security.trust.keys import SigningKey, verifies
 
 HOLDERS_AT_ONCE = 5000
 """Machines in one copy, about 1 MB. The next request brings the next ones."""
@@ -87,7 +88,7 @@ def applicant_of(asked: FellowRequest) -> Applicant:
 
 def proves_signing_key(asked: FellowRequest, signer: PublicKey) -> bool:
     """Whether the sender of a request has this signing key."""
-    return signer.verifies(asked.proof, _statement(asked))
+    return verifies(signer, asked.proof, _statement(asked))
 
 
 def encrypt_copy(

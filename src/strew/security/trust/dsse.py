@@ -14,7 +14,8 @@ import msgspec
 
 from strew.errors import IntegrityError
 from strew.protocol.publication import SIGNATURES_MAX, Signature
-from strew.security.trust.keys import KeyId, PublicKey, SigningKey
+from strew.security.trust.anchors import KeyId, PublicKey
+from strew.security.trust.keys import SigningKey, verifies
 
 NAME_TYPE = "application/vnd.strew.name+json"
 NOTICE_TYPE = "application/vnd.strew.notice+json"
@@ -64,7 +65,7 @@ def sign(key: SigningKey, kind: str, payload: bytes) -> Signature:
 
 def holds(signature: Signature, key: PublicKey, kind: str, payload: bytes) -> bool:
     """Whether the signature is valid for this key, type and payload."""
-    return key.verifies(signature.value, pae(kind, payload))
+    return verifies(key, signature.value, pae(kind, payload))
 
 
 def envelope(kind: str, payload: bytes, signatures: tuple[Signature, ...]) -> bytes:

@@ -27,7 +27,7 @@ from strew.limits.bounded import BoundedMap
 from strew.protocol.name_index import rank
 from strew.protocol.publication import Publication, Signature, is_withdrawn
 from strew.security.trust import dsse
-from strew.security.trust.keys import KeyId, PublicKey
+from strew.security.trust.anchors import Anchor, KeyId, PublicKey
 from strew.security.trust.record import payload_of
 
 CHECKED_MAX = 32_768
@@ -35,24 +35,12 @@ CHECKED_MAX = 32_768
 Lower: signatures of large fleets are checked repeatedly; higher: forged ones can fill more
 memory."""
 
-EVERY_NAME = "*"
-
 _LAST_S = 253_402_300_799.0
 """The end of the year 9999, the last one that Python has."""
 
 RefusalKind = Literal["unsigned", "untrusted", "older", "expired"]
 """unsigned: no signature. untrusted: no valid signature by a key that is trusted for the name.
 older: than a version accepted before. expired: starts no new downloads."""
-
-
-class Anchor(msgspec.Struct, frozen=True):
-    """A key that is trusted for names matching `pattern`."""
-
-    key: PublicKey
-    pattern: str = EVERY_NAME
-
-    def __str__(self) -> str:
-        return self.key.text if self.pattern == EVERY_NAME else f"{self.key.text}={self.pattern}"
 
 
 class Floor(NamedTuple):

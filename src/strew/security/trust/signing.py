@@ -7,7 +7,8 @@ import msgspec
 from strew.content.manifest import Manifest
 from strew.protocol.publication import SIGNATURES_MAX, TAKEN_BACK_S, Publication, Signature
 from strew.security.trust import dsse
-from strew.security.trust.keys import PublicKey, SigningKey
+from strew.security.trust.anchors import PublicKey
+from strew.security.trust.keys import SigningKey
 from strew.security.trust.notice import NOTICE_LIFE_S
 from strew.security.trust.record import payload_of, signed
 

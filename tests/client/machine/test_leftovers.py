@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from strew.client.get.download_folder import TargetLock, store_folder_for
-from strew.client.machine.kept import KEPT, leftovers
+from strew.client.machine.kept import KEPT
+from strew.client.machine.leftovers import leftovers
 from strew.content.digest import ArtifactId
 from strew.store.disk import DiskStore
 from tests.agent.artifacts.test_fetches import settings_in
