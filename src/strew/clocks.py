@@ -24,7 +24,7 @@ def unix_ns() -> int:
 
 def utc_now() -> datetime.datetime:
     """The system clock as a date."""
-    return datetime.datetime.fromtimestamp(time.time(), datetime.UTC)
+    return datetime.datetime.fromtimestamp(time.time(), datetime.timezone.utc)
 
 
 def local_now() -> time.struct_time:

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
 import strew
@@ -113,7 +112,7 @@ def test_an_outage_does_not_have_verify_repair_a_file_to_another_version(
 
     monkeypatch.setattr(NodeClient, "manifest", fail_once)
     monkeypatch.setattr(  # as for a manifest that is too large for a mark
-        verify, "_record_at", lambda path: msgspec.structs.replace(record_at(path), manifest=b"")
+        verify, "_record_at", lambda path: record_at(path)._replace(manifest=b"")
     )
     done = fleet.call("verify", "app", "--repair")
     assert (done.code, done.final["message"]) == (5, "too many requests")

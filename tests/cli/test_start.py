@@ -94,10 +94,10 @@ def test_a_command_imports_only_what_it_needs(
     assert (authorities, variable) == ("0", public)
 
 
-def test_a_host_of_a_copy_imports_nothing_of_the_sender(tmp_path: Path) -> None:
+def test_the_node_of_a_copy_imports_nothing_of_the_sender(tmp_path: Path) -> None:
     words = [sys.executable, "-c", CODE, "cp", "--receive", "--json"]
     done = subprocess.run(
-        words, input="", capture_output=True, text=True, env=environment(tmp_path), check=True
+        words, input="\n", capture_output=True, text=True, env=environment(tmp_path), check=True
     )
     authorities, _, *modules = done.stdout.splitlines()[-1].split()
     unneeded = {"cyclopts", "strew.client.copy.shells", "strew.client.share", "tomllib"}

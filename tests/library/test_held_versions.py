@@ -19,7 +19,7 @@ from strew.client.versions.records import (
 )
 from strew.fleet import FleetKey
 from strew.store.disk import DiskStore
-from strew.store.target.changes import mark_at
+from strew.store.target.mark import mark_at
 from tests.agent.artifacts.test_fetches import KEY, named, settings_in
 from tests.agent.gossiping_fleet import write
 

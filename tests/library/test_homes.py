@@ -13,8 +13,7 @@ from pathlib import Path
 import pytest
 
 import strew
-from strew.client.get import download_folder, shared_lock
-from strew.client.get.shared_lock import SharedTargetLock
+from strew.client.get import download_folder
 from strew.client.machine import local_nodes, state_folder
 from strew.client.versions import records as downloads
 from strew.content.digest import artifact_id_of
@@ -25,6 +24,8 @@ from strew.security.trust.policy import Floor
 from strew.settings.config import load
 from strew.store.disk import DiskStore
 from strew.store.system import temporary
+from strew.store.target import shared_lock
+from strew.store.target.shared_lock import SharedTargetLock
 from tests.library.conftest import WEIGHTS
 
 DATA = "home/.local/share/strew/client"

@@ -135,3 +135,17 @@ async def test_without_tls_in_an_event_loop_and_with_ranks_that_share_a_folder()
             assert (first.fetched_bytes > len(WEIGHTS), second.fetched_bytes) == (True, 0)
         assert not parse_ticket(ticket).encrypts
     assert sorted(os.listdir("one")) == ["sub dir", "w.bin"]
+
+
+@pytest.mark.slow
+def test_an_archive_keeps_times_and_groups_and_removes_nothing(alone) -> None:
+    group = 4321 if os.geteuid() == 0 else max([os.getegid(), *os.getgroups()])
+    for name in ("first", "second"):
+        (file := Path(name, "m", name)).parent.mkdir(parents=True)
+        file.write_text(name)
+        os.chown(file, -1, group)
+        os.utime(file, (1000, 1000))
+        with strew.share(file.parent, listen=LOCAL, archive=True) as ticket:
+            strew.get(ticket, "copy", archive=True)
+    statuses = [path.stat() for path in Path("copy").iterdir()]
+    assert [(status.st_mtime, status.st_gid) for status in statuses] == 2 * [(1000, group)]

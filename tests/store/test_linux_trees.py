@@ -127,7 +127,7 @@ def test_holes_stay_holes(tmp_path: Path) -> None:
 def test_of_more_pieces_than_a_manifest_may_have_the_largest_holes_stay(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(scanning, "EXTENTS_MAX", 8)
+    monkeypatch.setattr("strew.store.ingest.holes.EXTENTS_MAX", 8)
     rng = random.Random(5)
     image = tmp_path / "disk.img"
     ends, holes = [0], []

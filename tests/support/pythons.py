@@ -21,6 +21,9 @@ PYTHONS = {
 """Package of each. CPython has a constant or function of the system only if the headers had it when
 it was built, and conda-forge builds for old systems: 3.11.0 for those of 2010."""
 
+HOST_PYTHONS = {"oldest host": "python=3.9"}
+"""These get no libraries, and run only what `strew cp` sends to a host without strew."""
+
 TEST_TOOLS = {
     "free-threaded": ("hypothesis", "pytest", "pytest-asyncio", "pytest-timeout", "structlog"),
 }
@@ -56,7 +59,7 @@ def _install_libraries(name: str) -> None:
 
 
 async def install() -> None:
-    pythons = {_program(name): package for name, package in PYTHONS.items()}
+    pythons = {_program(name): package for name, package in (PYTHONS | HOST_PYTHONS).items()}
     await asyncio.gather(*(_install(package, python) for python, package in pythons.items()))
     with ThreadPoolExecutor() as pool:
         list(pool.map(_install_libraries, PYTHONS))

@@ -35,7 +35,7 @@ EXAMPLES: dict[str, str] = {
     "activate": "strew activate app:1.3 --waves canary,10%,100% --pause 5m",
     "completion": 'eval "$(strew completion bash)"',
     "config": "strew config explain rate-up",
-    "cp": "strew cp model 'gpu[1-16],db:models'",
+    "cp": "strew cp -a model 'gpu[1-16],db:models'",
     "csi": "sudo strew csi --allow 'shop=model:*'",
     "demo": "strew demo --nodes 16",
     "doctor": "strew doctor --join 10.0.0.1",

@@ -211,15 +211,18 @@ def _unknown(word: str, tokens: list[str]) -> int:
 
 def _run(command: Command, tokens: list[str]) -> int:
     """Import the command's module, parse its arguments and run it. Handles all exceptions."""
+    is_host = (command.name, *tokens) == _RECEIVING
+    if isinstance(order := _serve_login() if is_host else b"", int):
+        return order
     from strew.cli.terminal.printer import Printer
     from strew.errors import StrewError, without_credentials
 
     out = Printer(json=_wants_json(tokens))
     try:
-        if (command.name, *tokens) == _RECEIVING:
+        if is_host:
             from strew.cli.receiving import run_receiver
 
-            return run_receiver(out)
+            return run_receiver(out, order)
         from strew.cli.call import call
 
         out = output = _early_output(tokens)
@@ -253,6 +256,19 @@ def _run(command: Command, tokens: list[str]) -> int:
             "STREW_DEBUG=1",
         )
         return EXIT_OTHER
+
+
+def _serve_login() -> int | bytes:
+    """Be a host of a copy for as long as that needs no node, and so none of the heavy imports."""
+    from strew.client.copy.login.host import serve
+    from strew.client.copy.login.host_limits import Limits
+
+    def load_limits() -> Limits:
+        from strew.cli.receiving import limits_of_host
+
+        return limits_of_host()
+
+    return serve(load_limits)
 
 
 def _os_error(error: OSError, out: "Printer") -> int:

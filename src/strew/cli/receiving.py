@@ -1,8 +1,4 @@
-"""`strew cp --receive --json` without the parser of arguments and the modules of the sender.
-
-Every host of a copy runs just this command line, and for a small copy its start is most of the
-work.
-"""
+"""`strew cp --receive --json` without the parser of arguments and the modules of the sender."""
 
 import asyncio
 import atexit
@@ -12,22 +8,34 @@ from strew.cli.inputs.packaged import with_unit
 from strew.cli.signals import end_with_terminal, interruptible
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.printer import Printer
+from strew.client.copy.login.host_limits import Limits
 from strew.client.loading import lean_aiohttp
-from strew.settings.config import load
+from strew.settings.config import Configuration, load
+from strew.settings.timetable import rate_now
 
 
-def run_receiver(out: Printer) -> int:
-    """Be a host of a copy. Returns the exit code. Raises StrewError."""
+def limits_of_host() -> Limits:
+    """What the settings of this machine allow a copy. Raises ConfigurationError."""
+    settings = _configuration().settings
+    return Limits(rate_now(settings.rate_down_bytes_per_s), settings.keep_free)
+
+
+def _configuration() -> Configuration:
+    return with_unit(load({}, role="client"), "client", transfers=True, as_running=False)
+
+
+def run_receiver(out: Printer, order: bytes) -> int:
+    """Be a host of a copy that needs a node. Returns the exit code. Raises StrewError."""
     with lean_aiohttp():
         from strew.client.copy.receiver import receive
 
-    found = with_unit(load({}, role="client"), "client", transfers=True, as_running=False)
+    found = _configuration()
     configure_logs(found, quiet=True)
 
     async def run() -> None:
         end_with_terminal()
         async with interruptible():
-            await receive(found.settings, out)
+            await receive(found.settings, out, order)
 
     if not gc.isenabled():  # as in strew.cli.call
         gc.freeze()

@@ -7,7 +7,7 @@ is only read.
 import asyncio
 import secrets
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -28,8 +28,7 @@ from strew.client.machine.data_folders import from_this_machine
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.listener import Listener
 from strew.client.push.destination import PushDestination
-from strew.client.push.known_digests import known_digests
-from strew.client.push.last_push import LastPush, last_push
+from strew.client.push.last_push import LastPush, last_push, subject_of_share
 from strew.client.push.local_input import (
     ingested,
     require_unchanged,
@@ -53,6 +52,7 @@ from strew.security.access.confinement import Confinement
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
+from strew.store.ingest.in_use import SourceInUse
 from strew.store.system.textfile import expanded
 from strew.tasks import in_thread
 
@@ -86,18 +86,21 @@ class Shared:
         """The part of `sent_bytes` that packing kept off the links."""
         return self.process.swarms.traffic(self.manifest.id).get("sent_saved_bytes", 0)
 
-    async def watch(self) -> Never:
+    async def watch(self, on_look: Callable[[], None] = lambda: None) -> Never:
         """Run until cancelled. Raises InputChangedError once the files were modified, as no machine
         could complete them any more, and DiskError if they cannot be read."""
         while True:
+            on_look()
             await require_unchanged(self.process.store, self.manifest.id)
             await asyncio.sleep(LOOK_EVERY_S)
 
 
 @asynccontextmanager
-async def shared(request: Share, own: Settings, out: Listener) -> AsyncIterator[Shared]:
+async def shared(
+    request: Share, own: Settings, out: Listener, read: SourceInUse | None = None
+) -> AsyncIterator[Shared]:
     """Share the source while the context is open. Raises what a push of that source raises, and
-    UnavailableError if the port cannot be used."""
+    UnavailableError if the port cannot be used. `read` is a path that the caller has read."""
     key = FleetKey(secrets.token_bytes(SECRET_BYTES))
     source = request.push.source if isinstance(request.push.source, str) else ""
     check_scheme(source)
@@ -113,7 +116,7 @@ async def shared(request: Share, own: Settings, out: Listener) -> AsyncIterator[
         if is_address(source):
             serving = _serving_address(source, request.push, fleet, folder, out)
         else:
-            serving = _serving_files(request, own, fleet, folder, out)
+            serving = _serving_files(request, own, fleet, folder, out, read)
         async with serving as (process, artifact, last):
             fleet.confinement.artifact = artifact
             ticket = Ticket(key, artifact, hosts, process.address[1], request.encrypts)
@@ -122,15 +125,17 @@ async def shared(request: Share, own: Settings, out: Listener) -> AsyncIterator[
 
 @asynccontextmanager
 async def _serving_files(
-    request: Share, own: Settings, fleet: TicketFleet, folder: Path, out: Listener
+    request: Share,
+    own: Settings,
+    fleet: TicketFleet,
+    folder: Path,
+    out: Listener,
+    read: SourceInUse | None,
 ) -> AsyncIterator[tuple[Process, ArtifactId, LastPush | None]]:
     """Run the sharer's node on files of this machine, and publish them there."""
     push, path = request.push, await _local_path(request, own, folder, out)
-    known = None
-    if request.remembers and isinstance(push.source, str) and is_path(push.source):
-        known = await in_thread(known_digests, own, path, reads_all=request.reads_all)
     kept = await in_thread(without_own_folders, push.kept, own)
-    async with ingested(path, folder / "store", out, kept, known=known) as local:
+    async with ingested(path, folder / "store", out, kept, read) as local:
         manifest = local.manifest
         local.store.pin(manifest.id)  # this process is the origin
         vault = await in_thread(Vault, folder)
@@ -138,7 +143,7 @@ async def _serving_files(
             fleet.settings, local.store, fleet.key, fleet.confinement, vault
         ) as process:
             process.artifacts.hold(manifest.id)  # it has no name yet
-            async with last_push(own, f"/{manifest.name}", local, push, kept, out) as last:
+            async with last_push(own, subject_of_share(manifest), local, push, kept, out) as last:
                 last.attach(process.packs)
                 deliver = partial(_already_stored, manifest)
                 yield process, await _publish(deliver, process, vault, out), last

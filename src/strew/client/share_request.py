@@ -23,10 +23,6 @@ class Share:
     """The name that the file on standard input gets."""
     listen: Address = ANY_PORT
     encrypts: bool = True
-    remembers: bool = False
-    """Whether the digests of a path are kept, so that its unchanged files are not read again."""
-    reads_all: bool = True
-    """Whether unchanged files are read even if their digests are known."""
 
     def __post_init__(self) -> None:
         source = self.push.source

@@ -14,7 +14,7 @@ import zlib
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate, compress
+from itertools import accumulate, chain, compress, repeat
 from typing import Annotated, Literal, NamedTuple, overload
 
 import msgspec
@@ -119,7 +119,7 @@ class Span(NamedTuple):
     length_bytes: int
 
 
-class _More(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+class _More(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
     """The fields that few entries have."""
 
     target: bytes = b""
@@ -140,6 +140,11 @@ class _Columns(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     sizes_bytes: bytes
     times_ns: bytes
     more: Annotated[dict[int, _More], msgspec.Meta(max_length=BLOCK_ENTRIES)]
+
+
+class _SizeColumns(msgspec.Struct):
+    paths: bytes
+    sizes_bytes: bytes
 
 
 class Block(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -171,21 +176,52 @@ def decoded(raw: bytes) -> str:
     return raw.decode("utf-8", "surrogateescape")
 
 
-def pack(entries: Iterable[Entry]) -> Iterator[Block]:
-    """The blocks of sorted entries. Raises UsageError if they are too large together."""
+Sizes = tuple[list[str], list[int], dict[int, Entry]]
+
+
+def sizes_in(entries: Sequence[Entry]) -> Sizes:
+    """The paths and the sizes of entries, and those with holes by their index."""
+    sparse = {index: entry for index, entry in enumerate(entries) if entry.extents is not None}
+    return [entry.path for entry in entries], [entry.size_bytes for entry in entries], sparse
+
+
+def pack(entries: Iterable[Entry], earlier: Sequence[Entry] = ()) -> Iterator[Block]:
+    """The blocks of sorted entries. Those that an `earlier` version has are not compressed again.
+    Raises UsageError if they are too large together."""
+    known = (
+        {block.first: block for block in earlier.blocks}
+        if isinstance(earlier, BlockListing)
+        else {}
+    )
     left_bytes = BLOCKS_BYTES_MAX
     for batch in _batches(entries):
-        columns = _ENCODER.encode(_columns_of(batch))
+        try:
+            columns = _ENCODER.encode(_columns_of(batch))
+        except OverflowError:
+            path = max(batch, key=lambda entry: abs(entry.time_ns or 0)).path
+            raise UsageError(
+                f"the time of {path!r} is not within the years 1678 to 2261",
+                hint="correct it with touch",
+            ) from None
         left_bytes += BLOCKS_BYTES_PER_ENTRY * len(batch) - len(columns)
         if left_bytes < 0:
             raise UsageError(
                 "paths, links and attributes of the files are too long together",
                 hint="send it in parts, or without --keep-owners",
             )
+        if (block := known.get(encoded(batch[0].path))) and zlib.decompress(
+            block.packed
+        ) == columns:
+            yield block
+            continue
         yield Block(
             first=encoded(batch[0].path),
             count=len(batch),
-            data_bytes=sum(entry.data_bytes for entry in batch if entry.kind == "file"),
+            data_bytes=sum(
+                e.size_bytes if e.extents is None else e.data_bytes
+                for e in batch
+                if e.kind == "file"
+            ),
             packed=zlib.compress(columns, 6),
         )
 
@@ -195,8 +231,10 @@ def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
     size_bytes = 0
     for entry in entries:
         batch.append(entry)
-        size_bytes += len(entry.path) + len(entry.target) + 16 * len(entry.extents or ())
-        size_bytes += sum(map(len, (entry.attributes or {}).values()))
+        size_bytes += len(entry.path) + len(entry.target)
+        if entry.extents or entry.attributes:
+            size_bytes += 16 * len(entry.extents or ())
+            size_bytes += sum(map(len, (entry.attributes or {}).values()))
         if len(batch) == BLOCK_ENTRIES or size_bytes >= _BLOCK_FULL_BYTES:
             yield batch
             batch, size_bytes = [], 0
@@ -206,24 +244,19 @@ def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
 
 def _columns_of(entries: list[Entry]) -> _Columns:
     has_times = any(entry.time_ns is not None for entry in entries)
-    more = {
-        index: _More(
-            target=encoded(entry.target),
-            extents=None
-            if entry.extents is None
-            else tuple(n for pair in entry.extents for n in pair),
-            owner=entry.owner,
-            attributes=entry.attributes,
-        )
-        for index, entry in enumerate(entries)
-        if entry.target or entry.extents is not None or entry.owner or entry.attributes
-    }
+    more, last = {}, _NOTHING
+    for index, entry in enumerate(entries):
+        if entry.target or entry.extents is not None or entry.attributes is not None:
+            pairs = None if entry.extents is None else tuple(chain.from_iterable(entry.extents))
+            more[index] = _More(encoded(entry.target), pairs, entry.owner, entry.attributes)
+        elif entry.owner is not None:
+            more[index] = last = last if entry.owner is last.owner else _More(owner=entry.owner)
     return _Columns(
-        paths=b"\0".join(encoded(entry.path) for entry in entries),
-        kinds=bytes(_LETTERS[entry.kind] for entry in entries),
-        modes=_to_bytes(array("H", (entry.mode for entry in entries))),
-        sizes_bytes=_to_bytes(array("Q", (entry.size_bytes for entry in entries))),
-        times_ns=_to_bytes(array("q", (entry.time_ns or 0 for entry in entries)))
+        paths=encoded("\0".join([entry.path for entry in entries])),
+        kinds=bytes([_LETTERS[entry.kind] for entry in entries]),
+        modes=_to_bytes(array("H", [entry.mode for entry in entries])),
+        sizes_bytes=_to_bytes(array("Q", [entry.size_bytes for entry in entries])),
+        times_ns=_to_bytes(array("q", [entry.time_ns or 0 for entry in entries]))
         if has_times
         else b"",
         more=more,
@@ -316,6 +349,24 @@ class _Open:
             attributes=more.attributes,
         )
 
+    def entries(self) -> list[Entry]:
+        """All entries. Most are built column by column, which takes a third of the time."""
+        if not set(self._kinds) <= _KINDS.keys():
+            raise _bad("an entry is of an unknown kind")
+        owners: list[Owner | None] = [None] * len(self)
+        rare = []
+        for index, more in self._more.items():
+            owners[index] = more.owner
+            if more.target or more.extents is not None or more.attributes is not None:
+                rare.append(index)
+        first = self._paths, map(_KINDS.get, self._kinds), self._modes, self._sizes
+        found = list(
+            map(Entry, *first, repeat(""), self._times or repeat(None), repeat(None), owners)
+        )
+        for index in rare:
+            found[index] = self.entry(index)
+        return found
+
     def find(self, path: str) -> int:
         """Index of a path, -1 if it is not here."""
         try:
@@ -352,7 +403,7 @@ class BlockListing(Sequence[Entry]):
     unless `broken_rule` was called before."""
 
     def __init__(self, blocks: Sequence[Block]) -> None:
-        self._blocks = blocks
+        self.blocks = blocks
         self._numbers = array("I", accumulate((block.count for block in blocks), initial=0))
         self._starts = array("Q", accumulate((block.data_bytes for block in blocks), initial=0))
         self._slots: list[tuple[int, _Open | None]] = [(-1, None)] * _BLOCKS_KEPT
@@ -387,19 +438,26 @@ class BlockListing(Sequence[Entry]):
         return self._block(number).entry(index - self._numbers[number])
 
     def __iter__(self) -> Iterator[Entry]:
-        for block in self._blocks:
-            opened = _Open(block)
-            yield from map(opened.entry, range(len(opened)))
+        for block in self.blocks:
+            yield from _Open(block).entries()
+
+    def sizes(self) -> Iterator[Sizes]:
+        """`sizes_in` for each block. Without holes it builds no entries."""
+        for block in self.blocks:
+            columns = msgspec.msgpack.decode(zlib.decompress(block.packed), type=_SizeColumns)
+            if sum(sizes := _from_bytes("Q", columns.sizes_bytes).tolist()) == block.data_bytes:
+                yield decoded(columns.paths).split("\0"), sizes, {}
+            else:
+                yield sizes_in(_Open(block).entries())
 
     def __reversed__(self) -> Iterator[Entry]:
-        for block in reversed(self._blocks):
-            opened = _Open(block)
-            yield from map(opened.entry, reversed(range(len(opened))))
+        for block in reversed(self.blocks):
+            yield from reversed(_Open(block).entries())
 
     def find(self, path: str) -> int:
         """Index of the entry with a path; KeyError."""
         number = (
-            bisect_right(self._blocks, order_of(path), key=lambda b: b.first.replace(b"/", b"\0"))
+            bisect_right(self.blocks, order_of(path), key=lambda b: b.first.replace(b"/", b"\0"))
             - 1
         )
         index = self._block(number).find(path) if number >= 0 else -1
@@ -417,7 +475,7 @@ class BlockListing(Sequence[Entry]):
         """The pieces of files that a range of the content consists of, in order."""
         spans: list[Span] = []
         number = bisect_right(self._starts, offset_bytes) - 1
-        while length_bytes > 0 and number < len(self._blocks):
+        while length_bytes > 0 and number < len(self.blocks):
             piece_bytes = min(length_bytes, self._starts[number + 1] - offset_bytes)
             if piece_bytes > 0:
                 inside = offset_bytes - self._starts[number]
@@ -434,10 +492,10 @@ class BlockListing(Sequence[Entry]):
             return f"more than {ENTRIES_MAX} files"
         checker = EntryRules()
         left_bytes = BLOCKS_BYTES_MAX
-        for number, block in enumerate(self._blocks):
+        for number, block in enumerate(self.blocks):
             opened = _Open(block, min(left_bytes, BLOCK_BYTES_MAX))
             left_bytes += BLOCKS_BYTES_PER_ENTRY * len(opened) - opened.unpacked_bytes
-            for index, entry in enumerate(map(opened.entry, range(len(opened)))):
+            for index, entry in enumerate(opened.entries()):
                 if index == 0 and encoded(entry.path) != block.first:
                     return f"block {number} does not begin with the path in its header"
                 if rule := checker.broken(entry):
@@ -449,7 +507,7 @@ class BlockListing(Sequence[Entry]):
         slot = number % len(self._slots)
         known, opened = self._slots[slot]
         if known != number or opened is None:
-            opened = _Open(self._blocks[number])
+            opened = _Open(self.blocks[number])
             self._slots[slot] = (number, opened)
         return opened
 
@@ -476,6 +534,11 @@ class EntryRules:
         if entry.kind == "dir":
             self._folders.append(raw)
         return paths.broken_linux_path_rule(raw) or _broken_entry_rule(entry)
+
+
+def broken_rule_of(entry: Entry) -> str:
+    """The first rule that an entry breaks by itself; empty if none."""
+    return paths.broken_linux_path_rule(encoded(entry.path)) or _broken_entry_rule(entry)
 
 
 def _broken_entry_rule(entry: Entry) -> str:

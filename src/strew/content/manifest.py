@@ -24,7 +24,8 @@ import sys
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import accumulate
+from itertools import accumulate, compress, starmap
+from operator import attrgetter
 from typing import Annotated, Literal
 
 import msgspec
@@ -79,9 +80,8 @@ class _Entry1(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     target: str = ""
 
 
-def _entry_1(entry: Entry) -> _Entry1:
-    assert entry.kind != "hard", entry
-    return _Entry1(entry.path, entry.kind, entry.mode, entry.size_bytes, entry.target)
+def _entries_1(entries: Iterable[Entry]) -> tuple[_Entry1, ...]:
+    return tuple(starmap(_Entry1, map(attrgetter(*_Entry1.__struct_fields__), entries)))
 
 
 class _Body1(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -179,7 +179,7 @@ class Manifest:
         if isinstance(body, _Body1):
             self.format = 1
             self._listing = MemoryListing(
-                Entry(e.path, e.kind, e.mode, e.size_bytes, e.target) for e in body.entries
+                starmap(Entry, map(msgspec.structs.astuple, body.entries))
             )
             self.root = Entry(body.name, "dir" if body.tree else "file", body.mode)
         else:
@@ -199,10 +199,12 @@ class Manifest:
         params: ChunkerParams,
         lengths: Sequence[int],
         digests: bytes | bytearray,
+        is_checked: bool = False,
     ) -> "Manifest":
         """Make a manifest of format 1; UsageError names the rule that the input breaks.
 
         `entries` must be in ascending order of path; `digests` is 32 bytes per chunk, joined.
+        `is_checked`: the entries by themselves break no rule.
         """
         body = _Body1(
             name=name,
@@ -210,7 +212,7 @@ class Manifest:
             mode=mode,
             size_bytes=sum(lengths),
             params=params,
-            entries=tuple(map(_entry_1, entries)),
+            entries=_entries_1(entries),
             lengths=memoryview(_to_little_endian(array("I", lengths)).tobytes()),
             digests=memoryview(digests),
         )
@@ -221,7 +223,7 @@ class Manifest:
                 f"cannot send {name!r}: a name must be UTF-8",
                 hint="rename the files whose names are not",
             ) from None
-        rule = _broken_rule_1(raw, body)
+        rule = _broken_rule_1(raw, body, is_checked=is_checked)
         if rule:
             raise unpublishable(name, rule)
         # Parsed anew rather than kept: the digests then lie inside `raw`, not beside it.
@@ -286,7 +288,7 @@ class Manifest:
             blocks = tuple(listing.pack(found)) if is_tree else ()
             body = _Body2(name, is_tree, size_bytes, params, first, blocks, none, none)
         else:
-            listed = tuple(map(_entry_1, sorted(found, key=lambda entry: entry.path)))
+            listed = _entries_1(sorted(found, key=lambda entry: entry.path))
             body = _Body1(root.path, is_tree, root.mode, size_bytes, params, listed, none, none)
         version = _PROVISIONAL | (1 if isinstance(body, _Body1) else 2)
         return cls._parse_built(_MAGIC + bytes((version,)) + reader_key, body)
@@ -457,11 +459,9 @@ class MemoryListing:
     def __init__(self, found: Iterable[Entry]) -> None:
         self.entries = entries = tuple(found)
         # Empty files hold no byte of any chunk; leaving them out makes starts strictly ascending.
-        self._file_indexes = array(
-            "I", (i for i, e in enumerate(entries) if e.kind == "file" and e.size_bytes)
-        )
-        sizes = (entries[i].size_bytes for i in self._file_indexes)
-        self._file_starts = array("Q", accumulate(sizes, initial=0))
+        sizes = [entry.size_bytes for entry in entries]  # 0 for all that is no file
+        self._file_indexes = array("I", compress(range(len(sizes)), sizes))
+        self._file_starts = array("Q", accumulate(filter(None, sizes), initial=0))
 
     def __len__(self) -> int:
         return len(self.entries)
@@ -581,16 +581,18 @@ def _to_little_endian(values: "array[int]") -> "array[int]":
     return values
 
 
-def _broken_rule_1(raw: bytes, body: _Body1) -> str:
+def _broken_rule_1(raw: bytes, body: _Body1, *, is_checked: bool = False) -> str:
     """The first rule that a manifest of format 1 breaks; empty if none."""
     if len(raw) > FORMAT_1_BYTES_MAX:
         return f"its manifest would be larger than {FORMAT_1_BYTES_MAX} bytes"
-    return (
+    rule = (
         _prefixed("name", body.name, paths.broken_name_rule(body.name))
         or ("modes must be 0 to 0o777" if not 0 <= body.mode <= MODE_MASK else "")
         or _broken_table_rule(raw, body)
-        or _broken_entries_rule(body.name, body.tree, body.mode, body.entries, body.size_bytes)
     )
+    if rule or is_checked:
+        return rule
+    return _broken_entries_rule(body.name, body.tree, body.mode, body.entries, body.size_bytes)
 
 
 def _broken_rule_2(raw: bytes, body: _Body2, *, is_checked: bool = False) -> str:

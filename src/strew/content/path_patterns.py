@@ -23,11 +23,12 @@ from strew.errors import UsageError
 
 PATTERN_CHARS_MAX: Final = 1024
 
-_SET: Final = r"\[[!^]?+\]?+(?:\[:[^\]]*:\]|\\.|[^\]\\])*+\]"
+_CLASS: Final = r"\[:[^\]]*:\]"
+_SET: Final = rf"\[(?:[!^]|(?![!^]))(?:\]|(?!\]))(?:{_CLASS}|\\.|(?!{_CLASS})[^\]\\])*\]"
 _SET_OR_ESCAPE = re.compile(rf"\\.|{_SET}", re.DOTALL)
 _TOKEN = re.compile(rf"\\.|{_SET}|\*+|.", re.DOTALL)
 _MEMBER = re.compile(r"\[:([^\]]*):\]|(\\.|.)(?:-(\[:|\\.|.))?", re.DOTALL)
-_BRACES = re.compile(r"\{([^{},]*+,[^{}]*+)\}")
+_BRACES = re.compile(r"\{([^{},]*,[^{}]*)\}")
 
 _CLASSES: Final = {
     "alnum": "0-9A-Za-z",
@@ -170,7 +171,8 @@ def _matcher(name: str) -> Callable[[str], object]:
             texts[-1] += _set(token[1:-1])
         else:
             texts[-1] += "." if token == "?" else re.escape(token[-1])
-    between = "".join(f"(?>.*?{text})" for text in texts[1:-1])
+    # These are atomic groups, written so that the Python 3.9 of a host reads them.
+    between = "".join(f"(?=(?P<g{n}>.*?{text}))(?P=g{n})" for n, text in enumerate(texts[1:-1]))
     last = f".*{texts[-1]}" if len(texts) > 1 else ""
     return re.compile(texts[0] + between + last, re.DOTALL).fullmatch
 

@@ -7,8 +7,6 @@ is the publisher's mistake when a manifest is built and a peer's fault when one 
 import re
 import unicodedata
 
-from blake3 import blake3
-
 COMPONENT_BYTES_MAX = 255
 """NAME_MAX of the file systems in use."""
 
@@ -123,6 +121,8 @@ def display_name(name: str) -> str:
     text = unicodedata.normalize("NFC", raw.decode("utf-8", "replace"))
     text = _FORBIDDEN.sub(lambda match: "".join(f"%{byte:02X}" for byte in match[0].encode()), text)
     if broken_name_rule(text):  # too long now
+        from blake3 import blake3  # a host of a copy may have only the standard library
+
         text = f"{text[:50]}~{blake3(raw).hexdigest()[:16]}"
     return text
 

@@ -8,13 +8,14 @@ A pattern that matches a folder matches all that is in it. Patterns may come fro
 so a path is compared name by name with all of them at once, and nothing is tried twice.
 """
 
+from __future__ import annotations
+
 import re
 import shlex
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from functools import lru_cache
-from typing import NamedTuple, Self
-
-from msgspec import Struct
+from typing import NamedTuple, Union
 
 from strew.content.path_patterns import Pattern, alternatives, parse_pattern, portable
 from strew.errors import NotFoundError, UsageError, quoted
@@ -23,7 +24,7 @@ PATTERNS_MAX = 256
 """Patterns of one flag, with each alternative in braces counted. Every file is compared with
 all."""
 
-Patterns = str | Iterable[str] | None
+Patterns = Union[str, Iterable[str], None]
 
 _FIRST_NAME = re.compile(r"^(/|\*\*/|\./)*[^/]*(/\.(?=/|$)|/)*")
 
@@ -35,7 +36,15 @@ class _Progress(NamedTuple):
     waiting: tuple[tuple[Pattern, tuple[int, ...]], ...]
     has_matched: bool = False
 
-    def after(self, name: str, *, is_folder: bool) -> "_Progress":
+    def files_among(self, names: list[str]) -> set[str]:
+        """The names of files after which a pattern has matched."""
+        matched = set(names if self.has_matched else ())
+        for pattern, indexes in self.waiting:
+            if len(pattern.steps) - 1 in indexes and not pattern.needs_folder:
+                matched.update(filter(pattern.steps[-1].matches, names))
+        return matched
+
+    def after(self, name: str, *, is_folder: bool) -> _Progress:
         if self.has_matched:
             return self
         waiting = []
@@ -65,7 +74,7 @@ class Match(NamedTuple):
     included: _Progress
     excluded: _Progress
 
-    def below(self, name: str, *, is_folder: bool) -> "Match":
+    def below(self, name: str, *, is_folder: bool) -> Match:
         """The match for a name in this folder."""
         if not (self.included.waiting or self.excluded.waiting):
             return self
@@ -73,6 +82,19 @@ class Match(NamedTuple):
             self.included.after(name, is_folder=is_folder),
             self.excluded.after(name, is_folder=is_folder),
         )
+
+    def of_folder(self, path: str) -> Match:
+        """The match for a folder at a path below this one; '' is this one."""
+        match = self
+        for name in path.split("/") if path else ():
+            match = match.below(name, is_folder=True)
+        return match
+
+    def selected_files(self, names: list[str]) -> list[str]:
+        """Those of the files in this folder that are selected, as `below` tells one by one."""
+        if not (self.included.waiting or self.excluded.waiting):
+            return names if self.is_selected else []
+        return list(self.included.files_among(names) - self.excluded.files_among(names))
 
     @property
     def is_selected(self) -> bool:
@@ -85,14 +107,15 @@ class Match(NamedTuple):
         return can_match and not self.excluded.has_matched
 
 
-class Selection(Struct, frozen=True):
+@dataclass(frozen=True)
+class Selection:
     """The patterns of both flags. It is false if there are none: then all is selected."""
 
     include: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
 
     @classmethod
-    def of(cls, include: Patterns, exclude: Patterns) -> Self:
+    def of(cls, include: Patterns, exclude: Patterns) -> Selection:
         """The selection with one pattern or several for each flag. Raises UsageError if a pattern
         is invalid, or if there are too many."""
         selection = cls(_as_tuple(include), _as_tuple(exclude))
@@ -113,14 +136,7 @@ class Selection(Struct, frozen=True):
 
     def matcher(self) -> Callable[[str, bool], bool]:
         """A function that says whether a path is selected, given whether it is that of a folder."""
-        top = self.top()
-
-        @lru_cache(maxsize=256)
-        def match_of(folder: str) -> Match:
-            match = top
-            for name in folder.split("/") if folder else ():
-                match = match.below(name, is_folder=True)
-            return match
+        match_of = lru_cache(maxsize=256)(self.top().of_folder)
 
         def is_selected(path: str, is_folder: bool) -> bool:
             folder, _, name = path.rpartition("/")
@@ -138,6 +154,9 @@ class Selection(Struct, frozen=True):
 
 EVERYTHING = Selection()
 
+NOTHING = Match(_Progress(()), _Progress((), has_matched=True))
+"""The match of a path that is left out."""
+
 
 class Unmatched:
     """Finds the patterns of a selection that match none of the paths it sees. They are mostly
@@ -150,11 +169,12 @@ class Unmatched:
             for flag, patterns in flags
             for pattern in patterns
         }
+        self._tops = {key: Selection(key[1:]).top() for key in self._left}
 
     def __bool__(self) -> bool:
         return bool(self._left)
 
-    def see(self, paths: Iterable[tuple[str, bool]]) -> Self:
+    def see(self, paths: Iterable[tuple[str, bool]]) -> Unmatched:
         """Compare paths, each with whether it is that of a folder, until all patterns have
         matched."""
         for path, is_folder in paths if self._left else ():
@@ -163,6 +183,12 @@ class Unmatched:
             if not self._left:
                 break
         return self
+
+    def see_files(self, folder: str, names: list[str]) -> None:
+        """Like `see`, for files in one folder."""
+        for key in list(self._left):
+            if self._tops[key].of_folder(folder).selected_files(names):
+                del self._left[key]
 
     def warnings(self, name: str, *, has_seen_all: bool = True) -> tuple[str, ...]:
         """One line for each pattern that has matched nothing. `name` is that of the file or

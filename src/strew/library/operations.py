@@ -22,7 +22,7 @@ from strew.client.fleet.status import reference_in, transfer_status
 from strew.client.fleet.volumes import ask_for_pods, warn_of_pods
 from strew.client.get.arrival import arrival, published
 from strew.client.get.get import Got, getting_unless_recorded
-from strew.client.get.request import Get, Wording
+from strew.client.get.request import REPAIRING, Get, Wording
 from strew.client.naming import own_signatory, withdraw
 from strew.client.push.push import run_push
 from strew.client.push.request import Push, is_path, times_of
@@ -76,6 +76,7 @@ def get(
     include: Patterns = None,
     exclude: Patterns = None,
     replace: bool = False,
+    archive: bool = False,
     hf_cache: bool = False,
     progress: OnProgress | None = None,
     timeout: float | None = None,
@@ -94,6 +95,8 @@ def get(
         exclude: Patterns of files to leave out, even if they are included.
         replace: Whether to go on if a folder of yours is where a file should go, or the reverse.
             It is then kept aside.
+        archive: Whether to remove nothing, and to give files their published groups and set-uid
+            bits, and as root their owners, as `strew cp -a` does.
         hf_cache: Whether to arrange an hf:// model as Hugging Face's clients keep it.
         progress: A function that is called with each `Progress`.
         timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
@@ -113,7 +116,10 @@ def get(
         ['config.json']
     """
     selection = selection_of(include, exclude)
-    request = Get(reference=ref, replace=replace, hf_cache=hf_cache, selection=selection)
+    rules = REPAIRING.archived() if archive else REPAIRING
+    request = Get(
+        reference=ref, replace=replace, rules=rules, hf_cache=hf_cache, selection=selection
+    )
     fetched = fetching(getting_unless_recorded, request, into, options)
 
     async def work(out: Reporter, limit: Deadline) -> Fetched:

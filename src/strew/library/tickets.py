@@ -9,7 +9,7 @@ from typing import Generic, TypeVar, Unpack
 from strew.client.deadlines import Deadline
 from strew.client.get.get import getting_patiently
 from strew.client.get.procedures import AND_SERVE
-from strew.client.get.request import Get
+from strew.client.get.request import REPAIRING, Get
 from strew.client.push.request import Push, is_path, times_of
 from strew.content.selection import Patterns
 from strew.library.calls import Call, OnProgress, Operation, Reporter
@@ -100,6 +100,7 @@ def share(
     listen: str = ":0",
     tls: bool = True,
     base: StrPath | None = None,
+    archive: bool = False,
     times: str = "",
     follow_links: bool = False,
     any_name: bool = False,
@@ -114,6 +115,8 @@ def share(
         listen: An address, or a port such as ":7311". The default is any free port.
         tls: Whether the files travel encrypted. They are verified either way.
         base: The path of the version that the machines have, to send them patches.
+        archive: Whether to share times, owners, groups and all links, as `strew cp -a` does. Give
+            it to `get` too.
         include, exclude, times, follow_links, any_name: As for `push`.
         progress, timeout: As for `push`. They apply to entering the block.
         **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
@@ -145,7 +148,7 @@ def share(
     request = Share(
         push=Push(
             source=absolute(source) if is_path(source) else source,
-            kept=kept,
+            kept=kept.archived() if archive and is_path(source) else kept,
             base=absolute(os.fspath(base)) if base is not None else None,
         ),
         listen=parse_listen(listen, port=0),
@@ -170,6 +173,7 @@ def sharing(
     include: Patterns = None,
     exclude: Patterns = None,
     replace: bool = False,
+    archive: bool = False,
     progress: OnProgress | None = None,
     timeout: float | None = None,
     **options: Unpack[Options],
@@ -180,7 +184,7 @@ def sharing(
 
     Args:
         ref: A ticket of `share`, NAME:TAG, an id or a strew:// link.
-        into, include, exclude, replace: As for `get`.
+        into, include, exclude, replace, archive: As for `get`.
         progress, timeout: As for `get`. They apply to entering the block.
         **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
 
@@ -196,5 +200,8 @@ def sharing(
         b'0123456789'
     """
     selection = selection_of(include, exclude)
-    request = Get(reference=ref, replace=replace, selection=selection, procedure=AND_SERVE)
+    rules = REPAIRING.archived() if archive else REPAIRING
+    request = Get(
+        reference=ref, replace=replace, rules=rules, selection=selection, procedure=AND_SERVE
+    )
     return Serving(fetching(getting_patiently, request, into, options), progress, timeout)

@@ -40,8 +40,8 @@ from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import CACHED_BYTES_MIN, IndexRow
 from strew.store.ingest.ingest import read_manifest
-from strew.store.ingest.known import KnownDigests
 from strew.store.ingest.scanning import PLAIN, KeptAttributes, ScannedInput, scan
+from strew.store.ingest.snapshots import SourceFiles
 from strew.store.install import installing, recovery
 from strew.store.ranges import Ranges
 from strew.store.reuse import incomplete
@@ -62,11 +62,11 @@ from strew.store.system.private import (
     shut_out_others,
 )
 from strew.store.system.room import KeepFree, Room, freed_bytes
-from strew.store.target import hidden, parts, repair, shape, swap, user_files
+from strew.store.target import hidden, parts, repair, shape, user_files
 from strew.store.target.changes import Changes
 from strew.store.target.hard_links import FileLinker
 from strew.store.target.link_tree import link_verified
-from strew.store.target.mark import Mark
+from strew.store.target.mark import Mark, followed
 from strew.store.values import (
     ChunkWriter,
     DeletionCandidate,
@@ -135,19 +135,19 @@ class DiskStore:
         name: str | None = None,
         on_progress: ProgressCallback | None = None,
         kept: KeptAttributes = PLAIN,
-        known: KnownDigests | None = None,
     ) -> Manifest:
         """Read, cut and hash a file or folder. It is then complete, pinned, and served from its
         path. `kept` says what is published of the files beside names, content, permissions and
-        links. `known` has the digests of its last reading, and gets the new ones.
+        links.
 
         Raises UsageError if the content cannot be published (FIFOs, sockets, devices, links that
         leave the folder, invalid names), InputChangedError if it changed in the meantime,
         NotFoundError if the path does not exist, and DiskError if it cannot be read."""
         source = scan(path, name, kept)
-        manifest = read_manifest(source, on_progress, known)
-        if known is not None:
-            known.save(source, manifest)
+        return self.add_source(source, read_manifest(source, on_progress))
+
+    def add_source(self, source: ScannedInput, manifest: Manifest) -> Manifest:
+        """Like `ingest`, for a file or folder that the caller has read."""
         with self._catalogue.lock_for(manifest.id):
             self._add(source, manifest, "external")
         return manifest
@@ -205,7 +205,7 @@ class DiskStore:
         catalogue.drop_download(manifest.id)
         copy: ReadableCopy
         if kind == "external":
-            files = Files(catalogue.pool, source.root, source.is_tree, source.follows_links)
+            files = SourceFiles(catalogue.pool, source)
             copy = catalogue.open_source(manifest, files, source.signatures())
         else:
             placement = Placement(catalogue.pool, source.root, source.is_tree)
@@ -505,7 +505,6 @@ class DiskStore:
                     copy,
                     keeps_owners=self._keeps_owners,
                     leaves_replaced=leaves_replaced,
-                    put=self._take_place,
                 )
             elif not kind_at(copy.root):
                 raise DiskError(f"{copy.root!r} was removed", hint="it is downloaded again")
@@ -519,11 +518,6 @@ class DiskStore:
         """The versions that `finish` and `hide` have left beside their targets."""
         found = map(self.find, self._catalogue.replaced.copy())
         return [stored for stored in found if stored is not None and stored.replaced]
-
-    def _take_place(
-        self, copy: LocalCopy, former: LocalCopy | None, keep: Callable[[str], None] | None
-    ) -> OldVersion | None:
-        return swap.take_place(copy, former, keep)
 
     @contextlib.contextmanager
     def _changing(self, artifact: ArtifactId, doing: str) -> Iterator[None]:
@@ -919,7 +913,7 @@ class DiskStore:
             raise UsageError(f"not a file or folder name: {str(target)!r}", hint="name one")
         if hidden.is_long(target.name):
             rename_earlier(parent)
-        return swap.followed(os.path.join(parent, target.name), is_tree=manifest.is_tree)
+        return followed(os.path.join(parent, target.name), is_tree=manifest.is_tree)
 
     def _begin_at(
         self, manifest: Manifest, root: str, kind: Kind, conversion: Conversion | None

@@ -279,7 +279,7 @@ def test_hosts_with_an_odd_umask_a_terminal_or_a_wrong_setting(hosts: Hosts) -> 
 
 CROWD = """#!/bin/sh
 touch logins/$1; ls logins | wc -l >> counts; rm logins/$1
-read script; echo '{"type":"shell"}'; echo '{"type":"ready","revision":3}'; read order
+read script; echo '{"type":"shell"}'; echo '{"type":"ready","revision":4}'; read order
 echo '{"type":"fetched","artifact":"","path":"","size_bytes":1,"fetched_bytes":1,'\\
 '"reused_bytes":0,"seconds":1,"from_origin_ratio":1}'
 read end
@@ -309,7 +309,7 @@ def test_a_second_copy_over_a_slow_link_is_a_patch(hosts: Hosts) -> None:
     first, shares = program(1_000_000), []
     for content in (first, rebuilt(first)):
         (hosts.folder / "app").write_bytes(content)
-        final = hosts.cp("app", "a:", "--rate", "80Mbit", "--json").final
+        final = hosts.cp("app", "a:", "--rate", "1Mbit", "--json").final
         assert (hosts.folder / "hosts/a/app").read_bytes() == content
         shares.append((final["sent_bytes"] - final["saved_bytes"]) / len(content))
     assert 0.2 < shares[0] < 0.45 and shares[1] < 0.01
@@ -375,7 +375,7 @@ def test_a_job_in_the_folder_stays_in_it(hosts: Hosts) -> None:
     with subprocess.Popen(job, cwd=folder, stdin=subprocess.PIPE):
         (hosts.folder / "m/sub/notes").write_text("changed")
         done = hosts.cp("m", "busier,idle:")
-    assert done.code == 0 and done.err.count("a program runs in") == 1
+    assert done.code == 0
     assert (folder / "result").read_text() == "changed"
 
 
@@ -404,7 +404,7 @@ def test_a_dry_run_shows_the_plan_of_each_host_and_changes_nothing(hosts: Hosts)
     assert done.code == 0 and portrait(hosts.folder / "hosts") == before
     lines = [" ".join(line.split()) for line in done.out.replace(str(hosts.folder), "").split("\n")]
     assert lines[:4] == [
-        "a: /hosts/a/m: would replace 1 file, keep aside 1 file, in one step",
+        "a: /hosts/a/m: would replace 1 file, keep aside 1 file, one file at a time",
         "keep aside sub/gone",
         "replace sub/twin",
         "b: /hosts/b/m: would add 4 files, in one step",

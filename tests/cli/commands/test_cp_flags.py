@@ -19,7 +19,7 @@ from tests.support.users import OTHER, OWNER, ROOT_ONLY
     ("words", "said"),
     [
         ("-n m a:x", "unknown flag '-n' (use --dry-run)"),
-        ("-avn m a:x", "(use --dry-run)"),
+        ("-an m a:x", "(use --dry-run)"),
         ("m a:x -e ssh", "unknown flag '-e' (use --rsh"),
         ("m --progress a:x", "unknown flag '--progress' (leave it out"),
         ("m a:x --exclude-from=list", "'--exclude-from' (give each pattern with --exclude"),
@@ -145,7 +145,7 @@ def test_owners_are_kept_as_rsync_keeps_them(hosts: Hosts) -> None:
     give("sub/notes", OTHER, 0, 0o644)
     before = rights(copy)
     done = hosts.cp("m", "a:", "--keep-owners", "--dry-run")
-    assert "would change the owners or attributes of 3 paths" in done.err
+    assert "would replace 2 files, adjust 1 file" in done.out
     assert rights(copy) == before
     compare()
 
@@ -169,7 +169,7 @@ def test_a_host_that_may_not_set_owners_fails(hosts: Hosts) -> None:
     hosts.without_forks()
     weak = f"{program('setpriv')} --bounding-set -chown strew"
     done = hosts.cp("m", "a:", "--keep-owners", "--remote-strew", weak)
-    assert done.code == 8 and "refuses the owners or attributes of 'w.bin'" in done.err
+    assert done.code == 8 and "refuses their owners or attributes" in done.err
     assert (hosts.folder / "hosts/a/m/w.bin").stat().st_mode & 0o7777 == 0o755
 
 

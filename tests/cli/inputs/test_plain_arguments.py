@@ -48,3 +48,10 @@ def test_a_variable_of_a_flag_is_left_to_cyclopts(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv("STREW_QUIET", "1")
     assert bind_plain(app, words) is None
     assert parse(app, words)[1].arguments["out"].quiet
+
+
+@pytest.mark.parametrize("more", [["-aT"], ["-qa"], ["--rsh", "given"]])
+def test_joined_switches_and_the_variable_of_a_text_are_plain(monkeypatch, more) -> None:
+    monkeypatch.setenv("STREW_RSH", "ssh -p 2222, or so")
+    app, words = app_of(COMMANDS["cp"]), [*more, "m", "a:"]
+    assert shown(bind_plain(app, words).arguments) == shown(parse(app, words)[1].arguments)

@@ -47,6 +47,9 @@ KexAlgorithms curve25519-sha256
 """
 """The default key exchange takes 0.3 s of processor time for each login."""
 
+BY_NODES = "--pack=always"
+"""With this flag, even a few bytes on a fast link need nodes."""
+
 ONLY_SSH = (
     "-A INPUT -i eth0 -m conntrack --ctstate ESTABLISHED -j ACCEPT",
     "-A INPUT -i eth0 -p tcp --dport 22 -j ACCEPT",

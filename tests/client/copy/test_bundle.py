@@ -26,6 +26,7 @@ from strew.client.copy.bundle.making import LEFT_OUT
 from strew.client.copy.bundle.parts import CODE, make_parts
 from strew.client.copy.bundle.script import FUNCTIONS
 from tests.client.copy.networks import (
+    BY_NODES,
     ONLY_SSH,
     STREW,
     Machine,
@@ -56,7 +57,7 @@ NO_STREW = hiding(
     Path(sysconfig.get_path("scripts"), "strew"), SOURCE, sysconfig.get_path("purelib")
 )
 NO_PYTHON = hiding(sys.executable, "/usr/bin/python3", sysconfig.get_path("stdlib"))
-SOCKET = Path(os.path.realpath(sysconfig.get_path("stdlib")), "socket.py")
+ASYNCIO = Path(os.path.realpath(sysconfig.get_path("stdlib")), "asyncio/__init__.py")
 """A Python without this module still seems to fit."""
 
 
@@ -74,7 +75,7 @@ def sender(networks: Networks) -> Machine:
 
 
 def cp(sender: Machine, hosts: str, *more: str) -> Done:
-    return sender.run(*STREW, "cp", "weights", f"{hosts}:in", *more)
+    return sender.run(*STREW, "cp", "weights", f"{hosts}:in", BY_NODES, *more)
 
 
 def events_in(done: Done, kind: str) -> list[dict[str, Any]]:
@@ -178,13 +179,10 @@ def test_a_strew_that_is_older_or_broken_is_passed_over(
     write_program(sender.folder / "rsh", f'{other}; exec ssh "$@"')
     done = cp(sender, "old,broken,foreign,own,odd", "--rsh", "./rsh", "--json")
     assert events_in(done, "brought")[0]["hosts"] == 2
-    check_only_the_files(old, broken, foreign, own)
-    check_clean(odd)
+    check_only_the_files(old, broken, foreign, own, odd)
     warnings = "\n".join(event["message"] for event in events_in(done, "warning"))
-    assert "strew on broken does not start" in warnings
-    assert "foreign: strew there is older" in warnings and "old: " not in warnings
-    (failed,) = done.final["failed"]
-    assert "the host runs Linux s390x" in failed["message"] and "install strew" in failed["hint"]
+    assert "strew on broken does not start" in warnings and "is older" not in warnings
+    assert re.search("foreign, odd: all went through its login.*runs Linux s390x", warnings)
 
 
 @pytest.mark.slow
@@ -192,15 +190,15 @@ def test_a_host_that_cannot_run_it_gets_the_remedy(networks: Networks, sender: M
     """The next host takes its place as the first to get the bundle."""
     places = ("/tmp", "/var/tmp", "/dev/shm")
     noexec = "; ".join(f"mount --bind {p} {p}; mount -o remount,bind,noexec {p}" for p in places)
-    locked = networks.machine("locked", setup=f"{NO_STREW}; {noexec}")
-    crashing = networks.machine("crashing", setup=f"{NO_STREW}; {hiding(SOCKET)}")
+    locked = networks.machine("locked", setup=f"{NO_STREW}; {NO_PYTHON}; {noexec}")
+    crashing = networks.machine("crashing", setup=f"{NO_STREW}; {hiding(ASYNCIO)}")
     good = networks.machine("good", setup=NO_STREW)
     done = cp(sender, "locked,crashing,good", "--json")
-    check_only_the_files(good)
-    check_clean(locked, crashing)
-    first, second = done.final["failed"]
-    assert "lets programs run" in first["message"] and "set TMPDIR there" in first["hint"]
-    assert "does not start there: " in second["message"] and "install strew" in second["hint"]
+    check_only_the_files(good, crashing)
+    check_clean(locked)
+    (failed,) = done.final["failed"]
+    assert "lets programs run" in failed["message"] and "set TMPDIR there" in failed["hint"]
+    assert "does not start there: " in done.final["copied"][0]["notes"][0]
 
 
 @pytest.mark.slow
@@ -232,7 +230,9 @@ def test_the_nodes_of_a_slurm_job_get_it(tmp_path: Path) -> None:
         write_program(cluster.home / "bin/strew", "exit 1")
         (cluster.home / "weights").write_bytes(WEIGHTS)
         variables = "PATH=$HOME/bin:$PATH TMPDIR=/run/local SSH_CONNECTION='a 1 10.0.0.100 22'"
-        said = cluster.batch("-N2", f"{variables} {shlex.join(STREW)} cp weights :/run/local")
+        said = cluster.batch(
+            "-N2", f"{variables} {shlex.join(STREW)} cp weights :/run/local {BY_NODES}"
+        )
         assert "brought along to 2 hosts" in said and "could not take" not in said
         assert os.listdir(cluster.local("n1")) == os.listdir(cluster.local("n2")) == ["weights"]
 

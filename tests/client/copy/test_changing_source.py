@@ -1,5 +1,5 @@
-"""A user changes the source at each step of a copy. It may fail, but the source stays as the user
-left it, and no host gets a file that the source never had."""
+"""A user changes the source at each step of a copy. The changed files may be left out, but the rest
+arrives, the source stays as the user left it, and no host gets a file that the source never had."""
 
 import os
 import random
@@ -14,7 +14,8 @@ from strew.errors import DiskError, InputChangedError, UsageError
 from strew.store.chunks.copy import ReadableCopy
 from strew.store.chunks.placement import Files
 from strew.store.disk import DiskStore
-from strew.store.ingest import ingest, scanning
+from strew.store.ingest import ingest, scanning, snapshots
+from strew.store.ingest.in_use import SourceInUse
 from tests.cli.commands.test_cp import hosts as hosts
 from tests.support import sources
 from tests.support.processes import call
@@ -22,12 +23,13 @@ from tests.support.processes import call
 STEPS = {
     "listing": (scanning._Looking, "entry_of"),
     "reading": (ingest.SourceStream, "readinto"),
-    "comparing": (scanning.ScannedInput, "check_unchanged"),
+    "comparing": (SourceInUse, "_revise"),
+    "feeding": (SourceInUse, "chunk"),
     "recording": (DiskStore, "_add"),
     "publishing": (share, "_publish"),
     "ordering": (copying, "_order_for"),
-    "sending": (DiskStore, "reader"),
-    "reporting": (copying._Copying, "report"),
+    "sending": (Files, "acquire"),
+    "reporting": (copying, "report"),
 }
 
 CHANGES = {
@@ -62,7 +64,8 @@ def test_a_source_that_changes_is_never_written_to(hosts, monkeypatch, step, see
     rng, source, left = random.Random(f"{step} {seed}"), hosts.folder / "m", []
     victims = rng.sample(fill(source, rng), 2)
     before, original = contents(source), getattr(*STEPS[step])
-    is_dry_run = seed == 1 and step != "sending"
+    by_nodes = step in ("recording", "publishing", "sending")
+    is_dry_run = seed == 1 and not by_nodes and step != "feeding"
 
     def changing(*arguments, **keywords):
         if not left:
@@ -73,16 +76,40 @@ def test_a_source_that_changes_is_never_written_to(hosts, monkeypatch, step, see
         return original(*arguments, **keywords)
 
     monkeypatch.setattr(*STEPS[step], changing)
-    words = ["cp", "m", "a:x", "--json", "--pack", "never", *["--dry-run"] * is_dry_run]
+    if seed == 0:  # all files count as large
+        monkeypatch.setattr(snapshots, "FILE_BYTES_MAX", 0)
+    words = ["cp", "m", "a:x", "--json", *["--pack=always"] * by_nodes, *["--dry-run"] * is_dry_run]
     done = call(*words, *hosts.flags, env=hosts.env, cwd=hosts.folder)
 
     assert left == [sources.state_of(source), contents(source)]
     copied = contents(hosts.folder / "hosts/a/x/m")
-    if done.code:
-        assert done.final["code"] == InputChangedError.code and not copied
-        assert any(repr(str(path)) in done.final["message"] for path in victims)
+    assert done.code in (0, InputChangedError.exit_code) and len(done.final["copied"]) == 1
+    assert all(content in (before[path], left[1].get(path)) for path, content in copied.items())
+    missing = (
+        before.keys()
+        - copied.keys()
+        - set(os.listdir(hosts.folder / "hosts/a/x/m") if copied else ())
+    )
+    if is_dry_run:
+        assert not copied
     else:
-        assert copied in ([{}] if is_dry_run else [before, left[1]])
+        assert missing <= {path.name for path in victims} and (done.code or not missing)
+        assert all(repr(path) in done.out for path in missing)
+
+
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
+@pytest.mark.parametrize("pack", ["auto", "always"])
+def test_delete_leaves_the_old_version_of_a_file_that_is_left_out(hosts, monkeypatch, pack):
+    assert hosts.cp("m", "a:").code == 0
+    (hosts.folder / "m/new").write_text("new")
+    read, notes = SourceInUse.read, hosts.folder / "m/sub/notes"
+    monkeypatch.setattr(SourceInUse, "read", lambda *given: os.truncate(notes, 1) or read(*given))
+    words = "cp", "m", "a:", "--delete", "--pack", pack, *hosts.flags
+    done = call(*words, env=hosts.env, cwd=hosts.folder)
+    assert done.code == InputChangedError.exit_code and "except 'sub/notes'" in done.err
+    copied = contents(hosts.folder / "hosts/a/m")
+    assert (copied["sub/notes"], copied["new"]) == (b"text", b"new")
 
 
 @pytest.mark.parametrize("is_reopened", [False, True])

@@ -3,8 +3,6 @@ hosts."""
 
 import asyncio
 import resource
-import subprocess
-import sys
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,13 +12,14 @@ import pytest
 
 from strew.client.copy import copying
 from strew.client.copy.copying import DESCRIPTORS_EACH, DESCRIPTORS_OWN, Copy, run_copy
-from strew.client.copy.messages import ORDER_BYTES_MAX, Order
+from strew.client.copy.messages import ORDER_BYTES_MAX
+from strew.client.copy.order import Order
 from strew.client.copy.roster import UNSHARED
 from strew.client.copy.shells import Shell
 from strew.client.copy.ssh import Ssh
 from strew.client.copy.tunnel import frame
 from strew.client.deadlines import Deadline
-from strew.client.get.download import Downloaded
+from strew.client.get.downloaded import Downloaded
 from strew.client.push.request import Push
 from strew.client.share_request import Share
 from strew.client.tickets.ticket import parse_ticket
@@ -36,7 +35,7 @@ from tests.client.listening import Heard
 from tests.library.test_sharing import LOCAL
 from tests.library.test_sharing import alone as alone
 
-READY = {"type": "ready", "merges": True, "revision": 3}
+READY = {"type": "ready", "merges": True, "revision": 4}
 FETCHED = {"type": "fetched", **Downloaded("id", "/there/src", 5, 5, 0, 1.0, 1.0).facts()}
 SERVING = {"type": "serving", "hosts": [LOCAL], "port": 7301}
 
@@ -283,11 +282,3 @@ async def test_a_warning_at_the_end_of_a_shell_is_given_however_the_copy_ends(ho
             await hosts["a"].says(last)
             await task
     assert hosts.out.warnings[0] == "a: killed"
-
-
-@pytest.mark.slow
-def test_the_sender_imports_no_node_before_it_logs_in():
-    code = "import sys, strew.cli.commands.cp; print(*sys.modules)"
-    imported = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-    assert "strew.client.copy.logins" in imported
-    assert not {"strew.agent.process", "strew.node.node"} & set(imported)

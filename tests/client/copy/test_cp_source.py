@@ -2,13 +2,13 @@
 
 import errno
 import shutil
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from msgspec.structs import replace
 
-from strew.client.copy.source import Source
+from strew.client.copy.source import Source, stamp_of
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, UsageError
 from strew.store.system.identity import Identity
@@ -23,7 +23,7 @@ def manifest(tmp_path: Path) -> Manifest:
 
 
 def test_targets_that_overlap_the_source(tmp_path: Path, manifest: Manifest) -> None:
-    source = Source.of(tmp_path / "top/m", manifest)
+    source = Source.of(tmp_path / "top/m")
     (tmp_path / "link").symlink_to("top/m")
     shutil.copytree(tmp_path / "top", tmp_path / "copy")
     assert source.is_target(tmp_path / "top/m") and source.is_target(tmp_path / "link")
@@ -38,7 +38,7 @@ def test_targets_that_overlap_the_source(tmp_path: Path, manifest: Manifest) -> 
 
 def test_a_source_on_another_machine(tmp_path: Path, manifest: Manifest) -> None:
     path = tmp_path / "top/m"
-    source = Source.of(path, manifest)
+    source = replace(Source.of(path), stamp=stamp_of(path, manifest))
     shared = replace(source.identity, machine="", device=0)
     assert replace(shared, path=b"/another/mount/m").is_at(path)
     assert replace(shared, inode=0).is_at(path) and replace(shared, changed_ns=0).is_at(path)
@@ -54,7 +54,7 @@ def test_a_source_on_another_machine(tmp_path: Path, manifest: Manifest) -> None
 def test_a_disk_that_does_not_answer_may_have_the_source(
     tmp_path: Path, manifest: Manifest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    source = Source.of(tmp_path / "top/m", manifest)
+    source = Source.of(tmp_path / "top/m")
     monkeypatch.setattr(Identity, "of", Mock(side_effect=OSError(errno.ESTALE, "Stale handle")))
     with pytest.raises(DiskError, match="Stale"):
         source.is_target(tmp_path / "top/m")

@@ -9,6 +9,7 @@ import pytest
 from strew.client.copy.roster import UNSHARED
 from strew.settings.quantity import MIB
 from tests.client.copy.networks import (
+    BY_NODES,
     ONLY_SSH,
     STREW,
     Machine,
@@ -43,7 +44,7 @@ def names(hosts: Sequence[Machine]) -> str:
 
 
 def cp(sender: Machine, hosts: Sequence[Machine], *more: str, source: str = "w") -> Done:
-    return sender.run(*STREW, *cp_words(source, names(hosts), *more))
+    return sender.run(*STREW, *cp_words(source, names(hosts), BY_NODES, *more))
 
 
 def have_it(hosts: Sequence[Machine]) -> bool:
@@ -164,7 +165,7 @@ def test_a_dry_run_works_behind_nat(networks: Networks) -> None:
     hosts[0].run("sh", "-c", write, "in/m", "old")
     done = cp(sender, hosts, "--dry-run", "--json", source="m")
     assert done.code == 0 and not (hosts[1].folder / "in").exists(), done.out
-    assert [host["fetched_bytes"] for host in done.final["copied"]] == [len("samenew"), 0]
+    assert [host["fetched_bytes"] for host in done.final["copied"]] == [0, 0]
 
 
 @pytest.mark.parametrize(("own", "theirs"), [("6", "6,6"), ("46", "4,6,46")])

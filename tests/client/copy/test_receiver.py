@@ -1,6 +1,7 @@
 """A host of `strew cp` carries out its order. It runs in the process of the test, as does the
 sharer."""
 
+import dataclasses
 import os
 import socket
 import subprocess
@@ -14,9 +15,10 @@ import msgspec
 import pytest
 
 import strew
-from strew.client.copy.messages import HostAddresses, Introduction, Order
+from strew.client.copy.messages import HostAddresses, Introduction
+from strew.client.copy.order import Order
 from strew.client.copy.receiver import receive
-from strew.client.copy.source import Source
+from strew.client.copy.source import Source, stamp_of
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
 from strew.client.push.request import Push
 from strew.client.share import own_address, shared
@@ -67,7 +69,9 @@ async def sharing(selection=EVERYTHING):
     async with shared(
         Share(push=push, listen=Address(LOCAL, 0)), load().settings, Heard()
     ) as offer:
-        source = Source.of(Path("top/src"), offer.manifest)
+        source = dataclasses.replace(
+            Source.of(path := Path("top/src")), stamp=stamp_of(path, offer.manifest)
+        )
 
         def order(folder, **fields):
             fields = {
@@ -93,7 +97,7 @@ async def test_a_host_serves_at_the_given_port_until_its_input_ends():
     async with sharing() as order:
         async with host_with(order("new/folder", port=port)) as (out, task):
             result = await out.first("fetched", task)
-            assert out.events[0] == {"type": "ready", "merges": True, "revision": 3}
+            assert out.events[0] == {"type": "ready", "merges": True, "revision": 4}
             assert result["path"] == f"{os.getcwd()}/new/folder/src"
             ticket = order.offer.ticket
             await strew.aio.get(msgspec.structs.replace(ticket, port=port).text, "from the host")

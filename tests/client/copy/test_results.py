@@ -4,7 +4,7 @@ import pytest
 
 from strew.client.copy.results import Sent, report, warn_of
 from strew.client.copy.roster import Host, Hosts
-from strew.client.get.download import Downloaded
+from strew.client.get.downloaded import Downloaded
 from strew.client.output.merge_lines import dry_run_lines
 from strew.errors import PartialError, UnavailableError
 from strew.store.merge.rules import Merged
@@ -63,11 +63,11 @@ def test_a_dry_run_shows_each_plan_once_and_claims_no_copy(tmp_path):
     ]
 
 
-@pytest.mark.parametrize("ready", [{}, {"merges": True}, {"revision": 2}, {"revision": 3}])
+@pytest.mark.parametrize("ready", [{}, {"merges": True}, *({"revision": n} for n in (2, 3, 4))])
 def test_the_user_is_warned_of_an_older_host(ready):
     host = copied("a")
     host.greet(ready, lambda revision: "")
-    assert ["is older" in each for each in host.notes] == [True] * (ready != {"revision": 3})
+    assert ["is older" in each for each in host.notes] == [True] * (ready != {"revision": 4})
 
 
 def test_one_cause_on_many_hosts_is_one_message(tmp_path):

@@ -4,10 +4,11 @@ from pathlib import Path
 import pytest
 
 from strew.content.manifest import Manifest
-from strew.store.chunks.placement import Placement, is_signed, unsign
+from strew.store.chunks.placement import Placement
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import scan
 from strew.store.system.pool import FilePool
+from strew.store.system.signatures import is_signed, unsign
 from tests.store.makers import KIB, noise, write_file, write_tree
 
 

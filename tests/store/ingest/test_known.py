@@ -27,7 +27,8 @@ def read(source: Path, *, reads_all: bool = False) -> tuple[str, int]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "preadv", lambda *words: counts.append(n := preadv(*words)) or n)
         manifest = read_manifest(scanned := scan(source, None), None, known)
-    known.save(scanned, manifest)
+    known.remember(scanned, manifest)
+    known.save()
     return manifest.id, sum(counts)
 
 

@@ -1,5 +1,6 @@
 """What `strew get` and `strew cp` do to the files at their target."""
 
+import errno
 import os
 import random
 import shutil
@@ -17,8 +18,7 @@ from strew.store.disk import DiskStore
 from strew.store.merge import merging
 from strew.store.merge.rules import MergeRules
 from strew.store.merge.target_paths import TargetPaths
-from strew.store.target.changes import mark_at
-from strew.store.target.mark import UNFINISHED, MarkedArtifact
+from strew.store.target.mark import UNFINISHED, Mark, MarkedArtifact, mark_at
 from tests.store.merges import merge, picture, texts, write
 
 pytestmark = pytest.mark.usefixtures("no_flushes")
@@ -135,7 +135,7 @@ def test_each_job_leaves_its_results_on_the_host(tmp_path, target: Path, replace
     for month in ("jan", "feb", "mar"):
         shutil.rmtree(tmp_path / "out", ignore_errors=True)
         out = write(tmp_path / "out", {month: month, "log": month})
-        assert merge(out, target, replaces=replaces).merged.in_one_step
+        merge(out, target, replaces=replaces)
     assert texts(target.parent) == {"m/mar": "mar", "m/log": "mar"}
     assert texts(target.parent / ".before-strew") == {"1/m/jan": "jan", "2/m/feb": "feb"}
 
@@ -210,7 +210,7 @@ def test_a_kill_gives_no_file_to_another_name(source, target, monkeypatch, first
 
     merge(version(source, "1"), write(target, {"log": "mine"}), name_digest=first)
     with monkeypatch.context() as patch, pytest.raises(Killed):
-        patch.setattr(merging.Merging, "settle", kill)
+        patch.setattr(merging.Merging, "_settle", kill)
         merge(version(source, "1", "2"), target, name_digest=killed)
     target.touch()  # a file with a later ctime is kept aside after a kill, whatever its name
     merge(version(source, "3"), target, name_digest="model")
@@ -242,13 +242,13 @@ def test_nothing_leaves_if_it_cannot_be_kept(source: Path, target: Path) -> None
 
 
 def test_a_file_that_appears_after_the_plan_is_kept_and_named(source, target, monkeypatch) -> None:
-    take_place = merging.Merging.take_place
+    carry_out = merging.Merging.carry_out
 
-    def late(self, copy):
+    def late(self):
         write(target, {"a": "late"})
-        take_place(self, copy)
+        return carry_out(self)
 
-    monkeypatch.setattr(merging.Merging, "take_place", late)
+    monkeypatch.setattr(merging.Merging, "carry_out", late)
     assert "kept 1 file ('a')" in merge(source, write(target, {"log": "mine"})).notes
     assert kept(target) == {"a": "late"}
 
@@ -336,14 +336,6 @@ def test_delete_keeps_nothing_of_an_edited_file(source: Path, target: Path) -> N
     assert texts(target.parent) == {"m/a": "1", "m/sub/b": "2"}
 
 
-def test_a_program_that_has_the_old_folder_open_is_reported(source: Path, target: Path) -> None:
-    merge(source, target)
-    job = ["sh", "-c", 'exec 3< "$0"; echo; read x', target]
-    with subprocess.Popen(job, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as running:
-        running.stdout.readline()
-        assert "still uses the previous" in merge(write(source, {"a": "new"}), target).notes
-
-
 def test_a_single_file_is_kept_where_no_wildcard_finds_it(tmp_path: Path, target: Path) -> None:
     site = write(target, {"site": "mine"}) / "site"
     merge(write(tmp_path, {"site": "1"}) / "site", site)
@@ -378,19 +370,43 @@ def test_a_link_to_another_disk_is_filled(source: Path, target: Path, tmp_path: 
     assert target.is_symlink() and texts(tmp_path / "big/m") == {**texts(source), "log": "mine"}
 
 
-def test_strews_own_folder_changes_in_one_step(source: Path, target: Path) -> None:
-    assert merge(source, target).merged.in_one_step
-    inodes = target.stat().st_ino, (target / "sub/b").stat().st_ino
-    assert merge(write(source, {"a": "new"}), target).merged.in_one_step
-    assert target.stat().st_ino != inodes[0] and (target / "sub/b").stat().st_ino == inodes[1]
-    assert os.listdir(target.parent) == ["m"]
+@pytest.mark.guard("lost data")
+@pytest.mark.parametrize("is_there", [False, True])
+def test_no_folder_is_replaced_and_no_unchanged_file_touched(source, target, is_there) -> None:
+    inode = write(target, {}).stat().st_ino if is_there else None
+    assert merge(source, target).merged.in_one_step != is_there
+    inode, unchanged = inode or target.stat().st_ino, (target / "sub", target / "sub/b")
+    before = [(path.stat().st_ino, path.stat().st_ctime_ns) for path in unchanged]
+    assert not merge(write(source, {"a": "new"}), target).merged.in_one_step
+    assert [(path.stat().st_ino, path.stat().st_ctime_ns) for path in unchanged] == before
+    assert target.stat().st_ino == inode and os.listdir(target.parent) == ["m"]
+
+
+def test_only_the_changed_files_are_staged(source: Path, target: Path) -> None:
+    merge(shards(source / "large").parent, target)
+    merge(write(source, {"sub/b": "new"}), target, share=0)
+    (part,) = target.parent.glob(".*.part")
+    assert {path.name for path in part.rglob("*") if path.is_file()} <= {"b"}
+
+
+def test_a_new_folder_below_the_target_appears_in_one_step(source, target, monkeypatch) -> None:
+    merge(source, target)
+    seen, rename = set(), os.rename
+
+    def watched(*arguments, **flags):
+        rename(*arguments, **flags)
+        seen.add(len(texts(target / "new")))
+
+    monkeypatch.setattr(os, "rename", watched)
+    merge(write(source, {"new/x": "1", "new/deep/y": "2", "new/z": "3"}), target)
+    assert seen - {0} == {3}
 
 
 def test_a_job_that_works_in_the_folder_stays_in_it(source: Path, target: Path) -> None:
     merge(source, target)
     with subprocess.Popen(["sh", "-c", "read x; cp a result"], cwd=target, stdin=subprocess.PIPE):
         done = merge(write(source, {"a": "new"}), target)
-    assert texts(target)["result"] == "new" and "a program runs in" in done.notes
+    assert texts(target)["result"] == "new" and not done.notes
 
 
 @pytest.mark.parametrize("path", [".", "sub"])
@@ -434,7 +450,7 @@ def test_data_where_the_source_has_a_hole_is_replaced(source: Path, target: Path
 @pytest.fixture
 def read_bytes(monkeypatch: pytest.MonkeyPatch, target: Path):
     """Gives the bytes that were read from the target since the last call, until it was changed."""
-    counted, preadv, settle = [0], os.preadv, merging.Merging.settle
+    counted, preadv, settle = [0], os.preadv, merging.Merging.carry_out
     totals = []
 
     def counting(fd, buffers, offset):
@@ -451,7 +467,7 @@ def read_bytes(monkeypatch: pytest.MonkeyPatch, target: Path):
         return totals[-1]
 
     monkeypatch.setattr(os, "preadv", counting)
-    monkeypatch.setattr(merging.Merging, "settle", settling)
+    monkeypatch.setattr(merging.Merging, "carry_out", settling)
     return since
 
 
@@ -540,7 +556,7 @@ def test_a_merge_that_is_killed_at_any_call_loses_nothing(tmp_path: Path, monkey
 
     for name in ("rename", "link", "unlink", "mkdir", "rmdir"):
         monkeypatch.setattr(os, name, dying(getattr(os, name)))
-    take_place = merging.Merging.take_place
+    carry_out = merging.Merging.carry_out
     for count in range(1, 100):
         source = write(tmp_path / f"{count}/source", {"own": "1", "gone/x": "1", "swap/y": "1"})
         target = write(tmp_path / f"{count}/host/m", {"log": "mine", "conf": "mine"})
@@ -548,13 +564,14 @@ def test_a_merge_that_is_killed_at_any_call_loses_nothing(tmp_path: Path, monkey
         shutil.rmtree(source)
         write(source, {"own": "2", "conf": "2", "swap": "2", "new/z": "2"})
 
-        def armed(self, copy, count=count):
+        def armed(self, count=count):
             left[0] = count
-            take_place(self, copy)
+            notes = carry_out(self)
             left[0] = 0
+            return notes
 
         with monkeypatch.context() as patch:
-            patch.setattr(merging.Merging, "take_place", armed)
+            patch.setattr(merging.Merging, "carry_out", armed)
             try:
                 merge(source, target)
                 break
@@ -566,3 +583,43 @@ def test_a_merge_that_is_killed_at_any_call_loses_nothing(tmp_path: Path, monkey
         assert not list(target.parent.glob(".strew*"))
         assert mark_at(str(target)).has_file("new/z", (target / "new/z").stat())
     assert 10 < count < 99
+
+
+def test_a_kill_while_a_large_mark_is_written_leaves_the_old_one(source, target, monkeypatch):
+    def kill(*arguments, **flags):
+        raise Killed
+
+    def refuse(*arguments):
+        raise OSError(errno.ENOSPC, "the attribute is too large")
+
+    monkeypatch.setattr(os, "setxattr", refuse)
+    manifest = merge(source, target).manifest
+    with monkeypatch.context() as patch, pytest.raises(Killed):
+        patch.setattr(os, "fsync", kill)
+        TargetPaths.of(target, is_tree=True).write_mark(Mark())
+    assert mark_at(str(target)).record.artifact == manifest.id
+
+
+def test_a_copy_that_a_killed_merge_has_left_in_a_folder_is_deleted(source, target) -> None:
+    merge(source, write(target, {"sub/.strew-123.new": "half"}), deletes="none")
+    assert os.listdir(target / "sub") == ["b"] and os.listdir(target.parent) == ["m"]
+
+
+@pytest.mark.parametrize("times", [False, True])
+@pytest.mark.parametrize("side", ["source", "target"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda path: path.chmod(0o700),
+        lambda path: path.write_text("longer"),
+        lambda path: os.utime(path, (path.write_text("X"), 1000)),
+        lambda path: os.utime(path, (1000, 1000)),
+        lambda path: path.rename(path.with_name("5a")),
+    ],
+)
+def test_one_change_in_a_run_of_unchanged_files_is_found(source, target, times, side, change):
+    merge(write(source, {f"run/{n}": str(n) for n in range(9)}), target, times=times)
+    assert mark_at(str(target)).record.runs
+    change({"source": source, "target": target}[side] / "run/5")
+    merge(source, target, times=times, deletes="all")
+    assert picture(target, times=times) == picture(source, times=times)

@@ -13,7 +13,7 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, NotFoundError
 from strew.store.disk import DiskStore
 from strew.store.ingest.scanning import KeptAttributes
-from strew.store.target import mark, repair
+from strew.store.target import locks, mark
 from tests.store.makers import (
     copy_chunks,
     fetch,
@@ -142,7 +142,7 @@ def test_what_another_process_repairs_is_not_taken_for_edited(
     file = fetch(store, origin, manifest, into / "file")
     overwrite(file, 0, b"half repaired")
     assert store.verify(manifest.id) and store.edited(manifest.id) == ("file",)
-    lock = repair.lock(str(file))
+    lock = locks.lock(str(file))
     try:
         assert store.edited(manifest.id) == ()
         with pytest.raises(DiskError, match="is repairing"):
@@ -185,8 +185,8 @@ def test_what_another_process_repairs_is_replaced_when_it_has_finished(
     other = DiskStore(tmp_path / "other")
     other.begin(manifest, file)
     copy_chunks(origin, other, manifest)
-    monkeypatch.setattr(repair, "WAIT_S", 0.0)
-    lock = repair.lock(str(file))
+    monkeypatch.setattr(locks, "WAIT_S", 0.0)
+    lock = locks.lock(str(file))
     try:
         with pytest.raises(DiskError, match="is repairing"):
             other.finish(manifest.id)

@@ -22,7 +22,7 @@ from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, is_pointer, is_previous
 from strew.store.disk import DiskStore
 from strew.store.target import hidden
-from strew.store.target.changes import mark_at
+from strew.store.target.mark import mark_at
 from strew.store.values import StoredArtifact
 
 RELEASES = "releases"

@@ -7,8 +7,6 @@ import re
 from pathlib import Path
 from typing import Annotated, Final
 
-from msgspec import structs
-
 from strew.cli.call import command_app, root_app
 from strew.cli.inputs.flags import (
     STDIN,
@@ -30,7 +28,6 @@ from strew.cli.signals import end_with_terminal, interruptible
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.client.copy.copying import Copy, run_copy
-from strew.client.copy.host_files import read_hosts
 from strew.client.copy.hosts import parse_destination, unique
 from strew.client.copy.shells import shell_for
 from strew.client.copy.slurm import job_hosts
@@ -47,9 +44,9 @@ app = command_app(
     "encrypted. The exit code is 8 if some hosts fail.\n\n"
     "Other files in the folder stay, and one of yours that is replaced is kept in .before-strew. "
     "Another run sends only what has changed. What has left the source is kept aside in "
-    ".before-strew too, unless you give --delete. For that, hosts keep a hidden list beside a "
-    "large folder, and the parts of an interrupted copy. 'strew gc' lists what this machine "
-    "keeps.\n\n"
+    ".before-strew too, unless you give -a or --delete. For that, hosts keep a hidden list "
+    "beside a large folder, and the parts of an interrupted copy. 'strew gc' lists what this "
+    "machine keeps.\n\n"
     "Inside a Slurm job, :FOLDER without hosts means all hosts of the job, by srun.",
 )
 
@@ -67,6 +64,13 @@ _EXACT = Parameter(
     name=["--no-target-directory", "-T"],
     help="FOLDER is the copy itself, as with cp -T. That copies the contents of a folder, or gives "
     "the copy another name.",
+    negative="",
+    show_default=False,
+)
+_ARCHIVE = Parameter(
+    name=["--archive", "-a"],
+    help="Leave on the hosts what rsync -a leaves: keep times and groups, and owners as root, and "
+    "remove nothing without --delete.",
     negative="",
     show_default=False,
 )
@@ -90,9 +94,7 @@ _RECEIVE = Parameter(name="--receive", show=False, negative="")
 _HABITS: Final = {
     r"-[a-zA-Z]*n[a-zA-Z]*": "use --dry-run",
     r"-[a-zA-Z]*e|-S|-i|-J|-F|--port": "use --rsh, such as --rsh 'ssh -p 2222'",
-    r"-[a-zA-Z]*[rRa][a-zA-Z]*|--recursive|--archive": (
-        "leave it out: a folder is always copied whole"
-    ),
+    r"-[a-zA-Z]*[rR][a-zA-Z]*|--recursive": "leave it out: a folder is always copied whole",
     r"-P|--partial": "leave it out: a copy shows its progress and resumes; a port goes into --rsh",
     r"-[vh]+|--verbose|--progress|--info|--stats": "leave it out: a terminal shows the progress",
     r"-[zC]|--compress": "leave it out: files are compressed on slow links; see --pack",
@@ -101,7 +103,7 @@ _HABITS: Final = {
     r"--bwlimit|-l": "use --rate, such as --rate 100Mbit",
     r"-c": "use --checksum",
     r"-L|--copy-links": "use --follow-links",
-    r"-[pt]": "permissions are always kept, and times with --times keep",
+    r"-[pt]": "permissions are always kept, and times with -a or --times keep",
     r"--owner": "use --keep-owners",
 }
 """The hints for flags of rsync and scp. The first that fits is shown."""
@@ -145,6 +147,7 @@ async def cp(
     destination: Annotated[Text, _DESTINATION] = None,
     /,
     *more: Annotated[str, _MORE],
+    archive: Annotated[bool, _ARCHIVE] = False,
     is_exact: Annotated[bool, _EXACT] = False,
     hosts: Annotated[Text, _HOSTS] = None,
     group: Annotated[Text, _GROUP] = None,
@@ -186,16 +189,16 @@ async def cp(
     _refuse_remote_source(source)
     if keep_owners and not has_files(source):
         raise UsageError("--keep-owners is for paths", hint="this source has no owners")
-    share = how.share(source, keeps_owners=keep_owners)
-    share = dataclasses.replace(share, remembers=True, reads_all=checksum)
+    share = how.share(source, keeps_owners=keep_owners, archive=archive and has_files(source))
     if idle := [*how.idle_for(source), *fetch.idle_for(source)]:
         out.warn(f"not used for this kind of source: {', '.join(idle)}")
     rules = merge.rules(reads_all=checksum)
+    rules = rules.archived() if archive else rules
     named, folder = parse_destination(destination)
     if is_exact:
         _check_exact(source, destination)
     else:
-        _check_folder(source, how.file_name, folder, out)
+        _check_folder(source, how.file_name, folder, out, archive=archive)
     named = unique([*named, *_hosts_in(hosts, group, out)])
     request = Copy(
         share=share,
@@ -204,7 +207,7 @@ async def cp(
         shell=shell_for(rsh, remote_strew, is_job=not named, is_sudo=sudo),
         is_exact=is_exact,
         replace=merge.replace,
-        rules=structs.replace(rules, keeps_manifest=True, listed_max=LISTED_MAX),
+        rules=dataclasses.replace(rules, keeps_manifest=True, listed_max=LISTED_MAX),
     )
     async with (
         interruptible(),
@@ -242,6 +245,8 @@ def _refuse_remote_source(source: str) -> None:
 def _hosts_in(file: str | None, group: str | None, out: Output) -> list[str]:
     """The hosts of --hosts and --group. Raises UsageError."""
     if file is not None:
+        from strew.client.copy.host_files import read_hosts  # most copies have no such file
+
         return read_hosts(expanded(file), out.warn, group)
     if group is not None:
         raise UsageError("--group needs an inventory", hint="give it with --hosts FILE")
@@ -281,7 +286,9 @@ def _is_file(source: str) -> bool:
     return source == STDIN or os.path.isfile(source) or source.startswith(("http:", "https:"))
 
 
-def _check_folder(source: str, file_name: str | None, folder: str, out: Output) -> None:
+def _check_folder(
+    source: str, file_name: str | None, folder: str, out: Output, *, archive: bool
+) -> None:
     """Check that the destination is meant as the folder above the copy. With scp, the destination
     can be the path of the copy, and with rsync `dist/` is what is in that folder. Here that takes
     -T. Raises UsageError if the folder looks like the name of a file. A slash at its end says that
@@ -296,7 +303,8 @@ def _check_folder(source: str, file_name: str | None, folder: str, out: Output) 
             f"{quoted(folder)} is taken as a folder, so the file would become {path}",
             hint="give -T if it is the name of the copy; end it with a slash if it is a folder",
         )
-    if (last and last == name) or os.path.basename(source.rstrip("/")) == ".":
+    means_contents = archive and source.endswith("/") and has_files(source)
+    if (last and last == name) or os.path.basename(source.rstrip("/")) == "." or means_contents:
         out.warn(
             f"{quoted(folder)} is taken as the folder above, so the copy becomes {path} "
             f"(with -T, it becomes {quoted(folder)})"

@@ -29,7 +29,7 @@ from strew.cli.signals import EXIT_BY_SIGNAL, interruptible, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.client.deadlines import deadline
-from strew.client.get.download import Downloaded
+from strew.client.get.downloaded import Downloaded
 from strew.client.get.get import Got, getting
 from strew.client.get.procedures import AND_SERVE, DOWNLOAD
 from strew.client.get.request import STANDARD_OUTPUT, Get

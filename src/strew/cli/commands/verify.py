@@ -58,9 +58,7 @@ from strew.settings.quantity import format_size
 from strew.store.inspection import Damage, inspect
 from strew.store.merge.rules import MergeRules
 from strew.store.merge.target_paths import TargetPaths
-from strew.store.system.posix import inode_at
-from strew.store.target.mark import MarkedArtifact
-from strew.store.target.swap import followed
+from strew.store.target.mark import MarkedArtifact, followed
 
 app = command_app(
     "verify",
@@ -110,7 +108,7 @@ async def verify(
     configure_logs(found, quiet=True)
     async with interruptible(), deadline(deadline_in(within)):
         subject = await _subject(found, what, expected, out)
-        inode, progress = inode_at(subject.path), out.progress()
+        occupant, progress = _place_of(subject.path).occupant(), out.progress()
         try:
             damage = await run_with_progress(
                 lambda step: inspect(subject.manifest, subject.path, step),
@@ -126,7 +124,7 @@ async def verify(
         if signers:
             out.note(f"its manifest is signed by {shown(signers)}")
         if damage and repair:
-            facts |= await _repair(found, subject, inode, out)
+            facts |= await _repair(found, subject, occupant, out)
     out.result(**facts)
     if damage and not repair:
         out.error(
@@ -221,8 +219,12 @@ async def _recorded_at(found: Configuration, path: Path) -> _Subject | None:
     return None
 
 
+def _place_of(path: Path) -> TargetPaths:
+    return TargetPaths.of(Path(os.path.realpath(path)), is_tree=path.is_dir())
+
+
 def _record_at(path: Path) -> MarkedArtifact:
-    return TargetPaths.of(path.resolve(), is_tree=path.is_dir()).read_mark().record
+    return _place_of(path).read_mark().record
 
 
 async def _believed(found: Configuration, tracker: NodeClient, reference: Reference) -> Found:
@@ -266,9 +268,9 @@ def _is_there(path: Path) -> bool:
 
 
 async def _repair(
-    found: Configuration, subject: _Subject, inode: int, out: Output
+    found: Configuration, subject: _Subject, occupant: str, out: Output
 ) -> dict[str, Any]:
-    """Download damaged parts and repair the files, unless their path has another inode by then."""
+    """Download damaged parts and repair the files, unless another version is there by then."""
     settings = found.settings
     trackers = trackers_of(settings, subject.reference)
     if found.origins["at"].source is Precedence.DEFAULT and not isinstance(subject.reference, Link):
@@ -280,7 +282,7 @@ async def _repair(
         job = Job(
             method=method,
             target=Path(followed(str(subject.path), is_tree=subject.manifest.is_tree)),
-            rules=MergeRules(deletes="none", reads_all=True, replaces=True, only_over=inode),
+            rules=MergeRules(deletes="none", reads_all=True, replaces=True, only_over=occupant),
         )
         async with download(job, out) as outcome:
             pass

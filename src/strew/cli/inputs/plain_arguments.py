@@ -3,7 +3,7 @@
 A line is plain if it has only switches, flags with a text, and positional texts, all of them valid
 and spelled as declared. cyclopts gives the same result for these;
 tests/cli/inputs/test_plain_arguments.py compares the two. Nothing is refused here: help pages,
-errors, numbers, choices and the variables of flags are left to strew.cli.parser."""
+errors, numbers, choices and the variables of switches and lists are left to strew.cli.parser."""
 
 import dataclasses
 import inspect
@@ -28,6 +28,7 @@ class _Flag(Struct):
     kind: object
     values: dict[str, Any]
     key: str
+    variable: str
 
 
 def bind_plain(app: CommandApp, tokens: Sequence[str]) -> inspect.BoundArguments | None:
@@ -43,7 +44,8 @@ def bind_plain(app: CommandApp, tokens: Sequence[str]) -> inspect.BoundArguments
         # backwards, so that a flag of two groups goes to the first one
         for name, parameter in reversed([*signature.parameters.items()]):
             if parameter.kind is not parameter.KEYWORD_ONLY:
-                if _declared(hints[name])[0] not in _TEXT:
+                kind, _, variable = _declared(hints[name])
+                if kind not in _TEXT or variable in os.environ:
                     return None
             elif hints[name] in FLAG_GROUPS:
                 groups[name] = {}
@@ -61,23 +63,26 @@ def bind_plain(app: CommandApp, tokens: Sequence[str]) -> inspect.BoundArguments
         return None
 
 
-def _declared(hint: object) -> tuple[object, list[str]]:
-    """Return the type and the names of an argument. Raises _NotPlain if a variable sets it."""
+def _declared(hint: object) -> tuple[object, list[str], str]:
+    """Return the type, the names and the variable of an argument. Raises _NotPlain."""
     kind, *parameters = get_args(hint) or (hint,)
     names: str | list[str] = []
+    variable = ""
     for parameter in parameters:
-        if not isinstance(parameter, Parameter) or (parameter.env_var or "") in os.environ:
+        if not isinstance(parameter, Parameter):
             raise _NotPlain
-        names = parameter.name or names
-    return kind, [names] if isinstance(names, str) else names
+        names, variable = parameter.name or names, parameter.env_var or variable
+    if variable in os.environ and kind not in _TEXT:
+        raise _NotPlain
+    return kind, [names] if isinstance(names, str) else names, variable
 
 
 def _flags_of(hint: object, values: dict[str, Any], key: str) -> dict[str, _Flag]:
     """Return a flag under each of its names. Raises _NotPlain if it is not declared."""
     if not get_args(hint):
         raise _NotPlain
-    kind, names = _declared(hint)
-    return dict.fromkeys(names, _Flag(kind, values, key))
+    kind, names, variable = _declared(hint)
+    return dict.fromkeys(names, _Flag(kind, values, key, variable))
 
 
 def _read(tokens: Sequence[str], flags: dict[str, _Flag]) -> list[str]:
@@ -86,6 +91,9 @@ def _read(tokens: Sequence[str], flags: dict[str, _Flag]) -> list[str]:
     for word in words:
         if not word.startswith("-"):
             positional.append(_text(word))
+            continue
+        if len(word) > 2 and word[1:].isalpha():  # joined switches, such as -aT
+            _read_switches(word[1:], flags)
             continue
         name, equals, joined = word.partition("=") if word.startswith("--") else (word, "", "")
         flag = flags.get(name)
@@ -101,7 +109,18 @@ def _read(tokens: Sequence[str], flags: dict[str, _Flag]) -> list[str]:
             flag.values.setdefault(flag.key, []).append(text)
         else:
             raise _NotPlain
+    for flag in flags.values():
+        if flag.variable in os.environ:
+            flag.values.setdefault(flag.key, _text(os.environ[flag.variable]))
     return positional
+
+
+def _read_switches(letters: str, flags: dict[str, _Flag]) -> None:
+    for letter in letters:
+        flag = flags.get(f"-{letter}")
+        if flag is None or flag.kind not in _SWITCH or flag.key in flag.values:
+            raise _NotPlain
+        flag.values[flag.key] = True
 
 
 def _text(word: str) -> str:

@@ -68,23 +68,24 @@ class ShareFlags(SelectionFlags):
         bool, flag("--hf-cache", "Arrange a model (hf://) as Hugging Face's clients keep it.")
     ] = False
 
-    def share(self, source: str, *, keeps_owners: bool = False) -> Share:
+    def share(self, source: str, *, keeps_owners: bool = False, archive: bool = False) -> Share:
         """What these flags ask for. Raises UsageError if they do not fit the source."""
         is_input = source == STDIN
         if source.startswith("-") and not is_input:
             raise UsageError(
                 f"unknown flag {quoted(source)}", hint="use ./-NAME for a file with this name"
             )
+        kept = KeptAttributes(
+            *(times_of(self.times), keeps_owners, self.follow_links, self.any_name),
+            selection=self.selection(),
+        )
         push = Push(
             source=sys.stdin.buffer if is_input else source,
             digest=self.digest,
             size_bytes=read_flag("--size", self.size, parse_size, None),
             hf_cache=self.hf_cache,
             file_name=None if is_input else self.file_name,
-            kept=KeptAttributes(
-                *(times_of(self.times), keeps_owners, self.follow_links, self.any_name),
-                selection=self.selection(),
-            ),
+            kept=kept.archived() if archive else kept,
             base=self.base,
         )
         return Share(

@@ -1,7 +1,8 @@
-"""Leads a copy: shares the source, has each host fetch the ticket, and tells how each one ended.
+"""Leads a copy: offers the source, has each host take what it lacks, and tells how each one ended.
 
-Hosts log in while the node is imported and the source is read. A host that has the files goes on
-serving until all have them. One that cannot connect to this machine gets the files from other hosts
+Hosts log in and list their targets while the source is read. Few bytes go through the logins
+(`login`); for more, hosts start a node and fetch a ticket. Such a host goes on serving until all
+have the files. One that cannot connect to this machine gets them from other hosts
 (`introductions`), or through its remote shell (`tunnel`).
 """
 
@@ -10,41 +11,43 @@ from __future__ import annotations
 import asyncio
 import os
 import resource
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, aclosing, closing, suppress
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from strew.api.formats.error_codes import error_kind
 from strew.client.copy.introductions import Introductions
+from strew.client.copy.login.feeding import Feeder, Feeders
 from strew.client.copy.logins import Logins
-from strew.client.copy.messages import ORDER_BYTES_MAX, HostAddresses, Introduction, Order
+from strew.client.copy.messages import ORDER_BYTES_MAX, HostAddresses, Introduction
+from strew.client.copy.offer import Offer
+from strew.client.copy.order import Order
 from strew.client.copy.results import Sent, report, warn_of
-from strew.client.copy.roster import UNSHARED, Host, Hosts
+from strew.client.copy.roster import UNSHARED, Host, Hosts, revision_in
 from strew.client.copy.shells import Session, Shell
-from strew.client.copy.source import Source
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
 from strew.client.deadlines import Deadline
-from strew.client.get.download import Downloaded
-from strew.client.loading import without_collection
+from strew.client.get.downloaded import Downloaded
 from strew.client.output.listener import Listener, TransferListener
-from strew.client.push.last_push import LastPush
-from strew.client.push.request import is_path
 from strew.client.share_request import Share
 from strew.content.manifest import Manifest
 from strew.content.selection import EVERYTHING
-from strew.errors import ProtocolError, StrewError, UsageError
-from strew.late_imports import import_late
+from strew.errors import (
+    ConfigurationError,
+    InputChangedError,
+    ProtocolError,
+    StrewError,
+    UnavailableError,
+    UsageError,
+)
 from strew.net.ports.accepting import raise_descriptor_limit
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MERGING, MergeRules
-from strew.store.system.textfile import expanded
 from strew.tasks import Tasks, in_thread, together
-
-if TYPE_CHECKING:
-    from strew.client.share import Shared
 
 DESCRIPTORS_OWN, DESCRIPTORS_EACH = 128, 8
 """Descriptors for this process itself, and for each host: four for its shell, and two for a link,
@@ -69,8 +72,10 @@ class Copy:
     """Whether `folder` is the path of the copy itself."""
 
     def flag_beyond(self, revision: int) -> str:
-        """A flag that was given, and that a host of this revision (strew.client.copy.messages)
+        """A flag that was given, and that a host of this revision (strew.client.copy.order)
         would not carry out; empty if there is none."""
+        if revision < 4 and self.share.push.kept.archive:
+            return "-a"
         if revision < 1 and self.rules.flag:
             return self.rules.flag
         given = {
@@ -84,81 +89,111 @@ class Copy:
 
 
 async def run_copy(request: Copy, settings: Settings, out: Listener, limit: Deadline) -> int:
-    """Copy, and give `out` the result. Returns the exit code. Raises StrewError if the source
-    cannot be shared."""
-    copying = _Copying(request, settings, out)
-    limit.reached = copying.hosts.reached
+    """Copy, and give `out` the result. If files of the source change, the hosts that are not done
+    begin again without them. Returns the exit code. Raises StrewError if the source cannot be
+    read."""
+    hosts, began_s = Hosts(map(Host, request.hosts)), asyncio.get_running_loop().time()
+    limit.reached = hosts.reached
+    offer = Offer(request.share, settings, out, request.rules)
+    logins = Logins(request.shell, settings.rate_up_bytes_per_s, request.share.listen.port)
     try:
-        async with Tasks() as sharing, Tasks() as tasks:  # the hosts leave before the sharer
-            ends = (
-                tasks.submit(together(map(copying.visit, copying.hosts.machines.values()))),
-                tasks.submit(copying.ended.wait()),
-                sharing.submit(copying.share(settings)),
-            )
-            done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                task.result()
-            if copying.last is not None and copying.hosts.done:
-                await copying.last.keep()
+        while hosts.awaited:
+            try:
+                await _Copying(request, hosts, offer, logins, settings, out, began_s).run()
+            except InputChangedError as change:
+                if hosts.awaited:
+                    await offer.revise(change)
     finally:
-        copying.warn()
-    return copying.report()
+        offer.close()
+        for host in hosts.machines.values():
+            if host.could_not_share:
+                host.warn(UNSHARED)
+        warn_of(hosts, out)
+    logins.report(out)
+    sent = Sent(offer.manifest, offer.sent_bytes, offer.saved_bytes)
+    error = await in_thread(offer.report)
+    code = report(hosts, sent, out, is_dry_run=request.rules.is_dry_run)
+    if code or error is None:
+        return code
+    out.failure(error)
+    return error.exit_code
+
+
+class _WithoutNode(Exception):
+    """A host cannot run a node, so it begins again."""
 
 
 class _Copying:
-    """The hosts of one copy, and the limits that they share."""
+    """One attempt for the hosts that are awaited, with the limits that they share."""
 
-    def __init__(self, request: Copy, settings: Settings, out: Listener) -> None:
-        self.hosts = Hosts(map(Host, request.hosts))
-        self.ended = asyncio.Event()
-        """Set when each host has the files or has failed."""
-        self.last: LastPush | None = None
-        self._request = request
-        self._out = out
+    def __init__(
+        self,
+        request: Copy,
+        hosts: Hosts,
+        offer: Offer,
+        logins: Logins,
+        settings: Settings,
+        out: Listener,
+        began_s: float,
+    ) -> None:
+        self._request, self._hosts, self._offer, self._logins = request, hosts, offer, logins
+        self._out, self._began_s = out, began_s
         self._loop = asyncio.get_running_loop()
-        self._began_s = self._loop.time()
-        self._shared: asyncio.Future[tuple[Shared, bytes]] = self._loop.create_future()
-        """The source once it is read, and the order for it."""
+        self._ended: asyncio.Future[None] = self._loop.create_future()
+        """Done when each host has the files or has failed, or with the error of the source."""
+        self._unseated = self._unfinished = len(hosts.awaited)
+        self._feeders = Feeders(offer, settings, self._unfinished)
         self._introductions = Introductions()
-        self._has_tunnel = self._has_ordered = False
-        self._logins = Logins(
-            request.shell, settings.rate_up_bytes_per_s, request.share.listen.port
-        )
-        if (at_once := _hosts_at_once()) < self.hosts.total:
+        self._has_tunnel = False
+        self._ordering = asyncio.Lock()
+        self._orders: dict[bool, bytes] = {}
+        if (at_once := _hosts_at_once()) < self._unfinished:
             out.warn(f"file descriptors suffice for only {at_once} hosts at once (see 'ulimit -n')")
         self._seats = asyncio.Semaphore(at_once)
-        self._unseated = self._unfinished = self.hosts.total
-        self._manifest: Manifest | None = None
-        """None until the source is read; all hosts may fail before that."""
-        self._sent_bytes = self._saved_bytes = 0
 
-    async def share(self, settings: Settings) -> None:
-        """Share the source and show the progress, until cancelled. Raises StrewError if the source
-        cannot be read, or changes."""
-        with without_collection():
-            await import_late("strew.client.share")
-        from strew.client.share import shared
+    async def run(self) -> None:
+        """Raises StrewError if the source cannot be read, or changes."""
+        async with Tasks() as sharing, Tasks() as tasks:  # the hosts leave before the sharer
+            ends: set[asyncio.Future[Any]] = {
+                tasks.submit(together(map(self._visit, self._hosts.awaited))),
+                sharing.submit(self._offer.run()),
+                sharing.submit(self._show_progress()),
+                self._ended,
+            }
+            try:
+                for each in (await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED))[0]:
+                    each.result()
+            finally:
+                self._ended.cancel()
+            if self._hosts.done and not self._request.rules.is_dry_run:
+                await self._offer.keep_for_patches()
 
-        request = self._request
-        async with shared(request.share, settings, self._out) as source:
-            self._manifest, self.last = source.manifest, source.last
-            self._shared.set_result((source, await in_thread(_order_for, request, source)))
-            with closing(self._out.progress()) as progress:
-                try:
-                    async with Tasks() as tasks:
-                        watch = tasks.submit(source.watch())
-                        while not (await asyncio.wait({watch}, timeout=SHOW_EVERY_S))[0]:
-                            self._show(source, progress)
-                        watch.result()
-                finally:
-                    self._sent_bytes, self._saved_bytes = source.sent_bytes, source.saved_bytes
-                    self._show(source, progress)
+    async def _show_progress(self) -> None:
+        await self._order(has_node=False)  # it may be refused
+        manifest = (await self._offer.answers()).manifest
+        with closing(self._out.progress()) as progress:
+            try:
+                while True:
+                    await asyncio.sleep(SHOW_EVERY_S)
+                    self._show(manifest, progress)
+            finally:
+                self._show(manifest, progress)
 
-    async def visit(self, host: Host) -> None:
-        """Have one host fetch the files. It then serves them until this is cancelled, unless
-        another host needs its seat."""
-        async with self._seats, AsyncExitStack() as stack:
+    async def _visit(self, host: Host) -> None:
+        async with self._seats:
             self._unseated -= 1
+            while not (host.is_done or host.has_failed):
+                host.start_again()
+                try:
+                    await self._attend(host)
+                except _WithoutNode as reason:
+                    host.can_run_node = False
+                    host.warn(f"all went through its login, as {reason}")
+
+    async def _attend(self, host: Host) -> None:
+        """Have one host take the files. With a node it then serves them until this is cancelled,
+        unless another host needs its seat."""
+        async with AsyncExitStack() as stack:
             try:
                 session = await self._logins.log_in(host, stack)
                 events = await stack.enter_async_context(aclosing(self._events(host, session)))
@@ -166,13 +201,13 @@ class _Copying:
             except StrewError as error:
                 self._end(host, error)
             with suppress(StrewError):  # it has the files all the same
-                while host.is_done and not self._unseated:
+                while host.is_done and host.needs_node and not self._unseated:
                     await anext(events)
 
     async def _events(self, host: Host, session: Session) -> AsyncGenerator[dict[str, Any]]:
         """Answer the events of strew on a host, and give those that need no answer. Raises the
         error that it reports."""
-        tunnel = None
+        tunnel, has_node, feeder = None, False, Feeder(self._feeders, host, session)
 
         def introduce(introduction: Introduction) -> None:
             session.send(frame(MESSAGES, msgspec.json.encode(introduction)))
@@ -181,9 +216,24 @@ class _Copying:
             stack.callback(self._introductions.on_left, host)
             while True:
                 match event := await session.event():
+                    case {"type": "ready", "has_node": False} if host.needs_node:
+                        session.send(b"\n")
+                    case {"type": "ready", "has_node": False}:
+                        tasks.start(self._answering(partial(self._feed, feeder), session))
+                    case {"type": "ask", "data": str(data), "is_last": bool(is_last)}:
+                        feeder.on_ask(data, is_last=is_last)
+                    case {"type": "took"}:
+                        feeder.on_took()
+                    case {"type": "bare"} if host.needs_node:
+                        await self._bring(host, session)
+                    case {"type": "unfit" | "error"} if host.needs_node and not has_node:
+                        reason = event.get("message") or session.last_words()
+                        raise _WithoutNode(f"a node does not start there: {reason}")
                     case {"type": "ready"}:
+                        has_node = True
                         host.greet(event, self._request.flag_beyond)
-                        tasks.start(self._send_order(session))
+                        host.needs_node, revision = True, revision_in(event)
+                        tasks.start(self._answering(partial(self._send_ticket, revision), session))
                     case {"type": "progress", "done_bytes": int(done_bytes)}:
                         host.done_bytes = done_bytes
                     case {"type": "cut-off"}:
@@ -202,14 +252,48 @@ class _Copying:
                     case _:
                         yield event
 
-    async def _send_order(self, session: Session) -> None:
-        _, order = await asyncio.shield(self._shared)
+    async def _answering(
+        self, work: Callable[[Session], Awaitable[None]], session: Session
+    ) -> None:
+        """Run the work for a host beside its events. An error of the source ends the attempt."""
+        try:
+            await work(session)
+        except ProtocolError as error:
+            session.fail(error)
+        except Exception as error:
+            is_of_shell = isinstance(error, UnavailableError) and session.has_ended
+            if not is_of_shell and not self._ended.done():  # the last event of a shell tells why
+                self._ended.set_exception(error)
+
+    async def _feed(self, feeder: Feeder, session: Session) -> None:
+        session.send(await self._order(has_node=False))
+        await feeder.run()
+
+    async def _send_ticket(self, revision: int, session: Session) -> None:
+        if revision < 4 and (await self._offer.answers()).spared:
+            raise ProtocolError(
+                "strew there is too old for a source whose files change", hint="update it there"
+            )
+        order = await self._order(has_node=True)
         await self._logins.until_brought()
-        self._has_ordered = True
+        self._offer.is_sending = True
         session.send(order)
 
+    async def _order(self, *, has_node: bool) -> bytes:
+        ticket = (await self._offer.shared()).ticket.text if has_node else ""
+        async with self._ordering:
+            if has_node not in self._orders:
+                self._orders[has_node] = await _order_for(self._request, self._offer, ticket)
+        return self._orders[has_node]
+
+    async def _bring(self, host: Host, session: Session) -> None:
+        try:
+            await self._logins.bring(host, session)
+        except ConfigurationError as error:
+            raise _WithoutNode(error) from None
+
     async def _tunnel_for(self, host: Host, session: Session) -> SenderEnd:
-        source, _ = await asyncio.shield(self._shared)
+        source = await self._offer.shared()
         if not self._has_tunnel:
             self._has_tunnel = True
             program = os.path.basename(self._request.shell.launcher.program)
@@ -222,29 +306,17 @@ class _Copying:
         host.end(result, self._loop.time() - self._began_s)
         self._out.event("copied" if host.is_done else "failed", **host.facts())
         self._unfinished -= 1
-        if not self._unfinished:
-            self.ended.set()
+        self._feeders.choice.on_ended(host)
+        if not self._unfinished and not self._ended.done():
+            self._ended.set_result(None)
 
-    def _show(self, source: Shared, progress: TransferListener) -> None:
+    def _show(self, manifest: Manifest, progress: TransferListener) -> None:
         """Show the slowest host, as the copy ends with it. Nothing is copied before the first
         order, or in a dry run."""
         self._logins.show(progress)
-        if self._request.rules.is_dry_run or not self._has_ordered:
+        if self._request.rules.is_dry_run or not self._offer.is_sending:
             return
-        progress.update(source.manifest.name, self.hosts.progress(source.manifest.size_bytes))
-
-    def warn(self) -> None:
-        """Give the warnings about the hosts, also those of a copy that was interrupted."""
-        for host in self.hosts.machines.values():
-            if host.could_not_share:
-                host.warn(UNSHARED)
-        warn_of(self.hosts, self._out)
-
-    def report(self) -> int:
-        """Give the result. Returns the exit code."""
-        self._logins.report(self._out)
-        sent = Sent(self._manifest, self._sent_bytes, self._saved_bytes)
-        return report(self.hosts, sent, self._out, is_dry_run=self._request.rules.is_dry_run)
+        progress.update(manifest.name, self._hosts.progress(manifest.size_bytes))
 
 
 _UPDATE: Final = "install the same version of strew on all hosts"
@@ -264,27 +336,35 @@ def _read(event: dict[str, Any], kind: type[_T]) -> _T:
         raise ProtocolError(f"cannot read its answer: {error}", hint=_UPDATE) from None
 
 
-def _order_for(request: Copy, offer: Shared) -> bytes:
+async def _order_for(request: Copy, offer: Offer, ticket: str) -> bytes:
     """The line that each host gets. Raises UsageError if it is too long, and DiskError if the
     source has gone."""
-    push, source = request.share.push, None
-    if isinstance(push.source, str) and is_path(push.source):
-        source = Source.of(expanded(push.source), offer.manifest)
+    (name, is_tree, source), push, rules = (
+        await offer.described(),
+        request.share.push,
+        request.rules,
+    )
+    if ticket:
+        answers = await offer.answers()
+        rules = replace(rules, spared=tuple(answers.spared))
+        source = source and replace(source, stamp=await in_thread(offer.stamp, answers.manifest))
     order = Order(
-        ticket=offer.ticket.text,
+        ticket=ticket,
+        name=os.fsencode(name),
+        is_tree=is_tree,
         folder=os.fsencode(request.folder),
         replace=request.replace,
         port=request.share.listen.port,
         selection=EVERYTHING if push.hf_cache else push.kept.selection,  # a cache has other paths
         source=source,
-        rules=request.rules,
+        rules=rules,
         has_tunnel=True,
         is_exact=request.is_exact,
         keeps_owners=push.kept.owners,
         is_sudo=request.shell.is_sudo,
     )
     line = msgspec.json.encode(order) + b"\n"
-    if len(line) > ORDER_BYTES_MAX:
+    if len(line) > ORDER_BYTES_MAX and not rules.spared:
         raise UsageError("the patterns are too long to send to the hosts", hint="use wildcards")
     return line
 

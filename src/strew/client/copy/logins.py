@@ -9,7 +9,8 @@ from itertools import count
 from typing import Any, Final
 
 from strew.client.copy.bundle.bringing import Bringing, UnfitError
-from strew.client.copy.messages import REVISION
+from strew.client.copy.login import code
+from strew.client.copy.order import REVISION
 from strew.client.copy.questions import Questions
 from strew.client.copy.roster import Host, revision_in
 from strew.client.copy.shells import (
@@ -59,6 +60,7 @@ class Logins:
         self._rng = random.Random()
         self._questions = Questions()
         self._bringing = Bringing(rate, port)
+        self._bare_hosts = count()
         self._being_brought = 0
         self._all_brought = asyncio.Event()
         self._all_brought.set()
@@ -66,7 +68,7 @@ class Logins:
         """The hosts whose own strew does not start, by the reason."""
 
     async def log_in(self, host: Host, stack: AsyncExitStack) -> Session:
-        """Start strew on a host: its own if that fits or --remote-strew names it, else the bundle.
+        """Start strew on a host: its own if that fits or --remote-strew names it, else this one's.
         `stack` ends it. Raises StrewError if that fails."""
         if self._shell.strew:
             return await self._session(host, self._shell.script(), stack)
@@ -81,7 +83,7 @@ class Logins:
             if is_bare or revision_in(event) >= REVISION or _is_about_settings(event):
                 stack.push_async_exit(first.pop_all())
                 if is_bare:
-                    await self._bring(host, session)
+                    await self._start_bare(host, session)
                 else:
                     session.unread(event)
                 return session
@@ -98,7 +100,7 @@ class Logins:
                 if (event := await session.event()).get("type") != "bare":
                     session.unread(event)  # a forced command, which starts strew by itself
                 else:
-                    await self._bring(host, session)
+                    await self._start_bare(host, session)
                     if fault:
                         self._broken.setdefault(fault, []).append(host.name)
                 stack.push_async_exit(second.pop_all())
@@ -108,7 +110,14 @@ class Logins:
                     raise
         return await self._session(host, self._shell.script(), stack)
 
-    async def _bring(self, host: Host, session: Session) -> None:
+    async def _start_bare(self, host: Host, session: Session) -> None:
+        host.lacks_bundle = await code.start(session, next(self._bare_hosts))
+        if not host.lacks_bundle:
+            await self.bring(host, session)
+
+    async def bring(self, host: Host, session: Session) -> None:
+        """Start the bundle by a shell that waits for commands. Raises ConfigurationError if the
+        host cannot run it, and another StrewError if the connection fails."""
         self._being_brought += 1
         self._all_brought.clear()
         try:

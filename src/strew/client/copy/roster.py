@@ -9,7 +9,7 @@ import msgspec
 
 from strew.client.deadlines import Reached
 from strew.client.fleet.waiting import Awaited, KeyedRoster
-from strew.client.get.download import Downloaded
+from strew.client.get.downloaded import Downloaded
 from strew.client.output.listener import TransferState
 from strew.client.output.text import counted, first_few
 from strew.errors import ProtocolError, StrewError
@@ -28,12 +28,14 @@ _OLDER: Final = (
     "them, as with --no-delete (update it there)",
     "strew there is older: it overwrites the file behind a link at the target, and does not check "
     "--exclude before it deletes (update it there)",
+    "strew there is older: it may replace a whole folder, and with it the ACLs and the working "
+    "folder of a job (update it there)",
 )
 """The warnings about a host with an older strew, by its revision."""
 
 
 def revision_in(ready: Mapping[str, Any]) -> int:
-    """The revision that a host's event `ready` names; see strew.client.copy.messages.REVISION."""
+    """The revision that a host's event `ready` names; see strew.client.copy.order.REVISION."""
     revision = ready.get("revision")
     return revision if isinstance(revision, int) else int(bool(ready.get("merges")))
 
@@ -50,6 +52,11 @@ class Host(Awaited):
     after_s: float = 0.0
     notes: tuple[str, ...] = ()
     """The warnings about the host: those of this machine, and those of its `outcome`."""
+    needs_node: bool = False
+    lacks_bundle: bool = False
+    """Whether a node there would need the bundle first."""
+    can_run_node: bool = True
+    """False once a node has failed to start there, so that all must go through the login."""
     has_arrived: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when its node runs, or it is done or has failed."""
     told_of: list["Host"] = field(default_factory=list)
@@ -78,7 +85,12 @@ class Host(Awaited):
         revision = revision_in(ready)
         if flag := flag_beyond(revision):
             raise ProtocolError(f"strew there is too old for {flag}", hint="update it there")
-        self.notes += _OLDER[revision : revision + 1]
+        self.notes = tuple(dict.fromkeys((*self.notes, *_OLDER[revision : revision + 1])))
+
+    def start_again(self) -> None:
+        """Forget an attempt that the sender has ended."""
+        self.needs_node, self.has_met, self.told_of = False, None, []
+        self.has_arrived.clear()
 
     def warn(self, text: str) -> None:
         """Keep a warning about this host, which the user gets however the copy ends."""

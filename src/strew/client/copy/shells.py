@@ -2,7 +2,7 @@
 
 The remote command is the single word `sh`, which every login shell and every wrapper passes on
 unchanged. All else goes through standard input: first a line for that shell, which starts strew,
-or the bundle for a host that has none, then the order with the ticket. strew answers with the lines
+or its code for a host that has none, then the order. strew answers with lines like those
 of `--json`. It ends when its input does, so it cannot outlive the command that started it.
 """
 
@@ -203,6 +203,7 @@ class Session:
         self._has_started = False
         self._is_deleting = False
         self._refused = ""
+        self._error: StrewError | None = None
 
     @property
     def has_ended(self) -> bool:
@@ -279,6 +280,10 @@ class Session:
         """The last line that was no event."""
         return "".join(self._lines_said()[-1:])
 
+    def fail(self, error: StrewError) -> None:
+        """Have `event` raise this error."""
+        self._error = error
+
     def unread(self, event: dict[str, Any]) -> None:
         """Have `event` return this event again."""
         self._unread = event
@@ -292,6 +297,8 @@ class Session:
     async def _event(self, clock: Callable[[], float]) -> dict[str, Any]:
         silent_s = 0.0
         while silent_s < waiting.SILENT_S:
+            if self._error is not None:
+                raise self._error
             before_s = clock()
             had_ended = self._process.poll() is not None  # before the wait: it may write and end
             if line := await self._line():

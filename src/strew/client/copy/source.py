@@ -1,31 +1,35 @@
 """Recognises the source of a copy on a host, so that the copy does not change it."""
 
+from __future__ import annotations
+
 import os
 from contextlib import suppress
+from dataclasses import dataclass
 from hashlib import blake2b
 from pathlib import Path
-from typing import Self
+from typing import TYPE_CHECKING
 
-import msgspec
-
-from strew.content.manifest import Manifest
 from strew.errors import UsageError
 from strew.store.system.identity import Identity
-from strew.store.system.posix import as_disk_errors
+from strew.store.system.posix import as_disk_errors, is_local_disk
+
+if TYPE_CHECKING:
+    from strew.store.merge.survey import Version
 
 
-class Source(msgspec.Struct, frozen=True):
+@dataclass(frozen=True)
+class Source:
     """What hosts are told about a source that is a path. `name` is the one that its copies get."""
 
     name: bytes
     identity: Identity
-    stamp: bytes
+    stamp: bytes = b""
 
     @classmethod
-    def of(cls, path: Path, manifest: Manifest) -> Self:
+    def of(cls, path: Path) -> Source:
         """Describe the source at a path. Raises DiskError if the path has gone."""
         with as_disk_errors("read", path):
-            return cls(os.fsencode(manifest.root.path), Identity.of(path), _stamp(path, manifest))
+            return cls(os.fsencode(os.path.basename(os.path.abspath(path))), Identity.of(path))
 
     def is_target(self, target: Path) -> bool:
         """Whether a target is the source. Raises UsageError if one of them is inside the other."""
@@ -45,22 +49,28 @@ class Source(msgspec.Struct, frozen=True):
             hint="choose another path, or leave this host out",
         )
 
-    def require_files(self, target: Path, manifest: Manifest) -> None:
+    def is_certain(self, target: Path) -> bool:
+        """Whether `is_target` cannot be wrong, because no other machine can have these disks."""
+        return bool(self.identity.machine) and is_local_disk(target)
+
+    def require_files(self, target: Path, version: Version) -> None:
         """Raises UsageError unless the files at a target have the source's lengths and times."""
-        if _stamp(target, manifest) != self.stamp:
+        if stamp_of(target, version) != self.stamp:
             raise UsageError(
                 f"{str(target)!r} seems to be the source of this copy, but its files differ",
                 hint="if the machines share it, leave this host out; else choose another folder",
             )
 
 
-def _stamp(root: Path, manifest: Manifest) -> bytes:
+def stamp_of(root: Path, version: Version) -> bytes:
     """A hash of the lengths and times of the files. Some mounts show only whole seconds."""
     stamp = blake2b(digest_size=16)
-    for entry in manifest.entries:
+    for entry in version.entries:
         if entry.kind == "file":
             with suppress(OSError):
-                status = os.stat(os.path.join(root, entry.path) if manifest.is_tree else root)
+                status = os.stat(
+                    os.path.join(root, entry.path) if version.root.kind == "dir" else root
+                )
                 stamp.update(b"%d %d" % (status.st_size, int(status.st_mtime)))
             stamp.update(b"\n")
     return stamp.digest()

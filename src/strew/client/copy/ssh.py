@@ -82,6 +82,7 @@ class Ssh:
         except ValueError:
             raise UsageError("--rsh is not a command", hint="such as --rsh 'ssh -p 2222'") from None
         self.program = os.path.expanduser(program)
+        self._environ = dict(os.environ)  # strew.client.loading changes it for a moment
         self._is_own = rsh is None
         self._is_ssh = os.path.basename(program) == "ssh" and _are_options(self._options)
 
@@ -105,7 +106,7 @@ class Ssh:
         return self._command(host, [_TIMEOUT] if has_limit else [])
 
     def environment(self, host: str) -> Mapping[str, str]:
-        return os.environ
+        return self._environ
 
     def _command(self, host: str, options: Sequence[str]) -> list[str]:
         if not self._is_ssh:

@@ -33,7 +33,7 @@ from strew.limits.backoff import Backoff
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MergeRules
 from strew.store.system.posix import as_disk_errors
-from strew.store.target.changes import mark_at
+from strew.store.target.mark import mark_at
 from strew.tasks import in_thread
 
 NAME_PAUSES = Backoff(0.05, 1.0)

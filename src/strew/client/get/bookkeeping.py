@@ -7,11 +7,12 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from strew.client.get.download_folder import store_folder_for, without_new_folders
+from strew.client.get.download_folder import store_folder_for
 from strew.client.versions.records import remember_download
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.settings.settings import Settings
+from strew.store.merge.target_paths import without_new_folders
 from strew.store.system.mounts import is_below
 from strew.tasks import in_thread
 

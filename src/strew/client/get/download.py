@@ -14,12 +14,11 @@ import msgspec
 
 from strew.client.get.bookkeeping import IN_DATA_FOLDER, Bookkeeping
 from strew.client.get.download_folder import TargetLock, download_folder, target_lock
+from strew.client.get.downloaded import Downloaded
 from strew.client.get.method import POLL_S, DownloadMethod, Received
 from strew.client.loading import without_collection
 from strew.client.output.listener import Listener, TransferState
 from strew.client.versions.records import marked_manifest
-from strew.content.digest import ArtifactId
-from strew.content.manifest import Manifest
 from strew.errors import InUseError, StrewError
 from strew.store.merge.rules import MERGING, Merged, MergeRules
 from strew.store.system.posix import as_disk_errors
@@ -28,36 +27,8 @@ from strew.tasks import Tasks, in_thread, stoppable, uninterrupted
 if TYPE_CHECKING:
     from strew.agent.artifacts.transfer import Transfer
     from strew.store.disk import DiskStore
-    from strew.store.merge.survey import Survey
+    from strew.store.merge.chunk_survey import ChunkSurvey
     from strew.store.merge.target_paths import TargetPaths
-
-
-class Downloaded(msgspec.Struct, frozen=True):
-    """Result of a download, as printed by `strew get --json`."""
-
-    artifact: ArtifactId
-    path: str
-    size_bytes: int
-    fetched_bytes: int
-    reused_bytes: int
-    seconds: float
-    from_origin_ratio: float
-    notes: tuple[str, ...] = ()
-    """Messages about files that were moved aside, or replaced under a running program."""
-    saved_bytes: int = 0
-    """The part of `fetched_bytes` that packing kept off the links."""
-    merged: Merged | None = None
-    """What was done at the target; None if a released version has made this result."""
-
-    @classmethod
-    def already_at(cls, path: str, manifest: Manifest) -> Downloaded:
-        """The result for a target that needs no download."""
-        size_bytes = manifest.size_bytes
-        return cls(manifest.id, path, size_bytes, 0, size_bytes, 0.0, 0.0, merged=Merged())
-
-    def facts(self) -> dict[str, Any]:
-        """The fields for --json."""
-        return dict(msgspec.to_builtins(self))
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
@@ -103,7 +74,7 @@ async def locked(job: Job, out: Listener) -> AsyncIterator[LockedJob]:
             yield LockedJob(job, lock, folder if lock.is_ours else None, background)
 
 
-async def find_installed(job: Job, survey: Survey) -> None:
+async def find_installed(job: Job, survey: ChunkSurvey) -> None:
     """Give a survey the manifest with which files are compared before a name deletes them."""
     if job.rules.name_digest and survey.installed is None and survey.manifest.is_tree:
         data = job.method.access.settings.data

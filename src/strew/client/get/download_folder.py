@@ -12,10 +12,9 @@ import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, Never
 
 from strew import clocks
-from strew.client.get.shared_lock import SharedTargetLock
 from strew.client.machine.state_folder import short_digest, state_folder
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.listener import Listener
@@ -27,8 +26,10 @@ from strew.store.system.identity import boot_id
 from strew.store.system.posix import is_local_disk
 from strew.store.system.private import make_private_folder
 from strew.store.system.room import KeepFree
+from strew.store.target import shared_lock
 from strew.store.target.hidden import cut
-from strew.tasks import Tasks
+from strew.store.target.shared_lock import SharedTargetLock
+from strew.tasks import Tasks, in_thread
 
 _NAME_CHARS_MAX, _NAME_BYTES_MAX = 40, 120
 """Length of the target's name in the name of its folder; a digest makes that unique."""
@@ -88,21 +89,6 @@ def download_folder(
     with contextlib.suppress(OSError):
         remove_resolved(folder)
     _clear(folder.parent)
-
-
-@contextmanager
-def without_new_folders(path: Path, *, always: bool = False) -> Iterator[None]:
-    """After a failure, or `always`, remove the empty folders that were made for a path."""
-    path = path.absolute()
-    missing = [folder for folder in (path, *path.parents) if not os.path.lexists(folder)]
-    try:
-        yield
-        if not always:
-            missing = []
-    finally:
-        for folder in missing:
-            with contextlib.suppress(OSError):
-                folder.rmdir()
 
 
 def _clear(parent: Path) -> None:
@@ -197,10 +183,16 @@ async def target_lock(
                     out.note("another machine downloads to the same path: waiting for it")
                     while not lock.shared.begin():
                         await asyncio.sleep(SHARED_LOOK_EVERY_S)
-                tasks.start(lock.shared.keep())
+                tasks.start(_keep(lock.shared))
             yield lock
     finally:
         lock.end()
+
+
+async def _keep(lock: SharedTargetLock) -> Never:
+    while True:
+        await asyncio.sleep(shared_lock.TOUCH_EVERY_S)
+        await in_thread(lock.touch)
 
 
 def _holder_of(folder: Path | None) -> str:

@@ -6,12 +6,13 @@ from functools import partial
 from typing import Final
 
 from strew.client.chunks.reader import NO_PEER_S
-from strew.client.get.download import Downloaded, Job, find_installed, target_of
+from strew.client.get.download import Job, find_installed, target_of
+from strew.client.get.downloaded import Downloaded
 from strew.content.digest import digest_of
 from strew.errors import IntegrityError, StrewError
 from strew.store.merge import messages
 from strew.store.merge.change_set import ChangeSet
-from strew.store.merge.survey import Survey
+from strew.store.merge.chunk_survey import ChunkSurvey
 from strew.store.system.pool import FilePool
 from strew.store.system.posix import as_disk_errors
 from strew.tasks import in_thread, stoppable
@@ -26,14 +27,14 @@ async def dry_run(job: Job) -> Downloaded:
     target."""
     target, manifest = await in_thread(target_of, job), job.method.manifest
     with closing(FilePool()) as pool, as_disk_errors("read", target.root):
-        survey = await in_thread(lambda: Survey(target, manifest, target.read_mark(), pool))
-        await stoppable(lambda step: survey.run(reads_all=job.rules.reads_all, step=step))
+        survey = await in_thread(ChunkSurvey, target, job.rules, manifest, pool)
+        await stoppable(survey.run)
         await find_installed(job, survey)
         fetched_bytes, notes = await _decide(job, survey)
         return await in_thread(_result, survey, job, fetched_bytes, notes)
 
 
-async def _decide(job: Job, survey: Survey) -> tuple[int, list[str]]:
+async def _decide(job: Job, survey: ChunkSurvey) -> tuple[int, list[str]]:
     """Compare the undecided files with their chunks, as far as these arrive. Returns their size,
     and a warning with the reason if some have not arrived."""
     method, manifest, wanted, size_bytes = job.method, job.method.manifest, list[int](), 0
@@ -62,11 +63,8 @@ async def _decide(job: Job, survey: Survey) -> tuple[int, list[str]]:
     return sum(map(manifest.length, compared)), notes
 
 
-def _result(survey: Survey, job: Job, fetched_bytes: int, notes: list[str]) -> Downloaded:
-    change_set, manifest = ChangeSet(survey, job.rules), job.method.manifest
-    in_one_step = (
-        bool(change_set.has_new_entries or change_set.leaving) and change_set.is_one_step()
-    )
+def _result(survey: ChunkSurvey, job: Job, fetched_bytes: int, notes: list[str]) -> Downloaded:
+    change_set, manifest = ChangeSet(survey), job.method.manifest
     return Downloaded(
         artifact=job.method.published(manifest).id,
         path=survey.place.root,
@@ -75,6 +73,6 @@ def _result(survey: Survey, job: Job, fetched_bytes: int, notes: list[str]) -> D
         reused_bytes=sum(map(manifest.length, survey.chunks)),
         seconds=0.0,
         from_origin_ratio=0.0,
-        notes=(*notes, *messages.of_merge(change_set, None, in_one_step=in_one_step)),
-        merged=change_set.summary(in_one_step=in_one_step),
+        notes=(*notes, *messages.of_merge(change_set, None)),
+        merged=change_set.summary(),
     )

@@ -5,14 +5,12 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-import msgspec
-
 from strew.client.access import Access
 from strew.client.chunks.reader import FETCHING_S, chunk_reader
 from strew.client.connection import Found
 from strew.client.deadlines import Deadline
-from strew.client.get.download import Downloaded, Job
-from strew.client.get.download_folder import without_new_folders
+from strew.client.get.download import Job
+from strew.client.get.downloaded import Downloaded
 from strew.client.get.http_method import HttpMethod
 from strew.client.get.method import DownloadMethod
 from strew.client.get.procedures import UNLESS_RECORDED, recorded_at
@@ -28,6 +26,7 @@ from strew.content.selection import EVERYTHING
 from strew.errors import UsageError
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MergeRules
+from strew.store.merge.target_paths import without_new_folders
 from strew.store.system.textfile import expanded
 from strew.tasks import in_thread
 
@@ -174,7 +173,7 @@ def _rules_for(request: Get, found: Found) -> MergeRules:
 
         name = unversioned(request.reference)
     selection = EVERYTHING if request.hf_cache else request.selection  # a cache has other paths
-    return msgspec.structs.replace(
+    return replace(
         request.rules,
         name_digest=name and short_digest(name),
         replaces=request.replace,

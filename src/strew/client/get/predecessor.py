@@ -18,12 +18,12 @@ from strew.packing.bases import Base
 from strew.store.chunks.comparing import compare
 from strew.store.chunks.placement import Placement
 from strew.store.chunks.reader import range_reader
-from strew.store.merge.survey import Survey
+from strew.store.merge.chunk_survey import ChunkSurvey
 from strew.store.system.pool import FilePool
 from strew.tasks import in_thread, stoppable
 
 
-async def predecessor_of(survey: Survey, access: Access) -> Base | None:
+async def predecessor_of(survey: ChunkSurvey, access: Access) -> Base | None:
     """The version at a target, if it is another one, and this machine or the fleet knows it. For
     selected files it is the whole artifact, some of whose ranges cannot be read."""
     named, data = survey.mark.record.artifact, access.settings.data
@@ -52,7 +52,7 @@ async def _manifest_in_fleet(access: Access, artifact: ArtifactId) -> bytes:
     return await access.ask(asked, without)
 
 
-def _base_at(survey: Survey, raw: bytes, step: Callable[[], None]) -> Base | None:
+def _base_at(survey: ChunkSurvey, raw: bytes, step: Callable[[], None]) -> Base | None:
     """The version at a target as a base for patches; None if nothing of it is left. `step` is
     called regularly; what it raises ends the work."""
     manifest, root = Manifest.parse(raw), survey.place.root
@@ -72,7 +72,7 @@ def _base_at(survey: Survey, raw: bytes, step: Callable[[], None]) -> Base | Non
     return None if all(lost) else Base(manifest, range_reader(manifest, Path(root)), bytes(lost))
 
 
-def _unknown_files(survey: Survey, base: Manifest) -> Iterator[tuple[int, bool]]:
+def _unknown_files(survey: ChunkSurvey, base: Manifest) -> Iterator[tuple[int, bool]]:
     """The entries of the files that the last download did not select, or that were changed since,
     and whether each is missing."""
     installed = base if base.id == survey.mark.record.artifact else survey.former
@@ -81,8 +81,8 @@ def _unknown_files(survey: Survey, base: Manifest) -> Iterator[tuple[int, bool]]
         for index, entry in enumerate(base.entries):
             if entry.kind != "file":
                 continue
-            status, path = survey.status(entry.path), survey.path_in_mark(entry)
+            status, path = survey.files.status(entry.path), survey.path_in_mark(entry)
             if status is None or not (entry.path in paths and survey.mark.knows_file(path, status)):
                 yield index, status is None
     finally:
-        survey.placement.close_files()
+        survey.files.close()

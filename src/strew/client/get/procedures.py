@@ -9,7 +9,8 @@ import msgspec
 
 from strew.client.access import Access
 from strew.client.connection import Found
-from strew.client.get.download import Downloaded, Job, download, download_locked, locked
+from strew.client.get.download import Job, download, download_locked, locked
+from strew.client.get.downloaded import Downloaded
 from strew.client.output.listener import Listener
 from strew.client.versions.finding import find_manifest, find_version
 from strew.client.versions.records import installed_path, is_downloaded
@@ -91,6 +92,8 @@ AND_SERVE: Final = _AndServe()
 
 async def _recorded(job: Job) -> Downloaded | None:
     method = job.method
+    if job.rules.owners != "none":  # the record does not tell whether they were given
+        return None
     outcome = await recorded_at(job.target, method.manifest, method.access.settings.data)
     artifact = method.published(method.manifest).id
     return msgspec.structs.replace(outcome, artifact=artifact) if outcome else None

@@ -12,6 +12,7 @@ from strew.content.reference import Address
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
 from strew.store.merge.rules import MergeRules
+from strew.store.merge.target_paths import as_path_errors, require_replaceable
 from strew.store.system.textfile import expanded
 
 STANDARD_OUTPUT = "-"
@@ -66,29 +67,12 @@ def target_for(request: Get, manifest: Manifest) -> Path | None:
             )
         return None
     path = expanded(output) if output else Path()
-    try:
+    with as_path_errors(wording.output, path):
         if output and output.endswith("/") and not request.rules.is_dry_run:
             path.mkdir(parents=True, exist_ok=True)
         inside = not output or output.endswith("/") or (path.is_dir() and not manifest.is_tree)
         target = path / manifest.root.path if inside else path
         if target.name in ("", ".."):  # the folder's own name is needed for the files beside it
             target = Path(os.path.realpath(target, strict=True))
-        _require_replaceable(target)
-    except OSError as error:
-        raise UsageError(
-            f"{wording.output} {str(path)[:80]!r}: {error.strerror}", hint="choose another path"
-        ) from None
-    is_file = os.path.lexists(target) and not target.is_dir()
-    if manifest.is_tree and is_file and not request.replace:
-        raise UsageError(f"{str(target)!r} is not a folder", hint=f"{wording.replace} replaces it")
+        require_replaceable(target, wording.replace * (manifest.is_tree and not request.replace))
     return target
-
-
-def _require_replaceable(target: Path) -> None:
-    """Reject devices and pipes: replacing them by a file would break other programs."""
-    if not os.path.lexists(target) or target.is_file() or target.is_dir() or target.is_symlink():
-        return
-    raise UsageError(
-        f"{str(target)!r} is neither a file nor a folder",
-        hint="to write into it: strew get REF -o - > PATH",
-    )

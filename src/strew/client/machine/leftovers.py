@@ -31,7 +31,8 @@ from strew.store.system.posix import disk_error, is_local_disk
 from strew.store.system.private import LOCK_FILE
 from strew.store.system.temporary import left_in
 from strew.store.target import hidden
-from strew.store.target.leftovers import is_unused_part, parts_for, remove_unused_part
+from strew.store.target.hidden import parts_for
+from strew.store.target.leftovers import is_unused_part, remove_unused_part
 
 _KEY: Final = re.compile(r"[0-9a-f]{16,64}(?:\.\w+)?")
 """The name of such a file, with a suffix while it is written."""

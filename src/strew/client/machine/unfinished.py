@@ -12,7 +12,7 @@ from typing import Final
 from strew import clocks
 from strew.client.machine.state_folder import short_digest
 from strew.store.system.private import make_private_folder
-from strew.store.target.leftovers import parts_for
+from strew.store.target.hidden import parts_for
 
 FOLDER: Final = "unfinished"
 

@@ -14,23 +14,24 @@ import hashlib
 import os
 import secrets
 import shutil
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from strew import clocks
 from strew.client.machine.kept import PUSHED
-from strew.client.push.last_push_file import GROWTH_MAX, PushedCopy, whole
+from strew.client.push.last_push_file import GROWTH_MAX, PushedCopy, ReadChunk, whole
 from strew.client.push.local_input import LocalInput
 from strew.client.push.request import Push
 from strew.content.manifest import Manifest
 from strew.content.sizes import format_size
 from strew.errors import StrewError
 from strew.settings.settings import Settings
-from strew.store.chunks.placement import signature_of
 from strew.store.ingest.scanning import KeptAttributes, scan
 from strew.store.system.private import make_private_folder
+from strew.store.system.room import Room
+from strew.store.system.signatures import signature_of
 from strew.store.system.textfile import expanded
 from strew.tasks import Step, Tasks, in_thread, stoppable
 
@@ -38,13 +39,18 @@ if TYPE_CHECKING:
     from strew.agent.packs.packs import Packs
     from strew.client.output.listener import Listener
     from strew.packing.bases import Base
-    from strew.store.disk import DiskStore
 
 KEPT_S = 14 * 86400.0
 """A push deletes the copies that are older than this, unless it is run with `--pack never`."""
 
 DISK_SHARE = 0.1
 """All copies together take at most this share of their disk; the oldest are deleted first."""
+
+
+class _Source(NamedTuple):
+    manifest: Manifest
+    read_chunk: ReadChunk
+    keep_free_bytes: Callable[[Path], int]
 
 
 class LastPush:
@@ -54,7 +60,7 @@ class LastPush:
 
     def __init__(
         self,
-        source: LocalInput,
+        source: _Source,
         path: Path | None,
         bases: list[Base],
         given: str | None,
@@ -98,6 +104,12 @@ class LastPush:
                     "'strew gc' deletes it"
                 )
 
+    def keep_now(self, step: Step) -> None:
+        """Replace the last copy although nothing was packed. Raises OSError or StrewError."""
+        assert self._part is not None and self._path is not None
+        self._write(self._part, step)
+        self._put(self._part, self._path)
+
     async def aclose(self) -> None:
         """Delete the copy, unless it is kept."""
         try:
@@ -114,13 +126,12 @@ class LastPush:
 
     def _write(self, part: Path, step: Step) -> None:
         """Write a copy, or what extends the earlier one. Raises OSError or StrewError."""
-        manifest, store = self._source.manifest, self._source.store
-        read_chunk = partial(store.read, manifest.id)
+        manifest, read_chunk, _ = self._source
         pieces = self._earlier.update(manifest, read_chunk) if self._earlier else None
         if pieces is None:
             self._earlier, pieces = None, whole(manifest, read_chunk)
         make_private_folder(part.parent)
-        if not _free_disk_space(part.parent, manifest, store, is_new=self._earlier is None):
+        if not _free_disk_space(part.parent, self._source, is_new=self._earlier is None):
             return
         try:
             with part.open("xb") as file:
@@ -159,8 +170,8 @@ async def last_push(
 
     Raises NotFoundError, UsageError or DiskError if that path cannot be read."""
     base, is_piped = request.base, not isinstance(request.source, str)
-    key = hashlib.sha256(subject.encode("utf-8", "surrogateescape")).hexdigest()[:32]
-    path = settings.data / PUSHED / key if settings.data is not None else None
+    path, manifest, store = _path_for(settings, subject), source.manifest, source.store
+    chunks = _Source(manifest, partial(store.read, manifest.id), store.keep_free_bytes)
     with contextlib.ExitStack() as stack:
         bases = [await stoppable(partial(_read_base, expanded(base), kept))] if base else []
         earlier = None
@@ -170,10 +181,36 @@ async def last_push(
                 earlier = await in_thread(PushedCopy, stack.enter_context(path.open("rb")))
                 bases.append(await in_thread(_as_base, earlier))
 
-        last = LastPush(source, None if is_piped else path, bases, base, out, earlier)
+        last = LastPush(chunks, None if is_piped else path, bases, base, out, earlier)
         async with contextlib.aclosing(last):
             yield last
             await last.keep()
+
+
+async def update_last_push(
+    settings: Settings, subject: str, manifest: Manifest, read_chunk: ReadChunk
+) -> None:
+    """Bring a kept copy up to a version that was sent without a node. Patches need a base that the
+    receivers have."""
+    if (path := _path_for(settings, subject)) is None or settings.pack == "never":
+        return
+    room = Room(settings.keep_free)
+    source = _Source(manifest, read_chunk, lambda folder: room.keep_free_bytes(str(folder)))
+    with contextlib.suppress(OSError, StrewError), path.open("rb") as file:
+        earlier = await in_thread(PushedCopy, file)
+        if earlier.manifest.id != manifest.id:
+            async with contextlib.aclosing(LastPush(source, path, [], None, None, earlier)) as last:
+                await stoppable(last.keep_now)
+
+
+def subject_of_share(manifest: Manifest) -> str:
+    """What the versions of a source without a NAME have in common. No NAME begins with a slash."""
+    return f"/{manifest.name}"
+
+
+def _path_for(settings: Settings, subject: str) -> Path | None:
+    key = hashlib.sha256(subject.encode("utf-8", "surrogateescape")).hexdigest()[:32]
+    return settings.data / PUSHED / key if settings.data is not None else None
 
 
 def delete_old(folder: Path, bytes_max: float = float("inf")) -> None:
@@ -202,12 +239,13 @@ def _as_base(copy: PushedCopy) -> Base:
     return Base(copy.manifest, copy.read)
 
 
-def _free_disk_space(folder: Path, manifest: Manifest, store: DiskStore, *, is_new: bool) -> bool:
+def _free_disk_space(folder: Path, source: _Source, *, is_new: bool) -> bool:
     """Delete older copies for a new one. Returns whether the copy or its update may be written."""
+    manifest = source.manifest
     need_bytes = (2 if is_new else GROWTH_MAX - 1) * manifest.size_bytes
     if is_new:
         bytes_left = DISK_SHARE * shutil.disk_usage(folder).total - manifest.size_bytes
         if bytes_left < 0:
             return False
         delete_old(folder, bytes_left)
-    return shutil.disk_usage(folder).free >= need_bytes + store.keep_free_bytes(folder)
+    return shutil.disk_usage(folder).free >= need_bytes + source.keep_free_bytes(folder)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -30,7 +30,7 @@ from strew.tasks import Step, in_thread, stoppable
 
 if TYPE_CHECKING:
     from strew.store.disk import DiskStore
-    from strew.store.ingest.known import KnownDigests
+    from strew.store.ingest.in_use import SourceInUse
 
 
 class LocalInput(msgspec.Struct, frozen=True):
@@ -54,47 +54,53 @@ async def ingested(
     folder: Path,
     out: Listener,
     kept: KeptAttributes = PLAIN,
-    known: KnownDigests | None = None,
+    read: SourceInUse | None = None,
 ) -> AsyncIterator[LocalInput]:
-    """Cut and hash a file or folder, into a store in `folder`. Raises UsageError,
-    InputChangedError, NotFoundError or DiskError."""
+    """Cut and hash a file or folder, into a store in `folder`, unless it is `read` already. Raises
+    UsageError, InputChangedError, NotFoundError or DiskError."""
     with without_collection():
         from strew.store.disk import DiskStore
 
     store = DiskStore(folder)
     progress = out.progress()
     try:
-        manifest = await run_with_progress(
-            lambda step: store.ingest(path, on_progress=step, kept=kept, known=known),
-            progress,
-            path.name,
-            "reading",
-        )
+        if read is not None:
+            manifest = await in_thread(store.add_source, read.scanned, read.manifest)
+        else:
+            manifest = await run_with_progress(
+                lambda step: store.ingest(path, on_progress=step, kept=kept),
+                progress,
+                path.name,
+                "reading",
+            )
         store.unpin(manifest.id)  # only the origin pins the artifact
         progress.close()
-        for note in store.notes(manifest.id):
-            out.note(note)
-        for own in sorted(kept.own_folders.found if kept.own_folders else ()):
-            out.warn(f"{own!r} is left out: it is a data folder of strew")
-        if kept.selection:
-            for warning in await in_thread(pattern_warnings, path, manifest.name, kept):
-                out.warn(warning)
-        if known is not None and known.failure:
-            out.warn(
-                f"cannot write {str(known.path)!r}: {known.failure}; the next copy reads all files"
-            )
-        elif known is not None and known.is_new:
-            out.note(
-                f"kept the digests of {manifest.name} in {known.path}; 'strew gc' deletes them"
-            )
+        if read is None:
+            await tell_of_reading(path, manifest, store.notes(manifest.id), kept, out)
         yield LocalInput(manifest, store)
-    except InputChangedError:
-        if known is not None:
-            known.forget()
-        raise
     finally:
         progress.close()
         await in_thread(store.close)
+
+
+async def tell_of_reading(
+    path: Path,
+    manifest: Manifest,
+    notes: Iterable[str],
+    kept: KeptAttributes,
+    out: Listener,
+    *,
+    deletes: bool = False,
+) -> None:
+    """Say what of a source is not kept or left out, and which patterns match nothing."""
+    for note in notes:
+        out.note(note)
+    for own in sorted(kept.own_folders.found if kept.own_folders else ()):
+        out.warn(f"{own!r} is left out: it is a data folder of strew")
+    if kept.selection:
+        for warning in await in_thread(pattern_warnings, path, manifest.name, kept):
+            protects = deletes and warning.startswith("--exclude")
+            out.warn(warning + "; what it matches on the hosts is not deleted" * protects)
 
 
 async def require_unchanged(store: DiskStore, artifact: ArtifactId) -> None:

@@ -15,9 +15,8 @@ from collections.abc import Hashable
 from typing import NamedTuple
 
 from strew import clocks
-from strew.store.chunks.placement import write_all
 from strew.store.system.linux import memfd_create
-from strew.store.system.posix import free_bytes_at
+from strew.store.system.posix import free_bytes_at, write_all
 from strew.store.system.room import Room
 
 

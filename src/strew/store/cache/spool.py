@@ -11,11 +11,11 @@ from strew.content.chunker import cut, params_for
 from strew.content.digest import digest_of
 from strew.content.listing import Entry
 from strew.content.manifest import READER_KEY_BYTES, Manifest
-from strew.store.chunks.placement import Placement, write_all
+from strew.store.chunks.placement import Placement
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.system.folders import OPEN_SAFELY, give_open_mode, kind_at
-from strew.store.system.posix import as_disk_errors
+from strew.store.system.posix import as_disk_errors, write_all
 from strew.store.target import parts
 
 _PREFIX = "spool-"

@@ -27,7 +27,7 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, IntegrityError, NotFoundError, StrewError, UsageError
 from strew.store.chunks.claims import ClaimList
 from strew.store.chunks.comparing import GONE, compare, require_answer
-from strew.store.chunks.placement import Files, Placement, doubt, is_signed, sign, signature
+from strew.store.chunks.placement import Files, Placement
 from strew.store.chunks.reader import FileReader
 from strew.store.chunks.states import STATES, CopyEvent, CopyState
 from strew.store.system.linux import memfd_create
@@ -39,6 +39,7 @@ from strew.store.system.posix import (
     is_disk_full,
     no_room_error,
 )
+from strew.store.system.signatures import doubt, is_signed, sign, signature
 from strew.store.values import ChunkWriter, Kind
 
 SPANS_MAX = 8
@@ -134,6 +135,8 @@ class ReadableCopy:
                 if self._sends_files:
                     return reader
             reader.close()
+        else:  # a log keeps growing
+            return FileReader.from_bytes(self.read(index))
         raise lost_chunk(self.artifact, index)
 
     def run_reader(self, run: range) -> FileReader | None:
@@ -387,7 +390,7 @@ class LocalCopy(ReadableCopy):
         self.replaced: OldVersion | None = None
         """While the copy is placed: the old version, which is deleted once the copy is recorded."""
         self.repair_lock = -1
-        """While the copy is repaired: the descriptor from `repair.lock`."""
+        """While the copy is repaired: the descriptor from `locks.lock`."""
         self.rewritten: set[int] = set()
         """While the copy is repaired: entries that were written to, and have kept their times."""
         self._writers: dict[int, PlaceWriter | None] = {}

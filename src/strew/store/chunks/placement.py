@@ -25,13 +25,20 @@ from strew.store.system.folders import (
     OpenFolders,
     folder_of,
     give_open_mode,
+    make_below,
     open_below,
     remove_in,
 )
 from strew.store.system.linking import copy_range, have_same_content
 from strew.store.system.pool import FilePool, OpenFile
-from strew.store.system.posix import deallocate
+from strew.store.system.posix import deallocate, write_all
 from strew.store.system.room import UNLIMITED, Promise, Room, allocated_bytes, block_bytes_at
+from strew.store.system.signatures import (
+    SIGNATURE_WORDS,
+    is_signed,
+    signature_of,
+    unsign,
+)
 
 _owners = itertools.count()
 
@@ -39,12 +46,8 @@ _READ = os.O_RDONLY | OPEN_SAFELY
 _WRITE = os.O_RDWR | OPEN_SAFELY
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
 
-SIGNATURE_WORDS = 3
-"""Words per entry in an array of signatures: modification time in ns, inode, size in bytes."""
 
 _NO_SIGNATURE = (0,) * SIGNATURE_WORDS
-
-_WORD = (1 << 64) - 1  # times before 1970 are negative
 
 
 class Files:
@@ -63,6 +66,7 @@ class Files:
         "patched",
         "root",
         "shared",
+        "shared_at",
     )
 
     def __init__(
@@ -77,6 +81,8 @@ class Files:
         self.is_tree = is_tree
         self.shared: array[int] | None = None
         """Signatures of the files that it shares with another version, see `Linker`."""
+        self.shared_at: Files | None = None
+        """Where the shared files are read, if they have no link below `root`."""
         self.patched: dict[int, tuple[Patch, ...]] = {}
         """The shared files that differ from this version, with their differences."""
         self.loans: Loans | None = None
@@ -87,8 +93,14 @@ class Files:
         """The folder that the file or folder lies in."""
         return os.path.dirname(self.root)
 
+    def is_shared(self, entry_index: int) -> bool:
+        """Whether another version has the same file, so that nothing may be written to it."""
+        return self.shared is not None and self.shared[entry_index * SIGNATURE_WORDS + 1] != 0
+
     def acquire(self, manifest: Manifest, entry_index: int) -> OpenFile:
         """Open a regular file of the manifest for reading. Must be followed by `release`."""
+        if (shared_at := self.shared_at) is not None and self.is_shared(entry_index):
+            return shared_at.acquire(manifest, entry_index)
         return self._pool.acquire(
             self._owner,
             (entry_index, False),
@@ -132,6 +144,8 @@ class Files:
     def close_files(self) -> None:
         """Close all files, or as soon as they are released."""
         self._pool.forget(self._owner)
+        if (shared_at := self.shared_at) is not None:
+            shared_at.close_files()
 
     def read_into(self, manifest: Manifest, index: int, buffer: memoryview) -> bool:
         """Read a chunk into the buffer; False if a file is too short."""
@@ -178,8 +192,9 @@ class Files:
                 position += length_bytes
                 differences = self.patched.get(entry_index)  # first: a copy may end them meanwhile
                 is_inside = 0 < number < len(spans) - 1 and entry_index not in (first, last)
-                if is_inside and not self._follows_links:  # no other chunk needs this file
-                    folder, _, name = manifest.entries[entry_index].path.rpartition("/")
+                path = manifest.entries[entry_index].path if is_inside else ""
+                if path and self._is_in_its_folder(path):  # no other chunk needs this file
+                    folder, _, name = path.rpartition("/")
                     fd = os.open(name, _READ, dir_fd=parents.fd(folder))
                     try:
                         is_whole = _read_all(fd, piece, inside_bytes)
@@ -193,6 +208,9 @@ class Files:
                 if differences is not None:
                     patches.apply(differences, piece, inside_bytes)
         return True
+
+    def _is_in_its_folder(self, path: str) -> bool:
+        return not self._follows_links and self.shared_at is None
 
     def acquire_parent(self, path: str) -> OpenFile:
         """Open a folder below the root. Must be followed by `release`."""
@@ -503,6 +521,8 @@ class Placement(Files):
         entry = manifest.entries[entry_index]
         if not self.is_shared(entry_index):
             return
+        with self.folder_of(".") as (root_fd, _):
+            make_below(root_fd, entry.path.rpartition("/")[0])
         with (
             self.room.taking(self.folder, entry.data_bytes),
             self._unsharing,
@@ -511,7 +531,7 @@ class Placement(Files):
         ):
             if self.shared is None or not self.is_shared(entry_index):
                 return
-            old = self._open(entry.path, _READ)
+            old = (self.shared_at or self)._open(entry.path, _READ)
             try:
                 _copy_file(old, entry, self.patched.get(entry_index, ()), root_fd, new_name)
                 is_unedited = is_signed(self.shared, entry_index, os.fstat(old))
@@ -524,10 +544,6 @@ class Placement(Files):
             self.patched.pop(entry_index, None)
             if is_unedited:
                 unsign(self.shared, entry_index)
-
-    def is_shared(self, entry_index: int) -> bool:
-        """Whether another version has the same file, so that nothing may be written to it."""
-        return self.shared is not None and self.shared[entry_index * SIGNATURE_WORDS + 1] != 0
 
 
 class _Parents:
@@ -573,44 +589,6 @@ def _copy_file(
         os.close(new)
 
 
-def signature_of(status: os.stat_result) -> tuple[int, int, int]:
-    """What changes when a file is written to or replaced."""
-    return status.st_mtime_ns & _WORD, status.st_ino, status.st_size
-
-
-def sign(words: "array[int]", entry_index: int, status: os.stat_result) -> None:
-    """Store the signature of a file."""
-    start = entry_index * SIGNATURE_WORDS
-    words[start : start + SIGNATURE_WORDS] = array("Q", signature_of(status))
-
-
-def unsign(words: "array[int]", entry_index: int) -> None:
-    """Clear the signature of a file, so that it counts as changed."""
-    start = entry_index * SIGNATURE_WORDS
-    words[start : start + SIGNATURE_WORDS] = array("Q", bytes(8 * SIGNATURE_WORDS))
-
-
-def doubt(words: "array[int]", entry_index: int) -> None:
-    """Let a file count as changed, but keep its inode, by which `keeping` knows it."""
-    words[entry_index * SIGNATURE_WORDS + 2] = _WORD  # no file has this size
-
-
-def signature(words: "array[int]", entry_index: int) -> "array[int]":
-    """The signature of a file."""
-    start = entry_index * SIGNATURE_WORDS
-    return words[start : start + SIGNATURE_WORDS]
-
-
-def is_signed(words: "array[int]", entry_index: int, status: os.stat_result) -> bool:
-    """Whether a file still has its signature."""
-    start = entry_index * SIGNATURE_WORDS
-    return (
-        words[start] == status.st_mtime_ns & _WORD
-        and words[start + 1] == status.st_ino
-        and words[start + 2] == status.st_size
-    )
-
-
 @contextlib.contextmanager
 def keeping_time(fd: int) -> Iterator[None]:
     """Keep the modification time of an installed file that is written to: if its repair is
@@ -633,13 +611,6 @@ def _checked(fd: int) -> int:
         os.close(fd)
         raise FileNotFoundError(2, "not a regular file")
     return fd
-
-
-def write_all(fd: int, data: memoryview, offset_bytes: int) -> None:
-    """pwrite(2) of all the data. Raises OSError if the write fails."""
-    written = os.pwrite(fd, data, offset_bytes)
-    while written < len(data):  # interrupted by a signal, or the disk is almost full
-        written += os.pwrite(fd, data[written:], offset_bytes + written)
 
 
 def _read_all(fd: int, buffer: memoryview, offset_bytes: int) -> bool:

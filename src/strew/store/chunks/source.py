@@ -7,13 +7,14 @@ from collections.abc import Callable, Iterable, Iterator
 
 from strew.content.digest import ArtifactId, digest_of
 from strew.content.manifest import Manifest
-from strew.errors import InputChangedError, StrewError
+from strew.errors import StrewError
 from strew.store.chunks.copy import ReadableCopy, lost_chunk
-from strew.store.chunks.placement import Files, is_signed
+from strew.store.chunks.placement import Files
 from strew.store.chunks.reader import FileReader
 from strew.store.chunks.seals import Sealer
 from strew.store.chunks.states import CopyState
-from strew.store.system.posix import disk_error
+from strew.store.system.posix import changed, disk_error
+from strew.store.system.signatures import is_signed
 
 
 class PublishedSource(ReadableCopy):
@@ -88,11 +89,3 @@ class UnhashedFile(PublishedSource):
         """Report all chunks as intact. There is no digest to compare with: the final manifest
         judges these bytes."""
         return iter([(index, True) for index in indexes])
-
-
-def changed(path: str, how: str = "changed") -> InputChangedError:
-    """The error for a file of a source that is no longer as it was when strew looked at it."""
-    return InputChangedError(
-        f"{path!r} {how} while it was read",
-        hint="try again when no program writes to it, or leave it out with --exclude",
-    )

@@ -5,10 +5,11 @@ import os
 from functools import cache
 
 from strew.errors import StrewError
-from strew.store.chunks.placement import SIGNATURE_WORDS, Placement
+from strew.store.chunks.placement import Placement
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import IndexRow
 from strew.store.system.folders import inode_at
+from strew.store.system.signatures import SIGNATURE_WORDS
 from strew.store.target import hidden, parts
 
 

@@ -25,7 +25,7 @@ from strew.content.manifest import Manifest
 from strew.errors import NoRoomError, NotFoundError, PeerError, StrewError, UsageError
 from strew.store.chunks.copy import LocalCopy, OldVersion, ReadableCopy
 from strew.store.chunks.loans import Loans
-from strew.store.chunks.placement import SIGNATURE_WORDS, Files, Placement
+from strew.store.chunks.placement import Files, Placement
 from strew.store.chunks.provisional import ProvisionalCopy
 from strew.store.chunks.source import PublishedSource
 from strew.store.chunks.states import CopyState
@@ -46,6 +46,7 @@ from strew.store.system.pool import FilePool
 from strew.store.system.posix import as_disk_errors
 from strew.store.system.private import name_of
 from strew.store.system.room import Room
+from strew.store.system.signatures import SIGNATURE_WORDS
 from strew.store.target import hidden, parts
 from strew.store.target.deletion import Deletion
 from strew.store.target.hard_links import Linker
@@ -174,7 +175,7 @@ class Catalogue:
         copy = self._open(manifest, part.placement, root, kind, CopyState.FILLING)
         copy.claims, copy.part_inode = part.claims, part.inode
         if linker is not None:
-            part.placement.shared = linker.signatures
+            part.placement.shared, part.placement.shared_at = linker.signatures, linker.shared_at
             copy.shares_with = linker.old_artifact
             copy.have.update(linker.chunks())
             copy.unsure.update(linker.unsure_chunks())

@@ -8,12 +8,11 @@ from functools import partial
 from strew.content.chunker import ChunkerParams, params_for
 from strew.content.listing import Span
 from strew.content.manifest import Manifest
-from strew.store.chunks.source import changed
 from strew.store.ingest.cutting import Cutting
 from strew.store.ingest.known import KnownDigests
-from strew.store.ingest.scanning import ScannedInput
+from strew.store.ingest.scanning import CHANGED, REMOVED, ScannedInput, reason_to_leave_out
 from strew.store.system.folders import OPEN_SAFELY, OpenFolders, open_folder
-from strew.store.system.posix import disk_error
+from strew.store.system.posix import changed, disk_error
 from strew.store.values import ProgressCallback
 
 _PROGRESS_STEP_BYTES = 8 * 1024 * 1024
@@ -23,16 +22,20 @@ _WATCHED_BYTES_MIN = 1024 * 1024
 """The minimum size of a file that is checked for changes while it is read. Shorter files are
 compared only once, after all were read."""
 
-_LOOK_AHEAD_BYTES = 16 * 1024 * 1024
-"""The files of this many bytes of content are looked up at once: some thousand small files."""
+_LOOK_AHEAD_BYTES = 1024 * 1024
+"""The files of this many bytes of content are looked up at once: some hundred small files."""
 
 
 def read_manifest(
-    source: ScannedInput, on_progress: ProgressCallback | None, known: KnownDigests | None = None
+    source: ScannedInput,
+    on_progress: ProgressCallback | None,
+    known: KnownDigests | None = None,
+    opened: dict[int, str] | None = None,
 ) -> Manifest:
     """Read, cut and hash everything that `scan` saw, except the chunks that are `known`.
 
-    Raises InputChangedError if a file changed before, while or after it was read."""
+    Raises InputChangedError if a file changed before, while or after it was read. With `opened`,
+    that is for the caller to check; see `SourceStream`."""
     params = params_for(source.size_bytes)
     done_bytes = reported_bytes = 0
 
@@ -44,9 +47,10 @@ def read_manifest(
             # where two parts of the content meet, some chunks are read twice
             on_progress(min(done_bytes, source.size_bytes), source.size_bytes)
 
-    cutting = Cutting(partial(_reading, source), source.size_bytes, params, on_bytes)
+    cutting = Cutting(partial(_reading, source, opened), source.size_bytes, params, on_bytes)
     chunks = cutting.run(known.chunks(source, params) if known is not None else ())
-    source.check_unchanged()
+    if opened is None:
+        source.check_unchanged()
     if on_progress is not None:
         on_progress(source.size_bytes, source.size_bytes)
     return manifest_of(source, params, chunks.lengths(), chunks.digests)
@@ -73,13 +77,16 @@ def manifest_of(
         params=params,
         lengths=lengths,
         digests=digests,
+        is_checked=True,
     )
 
 
 @contextmanager
-def _reading(source: ScannedInput, offset_bytes: int) -> Iterator["SourceStream"]:
+def _reading(
+    source: ScannedInput, opened: dict[int, str] | None, offset_bytes: int
+) -> Iterator["SourceStream"]:
     """A stream of the content from an offset on. Raises DiskError if a file cannot be read."""
-    stream = SourceStream(source, offset_bytes)
+    stream = SourceStream(source, offset_bytes, opened)
     try:
         yield stream
     except OSError as error:
@@ -94,9 +101,13 @@ class SourceStream:
     changes.
 
     It is a ByteStream for `cut`, and the caller must `close` it. Raises InputChangedError if a file
-    changed, and OSError if it cannot be read."""
+    changed, and OSError if it cannot be read. With `opened` it goes on instead, with any bytes for
+    that file. `opened` gets each file that it reads, with the reason if that has failed."""
 
-    def __init__(self, source: ScannedInput, offset_bytes: int = 0) -> None:
+    def __init__(
+        self, source: ScannedInput, offset_bytes: int = 0, opened: dict[int, str] | None = None
+    ) -> None:
+        self._opened = opened
         self._source = source
         self._spans = _spans_from(source, offset_bytes)
         self._span: Span | None = None
@@ -117,17 +128,35 @@ class SourceStream:
                     self._close_file()
                     break
             index, offset_bytes, left_bytes = self._span
-            if self._file[0] != index:
-                self._close_file()
-                self._open_file(index)
-            count = os.preadv(self._file[1], [view[done : done + left_bytes]], offset_bytes)
-            if count == 0:
-                raise changed(self.path)
+            count = self._read(index, offset_bytes, view[done : done + left_bytes])
             done += count
             self._span = None
             if count < left_bytes:
                 self._span = Span(index, offset_bytes + count, left_bytes - count)
         return done
+
+    def _read(self, index: int, offset_bytes: int, view: memoryview) -> int:
+        source = self._source
+        if source.snapshots and (kept := source.snapshots.get(source.entries[index].path)):
+            view[:] = memoryview(kept)[offset_bytes : offset_bytes + len(view)]
+            return len(view)
+        try:
+            if self._file[0] != index:
+                self._close_file()
+                self._open_file(index)
+            if count := os.preadv(self._file[1], [view], offset_bytes):
+                return count
+            reason = CHANGED
+        except IsADirectoryError:
+            reason = CHANGED
+        except OSError as error:
+            reason = reason_to_leave_out(error, self._source.kept)
+            if reason != REMOVED and not (reason and self._opened and self._source.is_tree):
+                raise
+        if self._opened is None:
+            raise changed(self.path, reason)
+        self._opened[index] = reason
+        return len(view)
 
     def close(self) -> None:
         """Close what is open."""
@@ -143,22 +172,20 @@ class SourceStream:
         source = self._source
         entry = source.entries[index]
         flags = os.O_RDONLY | OPEN_SAFELY
-        try:
-            if not source.is_tree:
-                fd = os.open(source.root, flags)
-            elif source.follows_links:
-                self.path = f"{source.root}/{entry.path}"
-                fd = os.open(self.path, flags & ~os.O_NOFOLLOW)
-            else:
-                self.path = f"{source.root}/{entry.path}"
-                folder, _, name = entry.path.rpartition("/")
-                fd = os.open(name, flags, dir_fd=self._folder_fd(folder))
-        except (FileNotFoundError, NotADirectoryError):
-            raise changed(self.path, "was removed") from None
+        self.path = source.path_of(entry)
+        if self._opened is not None:
+            self._opened.setdefault(index, "")
+        if not source.is_tree:
+            fd = os.open(source.root, flags)
+        elif source.follows_links:
+            fd = os.open(self.path, flags & ~os.O_NOFOLLOW)
+        else:
+            folder, _, name = entry.path.rpartition("/")
+            fd = os.open(name, flags, dir_fd=self._folder_fd(folder))
         self._file = (index, fd)
-        self._is_watched = entry.size_bytes >= _WATCHED_BYTES_MIN
-        if self._is_watched:
-            if not source.is_unchanged(index, os.fstat(fd)):
+        self._is_watched = entry.size_bytes >= _WATCHED_BYTES_MIN and self._opened is None
+        if entry.size_bytes >= _WATCHED_BYTES_MIN:
+            if self._is_watched and not source.is_unchanged(index, os.fstat(fd)):
                 raise changed(self.path)
             os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_SEQUENTIAL)
 

@@ -6,7 +6,7 @@ No program can set the last of these."""
 import contextlib
 import os
 from array import array
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,6 +15,7 @@ import msgspec
 from strew import clocks
 from strew.content.chunker import ChunkerParams
 from strew.content.digest import digest_of
+from strew.content.layout import Layout
 from strew.content.manifest import Manifest
 from strew.errors import IntegrityError
 from strew.store.ingest.cutting import Chunks
@@ -22,7 +23,7 @@ from strew.store.ingest.scanning import IDENTITY_WORDS, ScannedInput
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
 
-SIZE_BYTES_MIN = 4 << 20
+SIZE_BYTES_MIN, ENTRIES_MIN = 4 << 20, 1000
 """The minimum size of a source whose digests are saved. A smaller source is read in milliseconds,
 and leaves no file."""
 
@@ -47,35 +48,52 @@ class _Run(NamedTuple):
 
 
 class KnownDigests:
-    """Loads and saves the digests of a source in the file at `path`. With `reads_all`, it only
-    saves them."""
+    """Loads and saves the digests of a source in the file at `path`, if there is one. With
+    `reads_all`, it only saves them."""
 
-    def __init__(self, path: Path, *, reads_all: bool = False) -> None:
+    def __init__(self, path: Path | None, *, reads_all: bool = False) -> None:
         self.path = path
         self.is_new = False
         """Whether the file was created just now."""
         self.failure = ""
         """Why the file could not be written, if that has happened."""
-        self._reads_all = reads_all
+        self._last = None if reads_all else self._load()
+        self.earlier = self._last[1:] if self._last else None
+        """The manifest that was in the file, with its layout."""
         self._read_unix_ns = 0
 
     def chunks(self, source: ScannedInput, params: ChunkerParams) -> list[Chunks]:
         """The chunks of a source that need not be read, in order. Its reading begins now."""
         self._read_unix_ns = clocks.unix_ns()
-        if self._reads_all or (loaded := self._load()) is None or loaded[1].params != params:
+        if self._last is None or self._last[1].params != params:
             return []
-        saved, old = loaded
+        saved, old, layout = self._last
         return [
             chunks
-            for run in _runs(source, old, array("Q", saved.identities), saved.read_unix_ns)
+            for run in _runs(source, layout, saved)
             if (chunks := _chunks_in(run, old, source.size_bytes)).digests
         ]
 
-    def save(self, source: ScannedInput, manifest: Manifest) -> None:
-        """Keep the result of the reading."""
-        if manifest.size_bytes < SIZE_BYTES_MIN:
-            return
+    def remember(self, source: ScannedInput, manifest: Manifest) -> None:
+        """Take the result of a reading."""
         saved = _Saved(manifest.raw, source.identities.tobytes(), self._read_unix_ns)
+        self._last = saved, manifest, source.layout
+
+    def doubt(self, indexes: Iterable[int]) -> None:
+        """Have these entries of the last result read again, although they look unchanged."""
+        assert self._last is not None
+        identities = array("Q", self._last[0].identities)
+        for index in indexes:
+            identities[index * IDENTITY_WORDS] ^= 1
+        self._last[0].identities = identities.tobytes()
+
+    def save(self) -> None:
+        """Write the last result to the file."""
+        assert self._last is not None
+        saved, manifest, _ = self._last
+        is_small = manifest.size_bytes < SIZE_BYTES_MIN and len(manifest.entries) < ENTRIES_MIN
+        if is_small or self.path is None:
+            return
         content, is_new = msgspec.msgpack.encode(saved), not os.path.exists(self.path)
         try:
             make_private_folder(self.path.parent)
@@ -87,50 +105,43 @@ class KnownDigests:
     def forget(self) -> None:
         """Delete the digests, as some have turned out to be wrong."""
         with contextlib.suppress(OSError):
-            self.path.unlink()
+            if self.path is not None:
+                self.path.unlink()
 
-    def _load(self) -> tuple[_Saved, Manifest] | None:
+    def _load(self) -> tuple[_Saved, Manifest, Layout] | None:
         with contextlib.suppress(OSError, msgspec.DecodeError, IntegrityError):
-            raw = self.path.read_bytes()
-            content = raw[len(digest_of(b"")) :]
+            raw = self.path.read_bytes() if self.path is not None else b""
+            content = memoryview(raw)[len(digest_of(b"")) :]
             if raw.startswith(digest_of(content)):
                 saved = msgspec.msgpack.decode(content, type=_Saved)
-                return saved, Manifest.parse(saved.manifest, is_checked=True)
+                manifest = Manifest.parse(saved.manifest, is_checked=True)
+                return saved, manifest, Layout(manifest.entries)
         return None
 
 
-def _runs(
-    source: ScannedInput, old: Manifest, identities: "array[int]", read_unix_ns: int
-) -> Iterator[_Run]:
-    unchanged: dict[bytes, tuple[int, object]] = {}
-    offset_bytes = 0
-    for index, entry in enumerate(old.entries):
-        if entry.kind == "file":
-            identity = identities[index * IDENTITY_WORDS : (index + 1) * IDENTITY_WORDS]
-            tick_ns = _TICK_NS if identity[-1] % 1_000_000_000 else _COARSE_TICK_NS
-            if identity[-1] + tick_ns < read_unix_ns:
-                unchanged[_key(entry.path, identity)] = offset_bytes, entry.extents
-            offset_bytes += entry.data_bytes
-    run, offset_bytes = None, 0
-    for index, entry in enumerate(source.entries):
-        if entry.kind != "file" or not entry.data_bytes:
+def _runs(source: ScannedInput, before: Layout, saved: _Saved) -> Iterator[_Run]:
+    after, identities = source.layout, array("Q", saved.identities)
+    run, waiting = _Run(0, 0, 0), list(after.runs_in(before))[::-1]
+    while waiting:
+        here, there, count = waiting.pop()
+        start, end = before.offsets[there], before.offsets[there + count]
+        known = identities[there * IDENTITY_WORDS : (there + count) * IDENTITY_WORDS]
+        if start == end:
             continue
-        identity = source.identities[index * IDENTITY_WORDS : (index + 1) * IDENTITY_WORDS]
-        start_bytes, extents = unchanged.get(_key(entry.path, identity), (-1, None))
-        if start_bytes >= 0 and extents == entry.extents:
-            file = _Run(start_bytes, start_bytes + entry.data_bytes, offset_bytes - start_bytes)
-            if run and (run.end_bytes, run.shift_bytes) == (start_bytes, file.shift_bytes):
-                file = file._replace(start_bytes=run.start_bytes)
-            elif run:
+        if known == source.identity(here, count) and _is_settled(known, saved.read_unix_ns):
+            if (start, shift := after.offsets[here] - start) != (run.end_bytes, run.shift_bytes):
                 yield run
-            run = file
-        offset_bytes += entry.data_bytes
-    if run:
-        yield run
+                run = _Run(start, end, shift)
+            run = run._replace(end_bytes=end)
+        elif half := count // 2:
+            waiting += (here + half, there + half, count - half), (here, there, half)
+    yield run
 
 
-def _key(path: str, identity: "array[int]") -> bytes:
-    return identity.tobytes() + os.fsencode(path)
+def _is_settled(identities: "array[int]", read_unix_ns: int) -> bool:
+    """Whether a write after the reading must have given these files other times."""
+    changed_ns = max(identities[IDENTITY_WORDS - 1 :: IDENTITY_WORDS])
+    return changed_ns + (_TICK_NS if changed_ns % 1_000_000_000 else _COARSE_TICK_NS) < read_unix_ns
 
 
 def _chunks_in(run: _Run, old: Manifest, size_bytes: int) -> Chunks:

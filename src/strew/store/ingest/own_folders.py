@@ -41,7 +41,10 @@ class OwnFolders:
     def _is_given(self, folder: str) -> bool:
         if not self._inodes:
             return False
-        status = os.stat(folder)
+        try:
+            status = os.stat(folder)
+        except FileNotFoundError:
+            return False
         return (status.st_dev, status.st_ino) in self._inodes
 
 

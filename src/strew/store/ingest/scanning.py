@@ -5,25 +5,29 @@ that large trees need little memory. A tree that format 1 can describe is brough
 that.
 """
 
-import errno
 import os
 import stat
 from array import array
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import chain, islice, pairwise
+from functools import cached_property, lru_cache
+from itertools import chain, filterfalse, groupby, islice, repeat
+from operator import attrgetter
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from strew.content import paths
+from strew.content.layout import Layout
 from strew.content.listing import (
+    BLOCK_ENTRIES,
     ENTRIES_MAX,
-    EXTENTS_MAX,
     Block,
     BlockListing,
     Entry,
-    EntryRules,
+    Owner,
+    broken_rule_of,
     order_of,
     pack,
 )
@@ -38,16 +42,13 @@ from strew.content.manifest import (
 )
 from strew.content.selection import EVERYTHING, Match, Selection, Unmatched
 from strew.errors import NotFoundError, UsageError
-from strew.store.chunks.placement import SIGNATURE_WORDS
-from strew.store.chunks.source import changed
+from strew.store.ingest.holes import HOLE_BYTES_MIN, extents_in, may_have_holes
 from strew.store.ingest.own_folders import OwnFolders
 from strew.store.system import owners
-from strew.store.system.linux import SEEK_DATA, SEEK_HOLE
-from strew.store.system.posix import disk_error
-
-HOLE_BYTES_MIN = 64 * 1024
-"""The minimum length of a hole in a manifest. Shorter holes are sent as zeros, because one more
-piece of data costs more than the hole saves."""
+from strew.store.system.folders import NOT_THERE, join
+from strew.store.system.linux import O_PATH
+from strew.store.system.posix import changed, disk_error
+from strew.store.system.signatures import SIGNATURE_WORDS, WORD, interleaved
 
 LISTED_MAX = 20
 """The most paths that one error names."""
@@ -56,7 +57,11 @@ IDENTITY_WORDS = 4
 """The number of words in a file's identity: the time of its last modification, its inode,
 its size, and the time of its last change."""
 
-_WORD = (1 << 64) - 1
+CHANGED, REMOVED, UNREADABLE, SPECIAL = "changed", "was removed", "unreadable", "special"
+"""Why a path is left out of a source that is in use."""
+
+_USUAL_NAME_CHARS_MAX, _USUAL_PATH_CHARS_MAX = 63, 500
+"""Up to these lengths, a path cannot break a rule of format 2."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +73,8 @@ class KeptAttributes:
     is published instead of them. `any_name`: also names with what no terminal shows, which are
     mostly accidents. `format`: the newest that all machines read which will get it. `selection`:
     the files that are published; the others are not looked at. `own_folders` tells
-    which folders are left out because they are strew's.
+    which folders are left out because they are strew's. `archive` adds what `rsync -a` keeps:
+    owners, groups, all bits of the mode, links that lead out, and folders without selected files.
     """
 
     times: bool | int = False
@@ -78,9 +84,22 @@ class KeptAttributes:
     format: Format = 2
     selection: Selection = EVERYTHING
     own_folders: OwnFolders | None = None
+    archive: bool = False
+
+    def archived(self) -> "KeptAttributes":
+        """The same with all that `rsync -a` keeps. One time for all files stays."""
+        return replace(self, archive=True, any_name=True, times=self.times is False or self.times)
 
 
 PLAIN = KeptAttributes()
+
+_Found = tuple[list[Entry], Sequence[int]]
+"""Consecutive entries with their identities."""
+
+_KIND = attrgetter("st_mode", "st_nlink", "st_uid", "st_gid")
+_IDENTITY = attrgetter("st_mtime_ns", "st_ino", "st_size", "st_ctime_ns")
+
+_Above = tuple[tuple[int, int], ...]
 
 IsWanted = Callable[[str, os.stat_result], bool]
 """Says by its path and status whether something in a folder is looked at."""
@@ -96,28 +115,34 @@ class ScannedInput:
         self,
         path: str,
         root: Entry,
-        blocks: Sequence[Block],
+        entries: Iterable[Entry],
         identities: "array[int]",
         kept: KeptAttributes,
-        special: int = 0,
+        earlier: Sequence[Entry] = (),
     ) -> None:
-        """`special` counts the files with rights that only `KeptAttributes.owners` keeps."""
+        """`entries` are what is in the folder, in the order of format 2, or the single file.
+        `identities` has theirs once they have all come. For `earlier`, see `pack`."""
         self.root = path
         self.entry = root
         self.is_tree = root.kind == "dir"
+        self.kept = kept
         self.follows_links = kept.follows_links
-        self.blocks = blocks
         self.notes: list[str] = []
-        if special:
-            self.notes.append(
-                f"set-uid bits and capabilities are not kept ({special} files): see --keep-owners"
-            )
+        self.snapshots: dict[str, bytes] = {}
+        """The content of some files, which is read in their place."""
         self.identities = identities
-        self.listing: BlockListing | MemoryListing
-        self.listing = BlockListing(blocks if self.is_tree else list(pack([root])))
         self.format: Format = 2
-        if len(self.listing) <= FORMAT_1_ENTRIES_MAX:
+        self.blocks: Sequence[Block] = ()
+        self.listing: BlockListing | MemoryListing
+        rest = iter(entries)
+        self.entries: Sequence[Entry] = list(islice(rest, FORMAT_1_ENTRIES_MAX + 1))
+        """What is in the folder, or the single file."""
+        if is_small := len(self.entries) <= FORMAT_1_ENTRIES_MAX:
             self._take_format_1(kept)
+        if self.format == 2:
+            blocks = list(pack(chain(self.entries, rest), earlier))
+            self.listing, self.blocks = BlockListing(blocks), blocks if self.is_tree else ()
+            self.entries = self.entries if is_small else self.listing
         self.size_bytes = self.listing.data_bytes
 
     @property
@@ -125,17 +150,16 @@ class ScannedInput:
         """The published name."""
         return self.entry.path
 
-    @property
-    def entries(self) -> Sequence[Entry]:
-        """What is in the folder, or the single file."""
-        return self.listing.entries
+    @cached_property
+    def layout(self) -> Layout:
+        return Layout(self.entries)
 
     def _take_format_1(self, kept: KeptAttributes) -> None:
         """Describe the input in format 1 if that has all that is wanted; without times, if some
         machine reads no other format. Machines that do not read format 2 are named by `push
         --wait`."""
-        entries = list(self.listing.entries)
-        if rule_against_format_1(self.entry, entries):
+        entries = self.entries
+        if rule_against_format_1(self.entry, _unusual(entries)):
             if kept.format == 2:
                 return
             entries = [_without_times(entry) for entry in entries]
@@ -147,16 +171,12 @@ class ScannedInput:
                 "modification times are not kept: a machine that may get it reads only the format "
                 "of version 0.1.0"
             )
-        order = sorted(range(len(entries)), key=lambda index: entries[index].path)
-        self.identities = array(
-            "Q",
-            (
-                w
-                for i in order
-                for w in self.identities[i * IDENTITY_WORDS : (i + 1) * IDENTITY_WORDS]
-            ),
-        )
-        self.listing = MemoryListing(entries[index] for index in order)
+        names = [entry.path for entry in entries]
+        if names != sorted(names):
+            order = sorted(range(len(names)), key=names.__getitem__)
+            self.identities = array("Q", b"".join(map(self.identity, order)))
+            entries = [entries[index] for index in order]
+        self.listing, self.entries = MemoryListing(entries), entries
         self.format = 1
 
     def signatures(self) -> "array[int]":
@@ -166,36 +186,62 @@ class ScannedInput:
             words[word::SIGNATURE_WORDS] = self.identities[word::IDENTITY_WORDS]
         return words
 
+    def identity(self, index: int, count: int = 1) -> "array[int]":
+        """The identities of consecutive entries, as `scan` saw them."""
+        return self.identities[index * IDENTITY_WORDS : (index + count) * IDENTITY_WORDS]
+
     def is_unchanged(self, entry_index: int, status: os.stat_result) -> bool:
         """Whether a file is as `scan` saw it."""
-        start = entry_index * IDENTITY_WORDS
-        return self.identities[start : start + IDENTITY_WORDS] == array("Q", _identity(status))
+        return tuple(self.identity(entry_index)) == identity_of(status)
+
+    def path_of(self, entry: Entry) -> str:
+        """The absolute path of an entry."""
+        return f"{self.root}/{entry.path}" if self.is_tree else self.root
+
+    def status_of(self, entry: Entry) -> os.stat_result | None:
+        """The status of an entry now; None if it is gone. Raises DiskError."""
+        try:
+            return os.stat(self.path_of(entry), follow_symlinks=self.follows_links)
+        except OSError as error:
+            if error.errno not in NOT_THERE:
+                raise disk_error(error, "read", self.path_of(entry)) from None
+            return None
 
     def check_unchanged(self) -> None:
         """Compare all files once more: the first may have changed while the last was read. Raises
         InputChangedError if one has changed, and DiskError if it cannot be looked at."""
         for index, entry in enumerate(self.entries):
-            path = f"{self.root}/{entry.path}" if self.is_tree else self.root
-            try:
-                status = os.stat(path, follow_symlinks=self.follows_links)
-            except (FileNotFoundError, NotADirectoryError):
-                raise changed(path, "was removed") from None
-            except OSError as error:
-                raise disk_error(error, "read", path) from None
-            start = index * IDENTITY_WORDS
-            if entry.kind == "dir":
-                known = self.identities[start], self.identities[start + 1]
-                same = known == (status.st_mtime_ns & _WORD, status.st_ino)
-            else:
-                same = self.is_unchanged(index, status)
-            if not same:
-                raise changed(path)
+            if (status := self.status_of(entry)) is None:
+                raise changed(self.path_of(entry), REMOVED)
+            if not self.is_unchanged(index, status) and (
+                entry.kind != "dir" or self._has_new_names(entry)
+            ):
+                raise changed(self.path_of(entry))
+
+    def _has_new_names(self, folder: Entry) -> bool:
+        """Whether a folder has got a selected name. An excluded file also changes its time."""
+        match = self.kept.selection.top().of_folder(folder.path)
+        looking = _Looking(self.root, self.kept, None, None)
+        try:
+            for entries, _ in looking.walk(folder.path, self.path_of(folder), (), match):
+                for entry in entries:
+                    self.listing.find(entry.path)
+        except (KeyError, OSError):
+            return True
+        return False
 
 
 def scan(
-    path: Path, name: str | None, kept: KeptAttributes = PLAIN, is_wanted: IsWanted | None = None
+    path: Path,
+    name: str | None,
+    kept: KeptAttributes = PLAIN,
+    is_wanted: IsWanted | None = None,
+    *,
+    left_out: dict[str, str] | None = None,
+    earlier: Sequence[Entry] = (),
 ) -> ScannedInput:
-    """Look at all that would be published, before anything is read.
+    """Look at all that would be published, before anything is read. `left_out` gets the paths that
+    vanish meanwhile, and for an archive those that cannot be published, in place of an error.
 
     A link given as `path` itself is followed; links below are entries. Raises UsageError if
     something cannot be published, NotFoundError if the path does not exist or nothing in it is
@@ -215,17 +261,22 @@ def scan(
                 f"cannot send {name!r}: {_HIDES}",
                 hint="rename it, or send it all the same with --any-name",
             )
-        looking = _Looking(real, kept, is_wanted)
+        looking = _Looking(real, kept, is_wanted, left_out)
         root = looking.entry_of(name, real, status)
-        blocks = list(pack(looking.entries())) if root.kind == "dir" else []
+        if root.kind == "dir":
+            entries = chain.from_iterable(looking.entries())
+            source = ScannedInput(real, root, entries, looking.identities, kept, earlier)
+            is_selected = bool(source.entries) or (kept.archive and not kept.selection.include)
+        else:
+            source = ScannedInput(real, root, [root], array("Q", identity_of(status)), kept)
+            is_selected = kept.selection.matcher()(name, False)
         looking.refuse()
-        is_single = root.kind == "file" and kept.selection.matcher()(name, False)
-        if kept.selection and not (blocks or is_single):
+        if kept.selection and not is_selected:
             raise kept.selection.nothing_in(name)
-        identities = looking.identities
-        if root.kind == "file":
-            identities = array("Q", _identity(status))
-        source = ScannedInput(real, root, blocks, identities, kept, looking.special)
+        if count := looking.special:
+            source.notes.append(
+                f"set-uid bits and capabilities are not kept ({count} files): see --keep-owners"
+            )
     except (FileNotFoundError, NotADirectoryError) as error:
         if looking is not None:  # a folder had listed it
             raise changed(error.filename or looking.root, "was removed") from None
@@ -244,6 +295,7 @@ class _Looking:
     root: str
     kept: KeptAttributes
     is_wanted: IsWanted | None
+    left_out: dict[str, str] | None
     identities: "array[int]" = field(default_factory=lambda: array("Q"))
     refused: dict[str, list[str]] = field(default_factory=dict)
     """Paths that cannot be published, by the reason."""
@@ -252,20 +304,16 @@ class _Looking:
     special: int = 0
     """Files with rights that are not kept."""
 
-    def entries(self) -> Iterator[Entry]:
+    def entries(self) -> Iterator[list[Entry]]:
         """All that is in the folder, in order."""
-        rules = EntryRules()
-        for entry, status in self._walk("", self.root, (), self.kept.selection.top()):
-            if len(self.identities) // IDENTITY_WORDS == ENTRIES_MAX:
+        for entries, identities in self.walk("", self.root, (), self.kept.selection.top()):
+            self.identities.extend(identities)
+            if len(self.identities) > ENTRIES_MAX * IDENTITY_WORDS:
                 raise UsageError(
                     f"cannot send {self.root!r}: more than {ENTRIES_MAX} files",
                     hint="send an archive of them, or parts",
                 )
-            if rule := rules.broken(entry):
-                self._refuse(rule, entry.path)
-                continue
-            self.identities.extend(_identity(status))
-            yield entry
+            yield entries
 
     def refuse(self) -> None:
         """Raises UsageError, with a list of the paths, if something cannot be published."""
@@ -291,88 +339,166 @@ class _Looking:
 
     def entry_of(self, path: str, real: str, status: os.stat_result) -> Entry:
         """The entry of a file or folder, or of a link."""
-        kept = self.kept
-        if kept.times is False:
-            time_ns = None
-        else:
-            time_ns = status.st_mtime_ns if kept.times is True else int(kept.times)
-        is_link = stat.S_ISLNK(status.st_mode)
-        mode = MODE_MASK if is_link else status.st_mode & (0o7777 if kept.owners else MODE_MASK)
-        owner = owners.owner_of(status) if kept.owners else None
-        attributes = owners.attributes_of(real) if kept.owners and not is_link else None
-        if stat.S_ISDIR(status.st_mode):
+        kept, bits, size_bytes = self.kept, status.st_mode, status.st_size
+        times = kept.times
+        time_ns = None if times is False else status.st_mtime_ns if times is True else int(times)
+        owner = _owner(status.st_uid, status.st_gid) if kept.owners or kept.archive else None
+        if stat.S_ISLNK(bits):
+            return Entry(path, "link", MODE_MASK, 0, os.readlink(real), time_ns, None, owner)
+        mode = bits & (MODE_MASK if owner is None else 0o7777)
+        attributes = owners.attributes_of(real) if kept.owners else None
+        if stat.S_ISDIR(bits):
             return Entry(path, "dir", mode, 0, "", time_ns, None, owner, attributes)
-        if is_link:
-            return Entry(path, "link", mode, 0, os.readlink(real), time_ns, None, owner)
-        if not kept.owners and owners.has_rights(real, status):
+        if owner is None and bits & owners.PROGRAM_BITS and owners.has_rights(real, status):
             self.special += 1
-        extents = _extents_of(real, status)
-        return Entry(path, "file", mode, status.st_size, "", time_ns, extents, owner, attributes)
+        extents = extents_in(real, status) if may_have_holes(status) else None
+        return Entry(path, "file", mode, size_bytes, "", time_ns, extents, owner, attributes)
 
-    def _walk(
-        self, path: str, real: str, above: tuple[tuple[int, int], ...], match: Match
-    ) -> Iterator[tuple[Entry, os.stat_result]]:
-        for name, inner in _selected_in(real, match, self.kept):
-            below, real_below = f"{path}/{name}" if path else name, f"{real}/{name}"
-            status = os.lstat(real_below)
-            if self.is_wanted is not None and not self.is_wanted(below, status):
-                continue
-            if not self.kept.any_name and paths.hides_something(name):
-                self._refuse(_HIDES, below)
-                continue
-            if stat.S_ISLNK(status.st_mode):
-                if self.kept.follows_links:
+    def walk(self, path: str, real: str, above: _Above, match: Match) -> Iterator[_Found]:
+        """What is selected below a folder, in order. `above` are the folders that it is in."""
+        names, prefix = _selected_in(real, match, self.kept), f"{path}/" if path else ""
+        joined = "".join(names)
+        names.sort(key=None if joined.isascii() else order_of)
+        is_usual = (  # then most files need no check of their own
+            self.is_wanted is None
+            and not self.kept.owners
+            and (joined.isprintable() or not paths.hides_something(joined))
+            and max(map(len, names), default=0) <= _USUAL_NAME_CHARS_MAX
+            and len(path) <= _USUAL_PATH_CHARS_MAX
+        )
+        for start in range(0, len(names), BLOCK_ENTRIES):
+            found = self._statuses(real, prefix, names[start : start + BLOCK_ENTRIES])
+            left = iter(found)
+            for (mode, links, *_), alike in groupby(found.values(), _KIND):
+                statuses = list(alike)
+                some = [prefix + name for name in islice(left, len(statuses))]
+                is_plain = is_usual and links == 1 and stat.S_ISREG(mode)
+                if is_plain and (files := self._plain_files(some, statuses)):
+                    yield files
+                    continue
+                for below, status in zip(some, statuses, strict=True):
                     try:
-                        status = os.stat(real_below)
+                        if self.is_wanted is None or self.is_wanted(below, status):
+                            yield from self._examine(below, status, above, match)
                     except OSError as error:
-                        if error.errno not in (errno.ENOENT, errno.ELOOP, errno.ENOTDIR):
-                            raise
-                        self._refuse(_LEADS_NOWHERE, below)
-                        continue
-                elif _leads_out(below, os.readlink(real_below)):
-                    self._refuse(_LEADS_OUT, below)
-                    continue
-            key = (status.st_dev, status.st_ino)
-            if stat.S_ISDIR(status.st_mode):
-                if key in above:
-                    self._refuse("a link to a folder that it is in", below)
-                    continue
-                if below.count("/") >= paths.LINUX_DEPTH_MAX:
-                    self._refuse(f"more than {paths.LINUX_DEPTH_MAX} folders deep", below)
-                    continue
-                inside = self._walk(below, real_below, (*above, key), inner)
-                first = list(islice(inside, 1))
-                if first or (inner.is_selected and not _users_in(real_below, self.kept)):
-                    yield self.entry_of(below, real_below, status), status
-                    yield from chain(first, inside)
-            elif not stat.S_ISREG(status.st_mode) and not stat.S_ISLNK(status.st_mode):
-                self._refuse(_kind_name(status.st_mode), below)
-            elif status.st_nlink > 1 and stat.S_ISREG(status.st_mode) and key in self.first_names:
-                yield Entry(below, "hard", 0, 0, self.first_names[key]), status
-            else:
-                if status.st_nlink > 1 and stat.S_ISREG(status.st_mode):
-                    self.first_names[key] = below
-                yield self.entry_of(below, real_below, status), status
+                        self._leave_out(below, error)
+
+    def _statuses(self, folder: str, prefix: str, names: list[str]) -> dict[str, os.stat_result]:
+        found, folder_fd = {}, os.open(folder, O_PATH)
+        try:
+            for name in names:
+                try:
+                    found[name] = os.lstat(name, dir_fd=folder_fd)
+                except OSError as error:
+                    self._leave_out(prefix + name, error)
+        finally:
+            os.close(folder_fd)
+        return found
+
+    def _plain_files(self, some: list[str], statuses: list[os.stat_result]) -> _Found | None:
+        """The entries of files with one mode and owner, column by column; None if one of them may
+        have holes or capabilities."""
+        times_ns, inodes, sizes, changes_ns = zip(*map(_IDENTITY, statuses), strict=True)
+        if max(sizes) >= HOLE_BYTES_MIN and any(map(may_have_holes, statuses)):
+            return None
+        if statuses[0].st_mode & owners.PROGRAM_BITS and not self.kept.archive:
+            return None
+        first = self.entry_of(some[0], "", statuses[0])
+        times = times_ns if self.kept.times is True else repeat(first.time_ns)
+        kind, mode, target, extents, owner = map(
+            repeat, ("file", first.mode, "", None, first.owner)
+        )
+        columns: tuple[Iterable[Any], ...] = some, kind, mode, sizes, target, times, extents, owner
+        return list(map(Entry, *columns)), interleaved(times_ns, inodes, sizes, changes_ns)
+
+    def _leave_out(self, path: str, error: OSError) -> None:
+        """Raises the error, with its whole path, unless the scan may go on without that."""
+        if self.left_out is None or not (reason := reason_to_leave_out(error, self.kept)):
+            if not os.path.isabs(error.filename or ""):
+                error.filename = f"{self.root}/{path}"
+            raise error
+        self.left_out[path] = reason
+
+    def _examine(
+        self, path: str, status: os.stat_result, above: _Above, match: Match
+    ) -> Iterator[_Found]:
+        """The entry of any path, and what is in it. `match` is that of its folder."""
+        kept, real = self.kept, f"{self.root}/{path}"
+        if not kept.any_name and paths.hides_something(path):
+            return self._refuse(_HIDES, path)
+        if stat.S_ISLNK(status.st_mode):
+            if kept.follows_links:
+                try:
+                    status = os.stat(real)
+                except OSError as error:
+                    if error.errno not in NOT_THERE:
+                        raise
+                    return self._refuse(_LEADS_NOWHERE, path)
+            elif not kept.archive and _leads_out(path, os.readlink(real)):
+                return self._refuse(_LEADS_OUT, path)
+        key = (status.st_dev, status.st_ino)
+        if key in above:
+            return self._refuse("a link to a folder that it is in", path)
+        if stat.S_IFMT(status.st_mode) not in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK):
+            if self.left_out is None or not kept.archive:
+                return self._refuse(_kind_name(status.st_mode), path)
+            self.left_out[path] = SPECIAL
+            return None
+        first = self.first_names.get(key)
+        entry = Entry(path, "hard", 0, 0, first) if first else self.entry_of(path, real, status)
+        if entry.kind == "dir" and path.count("/") >= paths.LINUX_DEPTH_MAX:
+            return self._refuse(f"more than {paths.LINUX_DEPTH_MAX} folders deep", path)
+        if rule := broken_rule_of(entry):
+            return self._refuse(rule, path)
+        if entry.kind != "dir":
+            if entry.kind == "file" and status.st_nlink > 1:
+                self.first_names[key] = path
+            yield [entry], identity_of(status)
+            return None
+        match = match.below(path.rpartition("/")[2], is_folder=True)
+        inside = self.walk(path, real, (*above, key), match)
+        some = list(islice(inside, 1))
+        if some or (match.is_selected and (kept.archive or not _users_in(real, kept))):
+            yield from chain([([entry], identity_of(status))], some, inside)
+        return None
 
     def _refuse(self, rule: str, path: str) -> None:
         self.refused.setdefault(rule, []).append(path)
 
 
-def _selected_in(folder: str, match: Match, kept: KeptAttributes) -> list[tuple[str, Match]]:
-    """The names in a folder that are selected or may contain something selected, in order. strew's
-    own folders, and what it has put there for an earlier download, are never selected."""
-    selected = []
+def reason_to_leave_out(error: OSError, kept: KeptAttributes) -> str:
+    """Why a source in use goes on without a path that cannot be opened; empty if it must not."""
+    if error.errno in NOT_THERE:
+        return REMOVED
+    return UNREADABLE if kept.archive and isinstance(error, PermissionError) else ""
+
+
+@lru_cache(1024)
+def _owner(user: int, group: int) -> Owner:
+    return Owner(user, group, owners.user_name(user), owners.group_name(group))
+
+
+def _selected_in(folder: str, match: Match, kept: KeptAttributes) -> list[str]:
+    """The names in a folder that are selected or may contain something selected. strew's own
+    folders, and what it has put there for an earlier download, are never selected."""
+
+    def is_taken(entry: os.DirEntry[str]) -> bool:
+        is_folder = _is_folder(entry, follows_links=kept.follows_links)
+        inner = match.below(entry.name, is_folder=is_folder)
+        if not is_folder or not inner.may_contain:
+            return inner.is_selected
+        return not (kept.own_folders and kept.own_folders.has(entry.path))
+
+    files, others = [], []
     with os.scandir(folder) as found:
         for entry in found:
-            if paths.is_strews(entry.name):
-                continue
-            is_folder = _is_folder(entry, follows_links=kept.follows_links)
-            inner = match.below(entry.name, is_folder=is_folder)
-            if not (inner.may_contain if is_folder else inner.is_selected):
-                continue
-            if not (is_folder and kept.own_folders and kept.own_folders.has(entry.path)):
-                selected.append((entry.name, inner))
-    return sorted(selected, key=lambda pair: order_of(pair[0]))
+            if entry.is_file(follow_symlinks=False):
+                files.append(entry.name)
+            elif not paths.is_strews(entry.name) and is_taken(entry):
+                others.append(entry.name)
+    if "strew" in "".join(files):
+        files = list(filterfalse(paths.is_strews, files))
+    return match.selected_files(files) + others
 
 
 def _users_in(folder: str, kept: KeptAttributes) -> bool:
@@ -383,25 +509,23 @@ def _users_in(folder: str, kept: KeptAttributes) -> bool:
 def pattern_warnings(path: Path, name: str, kept: KeptAttributes) -> tuple[str, ...]:
     """A warning for each pattern that matches nothing in a file or folder that `scan` has accepted.
     Folders that are left out are not entered."""
-    has_seen_all = True
-
-    def below(top: str) -> Iterator[tuple[str, bool]]:
-        nonlocal has_seen_all
-        folders = [("", kept.selection.top())]
-        while folders:
-            folder, match = folders.pop()
-            with os.scandir(f"{top}/{folder}") as found:
-                for entry in found:
-                    is_folder = _is_folder(entry, follows_links=kept.follows_links)
-                    yield folder + entry.name, is_folder
-                    if is_folder and (inner := match.below(entry.name, is_folder=True)).may_contain:
-                        folders.append((f"{folder}{entry.name}/", inner))
-                    elif is_folder:
-                        has_seen_all = False
-
+    unmatched, has_seen_all = Unmatched(kept.selection), True
     try:
-        seen = below(os.fspath(path)) if path.is_dir() else [(name, False)]
-        unmatched = Unmatched(kept.selection).see(seen)
+        folders = [("", kept.selection.top())] if path.is_dir() else []
+        unmatched.see([] if folders else [(name, False)])
+        while folders and unmatched:
+            (folder, match), files = folders.pop(), []
+            with os.scandir(path / folder) as found:
+                for entry in found:
+                    if not _is_folder(entry, follows_links=kept.follows_links):
+                        files.append(entry.name)
+                        continue
+                    unmatched.see([(below := join(folder, entry.name), True)])
+                    if (inner := match.below(entry.name, is_folder=True)).may_contain:
+                        folders.append((below, inner))
+                    else:
+                        has_seen_all = False
+            unmatched.see_files(folder, files)
     except OSError:
         return ()  # it has changed since
     return unmatched.warnings(name, has_seen_all=has_seen_all)
@@ -424,10 +548,10 @@ def size_of(path: Path, kept: KeptAttributes = PLAIN) -> int | None:
         kept = replace(kept, follows_links=False)
         while folders:
             folder, match = folders.pop()
-            for name, inner in _selected_in(folder, match, kept):
+            for name in _selected_in(folder, match, kept):
                 status = os.lstat(f"{folder}/{name}")
                 if stat.S_ISDIR(status.st_mode):
-                    folders.append((f"{folder}/{name}", inner))
+                    folders.append((f"{folder}/{name}", match.below(name, is_folder=True)))
                 elif stat.S_ISREG(status.st_mode):
                     size_bytes += _stored_bytes(status)
         return size_bytes
@@ -460,58 +584,25 @@ def _leads_out(path: str, target: str) -> bool:
     return False
 
 
-def _extents_of(real: str, status: os.stat_result) -> tuple[tuple[int, int], ...] | None:
-    """Where the data of a file with holes lies; None if it has none that count."""
-    size_bytes = status.st_size
-    if status.st_blocks * 512 + HOLE_BYTES_MIN > size_bytes:
-        return None
-    fd = os.open(real, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
-    try:
-        found: list[tuple[int, int]] = []
-        end = 0
-        while end < size_bytes:
-            try:
-                start = os.lseek(fd, end, SEEK_DATA)
-            except OSError as error:
-                if error.errno == errno.ENXIO:  # nothing but a hole up to the end
-                    break
-                return None  # the file system does not say
-            end = min(os.lseek(fd, start, SEEK_HOLE), size_bytes)
-            if found and start - sum(found[-1]) < HOLE_BYTES_MIN:
-                start = found.pop()[0]
-            found.append((start, end - start))
-            if len(found) == 2 * EXTENTS_MAX:
-                found = _with_largest_holes(found)
-    finally:
-        os.close(fd)
-    found = _with_largest_holes(found)
-    if size_bytes - sum(length for _, length in found) < HOLE_BYTES_MIN:
-        return None
-    return tuple(found)
-
-
-def _with_largest_holes(pieces: list[tuple[int, int]]) -> list[tuple[int, int]]:
-    """Merge the nearest pieces of data until there are as many as a manifest may have."""
-    surplus = len(pieces) - EXTENTS_MAX
-    if surplus <= 0:
-        return pieces
-    holes = [start - sum(last) for last, (start, _) in pairwise(pieces)]
-    filled = set(sorted(range(len(holes)), key=holes.__getitem__)[:surplus])
-    merged = pieces[:1]
-    for number, (start, length) in enumerate(pieces[1:]):
-        if number in filled:
-            start = merged.pop()[0]
-            length = sum(pieces[number + 1]) - start
-        merged.append((start, length))
-    return merged
+def _unusual(entries: Sequence[Entry]) -> Sequence[Entry]:
+    """Those of the scanned entries that may break a rule of format 1."""
+    if not entries or entries[0].time_ns is not None or entries[0].owner is not None:
+        return entries
+    text = "\0".join([entry.path for entry in entries])
+    is_plain = text.isascii() and "\\" not in text and text.replace("\0", "").isprintable()
+    if not is_plain or len(set(text.lower().split("\0"))) < len(entries):
+        return entries
+    chars_max = 2 * paths.DEPTH_MAX  # a shorter path cannot be too deep
+    return [e for e in entries if e.target or e.extents is not None or len(e.path) > chars_max]
 
 
 def _without_times(entry: Entry) -> Entry:
     return msgspec.structs.replace(entry, time_ns=None) if entry.time_ns is not None else entry
 
 
-def _identity(status: os.stat_result) -> tuple[int, int, int, int]:
-    return status.st_mtime_ns & _WORD, status.st_ino, status.st_size, status.st_ctime_ns & _WORD
+def identity_of(status: os.stat_result) -> tuple[int, int, int, int]:
+    """The words by which a file is known to be unchanged; see IDENTITY_WORDS."""
+    return status.st_mtime_ns & WORD, status.st_ino, status.st_size, status.st_ctime_ns & WORD
 
 
 def _kind_name(mode: int) -> str:

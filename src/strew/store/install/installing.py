@@ -12,21 +12,17 @@ from functools import partial
 from strew.content.digest import ArtifactId
 from strew.errors import DiskError, NotFoundError, StrewError, UsageError
 from strew.store.chunks.copy import LocalCopy, OldVersion, ReadableCopy
-from strew.store.chunks.placement import signature, unsign
 from strew.store.chunks.states import CopyEvent, CopyState
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import IndexRow
 from strew.store.install import keeping
 from strew.store.system.folders import folder_of, opened_folder, remove_in
-from strew.store.system.posix import disk_error, sync_folder
-from strew.store.target import hidden, parts, repair, shape
+from strew.store.system.posix import disk_error, file_system_notes, sync_folder
+from strew.store.system.signatures import signature, unsign
+from strew.store.target import hidden, locks, parts, repair, shape, swap
 from strew.store.target.changes import Changes
 from strew.store.target.mark import Mark
-from strew.store.target.swap import take_place
 from strew.store.target.user_files import delete_links_in_part
-
-TakePlace = Callable[[LocalCopy, LocalCopy | None, Callable[[str], None] | None], OldVersion | None]
-"""A function that gives a finished download its place, like `take_place`."""
 
 
 def install(
@@ -35,18 +31,17 @@ def install(
     *,
     keeps_owners: bool = False,
     leaves_replaced: bool = False,
-    put: TakePlace = take_place,
 ) -> None:
-    """Make a copy that has all its chunks complete; `put` gives it its place. For `leaves_replaced`
+    """Make a copy that has all its chunks complete. For `leaves_replaced`
     see `DiskStore.finish`. Raises DiskError if the copy cannot be written or put there."""
     if copy.state is not CopyState.PLACED:
         verify(copy, keeps_owners=keeps_owners)
     is_repair = copy.state is CopyState.REPAIRING
     has_lock = catalogue.is_repairing_at(copy.root)
-    waiting = contextlib.nullcontext() if has_lock else repair.excluded(copy.root, repair.WAIT_S)
+    waiting = contextlib.nullcontext() if has_lock else locks.excluded(copy.root, locks.WAIT_S)
     with waiting, catalogue.placing, _replacing(catalogue, copy):
         if copy.is_hidden:
-            _swap(catalogue, copy, put, keeps_owners=keeps_owners)
+            _swap(catalogue, copy, keeps_owners=keeps_owners)
         with _as_disk_errors(copy, "install"):
             settle_at(catalogue, copy.root)
             _flush_folder(copy)
@@ -81,10 +76,8 @@ def verify(copy: LocalCopy, *, keeps_owners: bool = False) -> None:
                     delete_links_in_part(part_fd, manifest)
         repair.touch_rewritten(copy)
         not_kept = shape.apply_metadata(placement, manifest, keeps_owners=keeps_owners)
-        if "permissions" in not_kept:
-            copy.note("the file system stores no permissions: files have those of the mount")
-        if others := sorted(not_kept - {"permissions"}):
-            copy.note(f"the file system does not keep {' and '.join(others)} of files")
+        for line in file_system_notes(not_kept, flushes_folders=True):
+            copy.note(line)
     flush(copy)
     with _as_disk_errors(copy, "write"):
         signatures = placement.signatures(manifest)
@@ -112,7 +105,7 @@ def flush(copy: LocalCopy) -> None:
         try:
             shape.flush(copy.placement, copy.manifest)
         except OSError:
-            _verify_from_disk(copy)
+            verify_from_disk(copy)
             raise
         if (loans := copy.placement.loans) is not None:
             loans.save()
@@ -142,7 +135,7 @@ def _unshare_edited(copy: LocalCopy) -> None:
         )
 
 
-def _verify_from_disk(copy: LocalCopy) -> None:
+def verify_from_disk(copy: LocalCopy) -> None:
     """Drop the page cache of the files and hash everything from disk. Lost chunks can be written
     again."""
     manifest, placement = copy.manifest, copy.placement
@@ -162,7 +155,7 @@ def _verify_from_disk(copy: LocalCopy) -> None:
     copy.recheck_all(list(copy.have))
 
 
-def _swap(catalogue: Catalogue, copy: LocalCopy, put: TakePlace, *, keeps_owners: bool) -> None:
+def _swap(catalogue: Catalogue, copy: LocalCopy, *, keeps_owners: bool) -> None:
     """Give a verified copy its place. Raises DiskError if the swap fails."""
     with _as_disk_errors(copy, "install"):
         settle_at(catalogue, copy.root)
@@ -173,10 +166,10 @@ def _swap(catalogue: Catalogue, copy: LocalCopy, put: TakePlace, *, keeps_owners
             shape.unshare(copy.placement, copy.manifest, range(len(copy.manifest.entries)))
         verify(copy, keeps_owners=keeps_owners)  # finds what was edited before it was copied
     if row is None or former is None or not row.stays:
-        _place(catalogue, copy, former, None, put)
+        _place(catalogue, copy, former, None)
         return
     try:
-        _place(catalogue, copy, former, partial(catalogue.index.set_kept_name, row.artifact), put)
+        _place(catalogue, copy, former, partial(catalogue.index.set_kept_name, row.artifact))
     except StrewError:
         with contextlib.suppress(OSError, StrewError):  # otherwise at the next attempt
             settle_at(catalogue, copy.root)
@@ -252,12 +245,11 @@ def _place(
     copy: LocalCopy,
     former: LocalCopy | None,
     keep: Callable[[str], None] | None,
-    put: TakePlace,
 ) -> None:
     # a file that is open for writing cannot be executed ("text file busy")
     copy.placement.close_files()
     with _as_disk_errors(copy, "install"), copy.placement.moving():
-        copy.replaced = put(copy, former, keep)
+        copy.replaced = swap.take_place(copy, former, keep)
         copy.placement.root = copy.root
         copy.placement.shared = copy.placement.awaited = None
         copy.advance(CopyEvent.SWAPPED)
@@ -271,7 +263,7 @@ def _flush_folder(copy: LocalCopy) -> None:
         if copy.state is CopyState.PLACED:  # during a repair, a list is another process's
             remove_in(folder_fd, parts.claims_name(copy.root, copy.artifact))
         if not copy.is_cached and not sync_folder(folder_fd):
-            copy.note("the file system cannot flush folders: run 'strew verify' after a power loss")
+            copy.note(*file_system_notes(set(), flushes_folders=False))
 
 
 def settle_at(catalogue: Catalogue, root: str, *, may_rename: bool = False) -> None:

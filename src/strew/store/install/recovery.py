@@ -11,7 +11,7 @@ from functools import cache
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, StrewError
 from strew.logs import Logger
-from strew.store.chunks.placement import SIGNATURE_WORDS, Placement
+from strew.store.chunks.placement import Placement
 from strew.store.compat.earlier_names import name_today, rename_earlier
 from strew.store.compat.unnamed_versions import find_without_name
 from strew.store.index import collection
@@ -20,6 +20,7 @@ from strew.store.index.database import IndexRow
 from strew.store.install import installing, keeping
 from strew.store.system.folders import kind_at
 from strew.store.system.posix import as_disk_errors
+from strew.store.system.signatures import SIGNATURE_WORDS
 from strew.store.target import hidden, parts
 from strew.store.target.swap import restore_old
 

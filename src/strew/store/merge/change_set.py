@@ -1,4 +1,5 @@
-"""Decides what a merge does to each path of a target. It changes nothing.
+"""Decides what a merge does to each path of a target. It changes nothing, and looks only at what
+the survey has not found unchanged.
 
     at the target               in the artifact      not in the artifact
     strew's, unchanged          replaced             kept aside
@@ -11,26 +12,35 @@ strew's, and only a link a link; what gives way to another kind counts as not in
 artifact without files removes nothing. With `deletes="all"` everything goes that the patterns
 select, and nothing is kept."""
 
+from __future__ import annotations
+
 import contextlib
 import os
 import stat
 from collections import Counter
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator
+from functools import cached_property
+from typing import TYPE_CHECKING, NamedTuple
 
-from strew.content.listing import Entry, order_of
 from strew.content.paths import is_strews
-from strew.content.selection import AmbiguousExclusions, Match
+from strew.content.selection import NOTHING, AmbiguousExclusions, Match
 from strew.errors import DiskError, UsageError
-from strew.store.chunks.placement import is_signed, signature_of
 from strew.store.ingest.own_folders import OwnFolders
 from strew.store.merge.aside import Tally
-from strew.store.merge.rules import Action, Merged, MergeRules
-from strew.store.merge.survey import ContentMatch, Survey
+from strew.store.merge.metadata import FORMATS
+from strew.store.merge.rules import Action, Merged
+from strew.store.merge.survey import DIFFERS, SAME, UNDECIDED, Survey
+from strew.store.merge.tree import ROOT
 from strew.store.system import mounts
-from strew.store.system.folders import folder_of, join, kind_at, opened_folder
-from strew.store.system.usage import is_working_folder
-from strew.store.target.mark import Mark
+from strew.store.system.folders import folder_of, join, kind_at
+from strew.store.system.linking import have_same_content
+from strew.store.system.posix import keeps_modes
+from strew.store.system.signatures import is_signed, sign, signature_of
+from strew.store.target import hidden
+from strew.store.target.mark import Mark, MarkedArtifact
+
+if TYPE_CHECKING:
+    from strew.content.listing import Entry
 
 _ORDER: tuple[Action, ...] = (
     *("delete", "keep aside", "replace and keep"),
@@ -39,8 +49,6 @@ _ORDER: tuple[Action, ...] = (
 
 
 _KEEPING: tuple[Action, ...] = ("keep aside", "replace and keep")
-
-_FORMATS = {"file": stat.S_IFREG, "hard": stat.S_IFREG, "dir": stat.S_IFDIR, "link": stat.S_IFLNK}
 
 
 class LeavingPath(NamedTuple):
@@ -59,19 +67,22 @@ class ChangeSet:
     after all that is in it. `staying` is the beginning of the next mark: the files of earlier
     versions that stay."""
 
-    def __init__(self, survey: Survey, rules: MergeRules) -> None:
-        self.survey, self.rules = survey, rules
-        self._manifest = manifest = survey.manifest
+    def __init__(self, survey: Survey) -> None:
+        self.survey = survey
+        self.rules = rules = survey.rules
+        self._version = version = survey.version
         self._mark = mark = survey.mark
         self.actions: dict[int, Action] = {}
         self.leaving: list[LeavingPath] = []
-        self.staying = Mark(needs_inodes=manifest.root.time_ns is not None)
-        self.is_own = bytearray(len(manifest.entries))
+        self.staying = Mark(needs_inodes=version.root.time_ns is not None)
+        self.outdated = self.staying.copy()
+        """What the target's mark may have of the files that change or leave."""
+        self.is_own = survey.is_own.copy()
         """1 for each entry that is strew's afterwards."""
-        has_files = any(entry.kind != "dir" for entry in manifest.entries)
+        has_files = any(entry.kind != "dir" for entry in version.entries)
         self._deletes = "none" if rules.deletes == "own" and not has_files else rules.deletes
-        earlier = mark.record.installed_by if mark.record.artifact == manifest.id else ""
-        self.name_digest = (rules.name_digest or earlier) if manifest.is_tree else ""
+        earlier = mark.record.installed_by if mark.record.artifact == version.id else ""
+        self.name_digest = (rules.name_digest or earlier) if survey.is_tree else ""
         """The name for the next mark. A repair has none of its own, and keeps the earlier one."""
         self.own_folders = OwnFolders()
         """Data folders of strew at the target. No source has them, so they stay."""
@@ -79,42 +90,76 @@ class ChangeSet:
         """Files of strew's that stay only because the artifact has none."""
         self.opened: list[str] = []
         """The folders of the user that get wider permissions."""
-        is_users = not mark.has_root() and rules.deletes != "all"
-        self.sets_root = not is_users or survey.place.name == manifest.root.path
+        is_users = not mark.has_root() and rules.deletes != "all" and rules.owners != "permitted"
+        self.sets_root = not is_users or survey.place.name == version.root.path
         """Whether the target folder itself gets the published permissions and time. False for a
         folder that only gets the files, such as the user's home."""
         self._judged: set[tuple[int, int, int]] = set()
         self._superseded: set[str] = set()
         """The unedited files and links that came by the same name, and leave."""
-        self._is_alone = True
-        """Whether all at the target is strew's, and either goes or is in the artifact."""
-        self._exclusions = AmbiguousExclusions(rules.selection, manifest.root.path)
+        self._spared = {path.decode("utf-8", "surrogateescape") for path in rules.spared}
+        self._exclusions = AmbiguousExclusions(rules.selection, version.root.path)
         self._kind = kind_at(survey.place.root)
-        self._is_missing = manifest.is_tree and self._kind != "dir"
-        self._mounts = {mount.point for mount in mounts.mounts()}
-        try:
+        self.is_missing = survey.is_tree and self._kind != "dir"
+        """Whether the target is a folder that is yet to be created."""
+        with contextlib.closing(survey.files):
             self._decide_changes()
-        finally:
-            survey.placement.close_files()
+
+    @cached_property
+    def new(self) -> list[int]:
+        """The entries that are added or replaced, in order."""
+        return [index for index, action in self.actions.items() if action != "adjust"]
+
+    @property
+    def new_bytes(self) -> int:
+        """The size of the files that are added or replaced."""
+        return sum(self._version.entries[index].data_bytes for index in self.new)
+
+    @cached_property
+    def staged(self) -> list[int]:
+        """The new entries and the folders above them, in order."""
+        folders = {""}
+        for index in () if self.is_missing else self.new:
+            path = self._version.entries[index].path
+            while (path := path.rpartition("/")[0]) not in folders:
+                folders.add(path)
+        return sorted({*self.new, *map(self._version.find, folders - {""})})
+
+    @cached_property
+    def _mounts(self) -> set[str]:
+        return {mount.point for mount in mounts.mounts()}
+
+    def is_new(self, index: int) -> bool:
+        """Whether an entry is added or replaced."""
+        return self.actions.get(index, "adjust") != "adjust"
 
     @property
     def has_new_entries(self) -> bool:
         """Whether anything is added or replaced."""
-        return self._is_missing or any(action != "adjust" for action in self.actions.values())
+        return self.is_missing or bool(self.new)
 
+    @property
     def is_one_step(self) -> bool:
-        """Whether the target is replaced by one rename. A folder must be empty or strew's alone,
-        and no program may work in it."""
-        place = self.survey.place
-        if not self._manifest.is_tree or self._is_missing:
-            return True
+        """Whether one rename makes all changes: the target is a new folder, or a single file."""
+        return self.is_missing if self.survey.is_tree else bool(self.new)
+
+    @property
+    def record(self) -> MarkedArtifact:
+        """The record of the next mark."""
+        raw = self._version.raw if self.rules.keeps_manifest and self.survey.is_tree else b""
+        return MarkedArtifact.of(
+            self._version.id, self.name_digest, raw, has_earlier_files=bool(self.staying)
+        )
+
+    @property
+    def is_marked(self) -> bool:
+        """Whether nothing changes, and the target's mark says all that the next one would."""
+        survey, mark = self.survey, self._mark
         return (
-            self._is_alone
-            and not place.is_inside
-            and (self._mark.has_root() or not os.listdir(place.root))
-            and os.lstat(place.root).st_uid == os.geteuid()
-            and not any(mounts.is_below(point, place.root) for point in self._mounts)
-            and not is_working_folder(place.root)
+            not (self.actions or self.leaving or self.is_missing)
+            and mark.record._replace(changed_ns="", runs=b"") == self.record
+            and mark.needs_inodes == self.staying.needs_inodes
+            and survey.contents.count(SAME) == survey.is_known.count(1)
         )
 
     def may_delete(self, path: str) -> bool:
@@ -125,12 +170,11 @@ class ChangeSet:
         """Whether a file that is to be replaced or removed is still as it was."""
         return signature_of(status) in self._judged
 
-    def note_if_foreign(self, path: str) -> None:
-        """Note in the next mark if a file of strew's that stays did not come by its name."""
-        if self.name_digest and not self._mark.came_by(self.name_digest, path):
-            self.staying.add_foreign(path)
+    def is_foreign(self, path: str) -> bool:
+        """Whether a file of strew's that stays did not come by the name in the next mark."""
+        return bool(self.name_digest) and not self._mark.came_by(self.name_digest, path)
 
-    def summary(self, *, in_one_step: bool) -> Merged:
+    def summary(self) -> Merged:
         """The change set as the user is told of it."""
         changes = list(self.changes())
         counts = Counter(action for action, _ in changes)
@@ -143,7 +187,7 @@ class ChangeSet:
             adjusted_files=counts["adjust"],
             deleted_files=counts["delete"],
             kept_files=sum(counts[action] for action in _KEEPING),
-            in_one_step=in_one_step,
+            in_one_step=self.is_one_step,
             plan=tuple(listed),
             unlisted_files=len(ordered) - len(listed),
         )
@@ -153,12 +197,26 @@ class ChangeSet:
         for path, is_folder in self.leaving:
             if not is_folder:
                 yield "delete" if self.may_delete(path) else "keep aside", path
-        if self._manifest.is_tree and self._kind not in ("", "dir"):
+        if self.survey.is_tree and self._kind not in ("", "dir"):
             yield "replace and keep", self.survey.place.name
         for index, action in self.actions.items():
-            entry = self._manifest.entries[index]
+            entry = self._version.entries[index]
             if entry.kind != "dir" or action.startswith("replace"):
-                yield action, entry.path if self._manifest.is_tree else self.survey.place.name
+                yield action, entry.path if self.survey.is_tree else self.survey.place.name
+
+    def changed_folders(self) -> list[str]:
+        """The folders that are added, removed, or get other permissions."""
+        survey, found = self.survey, [path for path, is_folder in self.leaving if is_folder]
+        entries = [(ROOT, self._version.root)] * self.sets_root
+        entries += (
+            (entry.path, entry) for entry in map(self._version.entries.__getitem__, self.actions)
+        )
+        with contextlib.closing(survey.files):
+            for path, entry in entries if survey.is_tree and not self.is_missing else ():
+                status = survey.files.status(path) if entry.kind == "dir" else None
+                if entry.kind == "dir" and (not status or (status.st_mode ^ entry.mode) & 0o777):
+                    found.append(path)
+        return sorted(found)
 
     def kept_paths(self) -> list[str]:
         """The paths of all that is to be kept aside."""
@@ -166,7 +224,7 @@ class ChangeSet:
 
     def kept_bytes(self) -> int:
         """The size of all that is to be kept aside. It must still be at the target."""
-        is_inside = self._manifest.is_tree and not self._is_missing
+        is_inside = self.survey.is_tree and not self.is_missing
         root, tally = self.survey.place.root, Tally()
         for path in self.kept_paths():
             where = f"{root}/{path}" if is_inside else root
@@ -175,74 +233,102 @@ class ChangeSet:
         return tally.size_bytes
 
     def _decide_changes(self) -> None:
-        if self._manifest.is_tree and not self._is_missing:
-            root_fd = self.survey.placement.open_folder("")
-            try:
-                self._look_into(root_fd, "", self.rules.selection.top())
-                if self.sets_root and not self._mark.has_root():
-                    self._note_if_opened(self._manifest.root, "", os.fstat(root_fd))
-            finally:
-                os.close(root_fd)
-        emptied = {each.path for each in self.leaving if each.is_folder}
-        for index, entry in enumerate(self._manifest.entries):
-            is_free = self._is_missing or entry.path in emptied
-            status = None if is_free else self.survey.status(entry.path)
+        survey, entries = self.survey, self._version.entries
+        if self.is_missing:
+            self.actions = dict.fromkeys(range(len(entries)), "add")
+            self.is_own = bytearray(b"\1") * len(entries)
+            return
+        for folder, names in survey.others.items():
+            self._look_at(folder, names, self.rules.selection.top().of_folder(folder))
+        unsettled = {*survey.with_content(DIFFERS), *survey.with_content(UNDECIDED)}
+        for index in sorted(unsettled | survey.unadjusted):
+            status = self._occupant_of(entry := entries[index])
             if action := self._action_for(index, entry, status):
                 self.actions[index] = action
+                self.is_own[index] |= action != "adjust"
                 if status is not None:
-                    self._judged.add(signature_of(status))
-            self._is_alone &= status is None or bool(self.is_own[index])
-            self.is_own[index] |= action not in (None, "adjust")
-        paths = [self._manifest.entries[i].path for i, a in self.actions.items() if a != "adjust"]
-        paths += (each.path for each in self.leaving)
-        if self._manifest.is_tree and not self._is_missing:
-            by_folder: dict[str, list[str]] = {}
-            for path in paths:
-                by_folder.setdefault(path.rpartition("/")[0], []).append(path)
-            for folder, inside in by_folder.items():
-                self._require_writable(folder, inside)
+                    self._judge(entry.path, status)
+        if not survey.is_tree:
+            return
+        if self.sets_root and not self._mark.has_root():
+            self._note_if_opened(self._version.root, "", os.fstat(survey.files.folder("")))
+        by_folder: dict[str, list[str]] = {}
+        for path in (*(entries[i].path for i in self.new), *(each.path for each in self.leaving)):
+            by_folder.setdefault(path.rpartition("/")[0], []).append(path)
+        for folder, inside in by_folder.items():
+            self._require_writable(folder, inside)
+
+    def _judge(self, path: str, status: os.stat_result) -> None:
+        self._judged.add(signature_of(status))
+        self.outdated.add_file(path, signature_of(status), is_own=self._mark.has_file(path, status))
+
+    def _occupant_of(self, entry: Entry) -> os.stat_result | None:
+        """The status of what is at the path of an entry. A folder in the way may leave instead."""
+        status, path = self.survey.files.status(entry.path), entry.path
+        if status is None or entry.kind == "dir" or not stat.S_ISDIR(status.st_mode):
+            return status
+        if self.survey.is_tree and self._folder_goes(
+            path, self.rules.selection.top().of_folder(path), is_in_the_way=True
+        ):
+            self._leave(path, is_folder=True)
+            return None
+        return status
 
     def _action_for(self, index: int, entry: Entry, status: os.stat_result | None) -> Action | None:
         """The action that an entry needs; None if it is at the target as it should be."""
         if status is None:
             return "add"
         survey, is_folder = self.survey, stat.S_ISDIR(status.st_mode)
-        link = survey.placement.link_target(entry.path) if stat.S_ISLNK(status.st_mode) else ""
+        link = survey.files.link_target(entry.path) if stat.S_ISLNK(status.st_mode) else ""
         is_own = self._mark.has(survey.path_in_mark(entry), status, link)
         self.is_own[index] = is_own
         if is_folder and entry.kind == "dir" and not is_own:
             self._note_if_opened(entry, entry.path, status)
         content = self._content_of(index, entry, status, link)
-        if content == ContentMatch.SAME and (
-            entry.kind != "file" or survey.may_stay(index, status)
-        ):
-            if entry.kind != "hard":
-                return None if survey.has_metadata(entry, status) else "adjust"
-            first = self._manifest.find(entry.target)
-            is_linked = self.actions.get(first, "adjust") == "adjust"
-            if is_linked and is_signed(survey.signatures, first, status):
+        if content == SAME and entry.kind == "hard":
+            first = self._version.find(entry.target)
+            if not self.is_new(first) and is_signed(survey.signatures, first, status):
+                sign(survey.signatures, index, status)
                 return None
-        if content == ContentMatch.UNDECIDED:
+        elif content == SAME:
+            if survey.metadata.is_set(*survey.files.parent_of(entry.path), entry, status):
+                return None
+            if is_folder or survey.metadata.may_set(status):
+                return "adjust"
+        if content == UNDECIDED:
             return "unknown"
-        if is_folder and not self._manifest.is_tree and not os.listdir(survey.place.root):
+        if is_folder and not self.survey.is_tree and not os.listdir(survey.place.root):
             return "add"
         if is_folder and not self.rules.replaces:
             raise UsageError(
                 f"{self._shown(entry.path)!r} is a folder with other files, where a file should go",
                 hint="move it away, or have it kept aside with --replace",
             )
-        is_same_kind = stat.S_IFMT(status.st_mode) == _FORMATS[entry.kind]
+        is_same_kind = stat.S_IFMT(status.st_mode) == FORMATS[entry.kind]
         if is_own and not is_same_kind:
             self._note_if_superseded(entry.path, status)
+        if self.rules.owners == "permitted" and is_same_kind and stat.S_ISREG(status.st_mode):
+            # rsync may have put it there, with the content that the source had at the last copy
+            is_own = self._mark.knows_file(survey.path_in_mark(entry), status)
         may_go = is_same_kind or self.may_delete(entry.path)
-        is_lost = content != ContentMatch.SAME and (
-            not (is_own and may_go) or survey.hides_edit(entry.path)
+        is_lost = content != SAME and (
+            not (is_own and may_go) or survey.hides_edit(entry.path, status)
         )
-        if is_lost and self._deletes == "all" and self._manifest.is_tree:
+        if is_lost and self._deletes == "all" and self.survey.is_tree:
             self._exclusions.check(entry.path, is_folder=is_folder)
-        return (
-            "replace and keep" if is_folder or (is_lost and self._deletes != "all") else "replace"
-        )
+        is_kept = is_lost and self._deletes != "all"
+        if content != SAME and self._rsync_leaves(entry, status):
+            is_kept |= not is_own or survey.is_touched(status) is not False
+        return "replace and keep" if is_folder or is_kept else "replace"
+
+    def _rsync_leaves(self, entry: Entry, status: os.stat_result) -> bool:
+        """Whether `rsync -a` would take a file for unchanged, and so not destroy its content."""
+        if self.rules.owners != "permitted" or not stat.S_ISREG(status.st_mode):
+            return False
+        if entry.kind == "hard":
+            entry = self._version.entries[self._version.find(entry.target)]
+        found = "file", status.st_size, status.st_mtime_ns
+        return not self.rules.reads_all and (entry.kind, entry.size_bytes, entry.time_ns) == found
 
     def _note_if_superseded(self, path: str, status: os.stat_result) -> None:
         is_earlier = self._deletes == "own" and self._mark.came_by(self.rules.name_digest, path)
@@ -251,55 +337,62 @@ class ChangeSet:
 
     def _note_if_opened(self, entry: Entry, path: str, status: os.stat_result) -> None:
         is_wider = entry.mode & ~status.st_mode & (stat.S_IRWXG | stat.S_IRWXO)
-        if (
-            is_wider
-            and status.st_uid == os.geteuid()
-            and not self.survey.has_metadata(entry, status)
-        ):
+        if is_wider and status.st_uid == os.geteuid() and keeps_modes(self.survey.place.root):
             self.opened.append(self._shown(path))
 
-    def _content_of(
-        self, index: int, entry: Entry, status: os.stat_result, link: str
-    ) -> ContentMatch:
+    def _content_of(self, index: int, entry: Entry, status: os.stat_result, link: str) -> int:
         survey = self.survey
         if entry.kind == "file":
             is_surveyed = is_signed(survey.signatures, index, status)
-            return ContentMatch(survey.contents[index]) if is_surveyed else ContentMatch.DIFFERS
+            return survey.contents[index] if is_surveyed else DIFFERS
         if entry.kind == "hard":
-            first = self._manifest.find(entry.target)
-            if survey.contents[first] != ContentMatch.SAME or not stat.S_ISREG(status.st_mode):
-                return ContentMatch.DIFFERS
-            is_same = survey.placement.is_same_file(entry.path, entry.target)
+            first = self._version.find(entry.target)
+            if survey.contents[first] != SAME or not stat.S_ISREG(status.st_mode):
+                return DIFFERS
+            is_same = is_signed(survey.signatures, first, status) or self._is_copy(entry)
         else:
             is_same = stat.S_ISDIR(status.st_mode) if entry.kind == "dir" else link == entry.target
-        return ContentMatch.SAME if is_same else ContentMatch.DIFFERS
+        return SAME if is_same else DIFFERS
 
-    def _look_into(self, folder_fd: int, path: str, match: Match) -> bool:
-        """Decide on what is in a folder and not in the artifact. Returns whether all in it goes."""
-        with os.scandir(folder_fd) as listing:
-            found = sorted(listing, key=lambda each: order_of(each.name))
-        is_emptied = True
-        for each in found:
-            below, is_folder = join(path, each.name), each.is_dir(follow_symlinks=False)
-            kind, inner = self._kind_in_artifact(below), match.below(each.name, is_folder=is_folder)
-            goes = False
-            if not kind and is_strews(each.name):
-                self._is_alone = False
-            elif is_folder and kind == "dir":
-                with opened_folder(folder_fd, each.name) as below_fd:
-                    self._look_into(below_fd, below, inner)
+    def _is_copy(self, hard: Entry) -> bool:
+        """Whether another name of a file is an equal copy, as on a disk without hard links."""
+        files = self.survey.files
+        try:
+            with files.opened(hard.path) as one, files.opened(hard.target) as other:
+                return have_same_content(one, other)
+        except PermissionError:
+            return False
+
+    def _look_at(self, folder: str, names: Iterable[str], match: Match) -> bool:
+        """Decide on names in a folder that the artifact lacks. Returns whether all of them go."""
+        do_all_go = True
+        for name in sorted(names):
+            path = join(folder, name)
+            if (status := self.survey.files.status(path)) is None:
+                continue
+            is_folder = stat.S_ISDIR(status.st_mode)
+            inner = NOTHING if path in self._spared else match.below(name, is_folder=is_folder)
+            if hidden.is_probe(name) and not is_folder and os.geteuid() in (0, status.st_uid):
+                self._superseded.add(path)  # a killed merge has left it
+                self._judge(path, status)
+                goes = True
+            elif is_strews(name):
+                goes = False
             elif is_folder:
-                goes = self._folder_goes(folder_fd, below, inner, is_in_the_way=bool(kind))
-            elif not kind:
-                goes = self._file_goes(folder_fd, below, inner)
-            if goes and self._deletes == "all":
-                self._exclusions.check(below, is_folder=is_folder)
+                goes = self._folder_goes(path, inner, is_in_the_way=False)
+            else:
+                goes = self._file_goes(path, status, inner)
             if goes:
-                self.leaving.append(LeavingPath(below, is_folder))
-            is_emptied &= goes
-        return is_emptied
+                self._leave(path, is_folder=is_folder)
+            do_all_go &= goes
+        return do_all_go
 
-    def _folder_goes(self, parent_fd: int, path: str, match: Match, *, is_in_the_way: bool) -> bool:
+    def _leave(self, path: str, *, is_folder: bool) -> None:
+        if self._deletes == "all":
+            self._exclusions.check(path, is_folder=is_folder)
+        self.leaving.append(LeavingPath(path, is_folder))
+
+    def _folder_goes(self, path: str, match: Match, *, is_in_the_way: bool) -> bool:
         """Decide whether a folder that the artifact lacks leaves the target. A folder in which
         strew has put nothing is not entered without need: it may be huge."""
         is_own, is_known = self._mark.has_folder(path), self._mark.knows_folder(path)
@@ -315,8 +408,8 @@ class ChangeSet:
         goes, count = False, len(self.leaving)
         if is_known or takes_all or is_in_the_way:
             try:
-                with opened_folder(parent_fd, path.rpartition("/")[2]) as folder_fd:
-                    goes = self._look_into(folder_fd, path, match) and not is_mounted
+                names = os.listdir(self.survey.files.folder(path))
+                goes = self._look_at(path, names, match) and not is_mounted
             except PermissionError:
                 if takes_all:
                     raise DiskError(
@@ -326,48 +419,38 @@ class ChangeSet:
         is_selected = match.is_selected or len(self.leaving) > count
         may_go = takes_all or (is_own and self._deletes == "own")
         if goes and (is_in_the_way or (may_go and is_selected)):
-            self._is_alone &= is_own
             return True
-        self._is_alone = False
         if is_known:
             self.staying.add_folder(path, is_own=is_own)
         return False
 
-    def _file_goes(self, folder_fd: int, path: str, match: Match) -> bool:
-        name = path.rpartition("/")[2]
-        try:
-            status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
-            link = os.readlink(name, dir_fd=folder_fd) if stat.S_ISLNK(status.st_mode) else ""
-        except FileNotFoundError:
-            return False
+    def _file_goes(self, path: str, status: os.stat_result, match: Match) -> bool:
+        link = self.survey.files.link_target(path) if stat.S_ISLNK(status.st_mode) else ""
         is_own = self._mark.has(path, status, link)
         if is_own and match.is_selected and self._deletes == "own":
-            is_own = not self.survey.hides_edit(path)
+            is_own = not self.survey.hides_edit(path, status)
         if match.is_selected and (self._deletes == "all" or (is_own and self._deletes == "own")):
-            self._is_alone &= is_own
-            self._judged.add(signature_of(status))
+            self._judge(path, status)
             self._note_if_superseded(path, status)
             return True
-        self._is_alone = False
         self.spared_files += is_own and match.is_selected and self._deletes != self.rules.deletes
-        if is_own:
-            self.staying.add(path, status, link)
-            self.note_if_foreign(path)
+        if is_own and link:
+            self.staying.add_link(path, link)
+        elif is_own and not self.survey.is_touched(status):
+            self.staying.add_file(path, signature_of(status))
+        if is_own and self.is_foreign(path):
+            self.staying.add_foreign(path)
         return False
-
-    def _kind_in_artifact(self, path: str) -> str:
-        index = self.survey.index_of(path)
-        return "" if index is None else self._manifest.entries[index].kind
 
     def _require_writable(self, folder: str, paths: list[str]) -> None:
         """A folder of this user is made writable for the time of the merge. In a sticky one, only
         its owner can replace a file."""
-        status, user = self.survey.status(folder or "."), os.geteuid()
+        status, user = self.survey.files.status(folder or ROOT), os.geteuid()
         if status is None or not stat.S_ISDIR(status.st_mode) or status.st_uid == user:
             return
         refused = [] if os.access(self._shown(folder), os.W_OK | os.X_OK) else [folder]
         if status.st_mode & stat.S_ISVTX and user != 0:
-            found = ((path, self.survey.status(path)) for path in paths)
+            found = ((path, self.survey.files.status(path)) for path in paths)
             refused += (path for path, there in found if there and there.st_uid != user)
         if refused:
             raise DiskError(
@@ -377,4 +460,4 @@ class ChangeSet:
 
     def _shown(self, path: str) -> str:
         root = self.survey.place.root
-        return f"{root}/{path}" if path and self._manifest.is_tree else root
+        return f"{root}/{path}" if path and self.survey.is_tree else root

@@ -1,330 +1,266 @@
-"""Carries out a change set: moves the files of a finished download to the target, and marks them.
+"""Carries out a change set: renames the entries of a stage into the target, and marks them.
 
-Nothing is written into a file at the target. Each gets its name by one rename, so it is the old or
-the new one at any moment. After a kill the next run finds the files that have moved, and the mark
-says that they are strew's."""
+Nothing is written into a file at the target. Each file and each new folder gets its name by one
+rename, so it is the old or the new one at any moment. After a kill the next run finds the files
+that have moved, and the mark says that they are strew's."""
+
+from __future__ import annotations
 
 import contextlib
 import errno
 import os
 import stat
-from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
-from strew.content.listing import Entry
-from strew.content.manifest import MODE_MASK
-from strew.store.chunks.copy import LocalCopy, OldVersion
-from strew.store.chunks.placement import is_signed, sign
+from strew.errors import DiskError
+from strew.store.merge import messages, staging
 from strew.store.merge.aside import Aside
 from strew.store.merge.change_set import ChangeSet
+from strew.store.merge.marking import final_mark, unfinished_mark
+from strew.store.merge.tree import ROOT, Tree
 from strew.store.system.folders import (
-    OPEN_SAFELY,
     OWNER_FOLDER,
-    OpenFolders,
     folder_of,
-    give_mode,
-    give_open_mode,
-    give_time,
     inherited,
-    is_kept,
-    kind_at,
     kind_in,
-    opened_folder,
+    remove,
+    remove_empty,
     remove_in,
+    rename_between,
 )
-from strew.store.system.linking import copy_range, link_or_copy
-from strew.store.target import hidden, shape, swap
-from strew.store.target.mark import UNFINISHED, Mark, MarkedArtifact
-from strew.store.target.user_files import remove_empty
+from strew.store.system.posix import file_system_notes, sync_folder
+from strew.store.system.room import Room
+from strew.store.system.signatures import is_signed, sign
+from strew.store.target import hidden, locks
 
-_SPECIAL_BITS = 0o7000
-"""The set-uid, set-gid and sticky bits. A manifest has none of them, so what is at the target keeps
-those that it has."""
+if TYPE_CHECKING:
+    from strew.content.listing import Entry
 
 
 class Merging:
-    """One merge. Its methods raise OSError if the target cannot be changed.
+    """One merge: `prepare`, and then `carry_out`. The files that the change set adds or replaces
+    must be in the folder or the file `stage`, which has this `inode`, with verified content.
+    Afterwards, the survey has the signatures of the files at the target."""
 
-    `signatures` are those of the files that are known to have the artifact's content."""
-
-    def __init__(self, change_set: ChangeSet) -> None:
-        self.change_set = change_set
-        self.aside = Aside(change_set.survey.place)
-        self.is_one_step = False
-        self.old: OldVersion | None = None
-        """The old version of a folder, if it has a hidden name now."""
+    def __init__(self, change_set: ChangeSet, stage: str, room: Room, inode: int = 0) -> None:
+        self._changes, self._room = change_set, room
         self._survey = survey = change_set.survey
-        self._manifest, self._place = survey.manifest, survey.place
-        self.signatures = survey.signatures[:]
-        self._is_own_root = survey.mark.has_root()
-        self.refusals: list[str] = []
-        """Paths whose permissions or times this user may not set."""
+        self._version, self._place, self._target = survey.version, survey.place, survey.files
+        self._stage = Tree(stage, is_tree=survey.is_tree, inode=inode)
+        self._aside = Aside(survey.place)
+        self._moved: set[str] = set()
+        """The new folders that came to the target with all that is in them."""
+        self._changed: set[str] = set()
+        """The folders of the target in which a name has changed."""
+        self._linked: set[int] = set()
+        """The new entries that are further names of unchanged files."""
+        self._not_kept: set[str] = set()
+        self._refusals: list[str] = []
+        """Paths of other users, whose permissions or times this user may not set."""
+        self._notes: list[str] = []
 
-    def take_place(self, copy: LocalCopy) -> None:
-        """Move the files of a verified download to the target."""
-        self.is_one_step = self.change_set.is_one_step()
-        with contextlib.closing(self.aside):
-            if self.is_one_step:
-                self.old = self._in_one_step(copy)
+    def prepare(self) -> None:
+        """Complete the stage, and flush it. Raises as `staging.complete` does."""
+        if self._changes.has_new_entries:
+            with contextlib.closing(self._stage), contextlib.closing(self._target):
+                self._linked = staging.link_unchanged(self._stage, self._changes)
+                self._not_kept = staging.complete(self._stage, self._changes, self._room)
+
+    def carry_out(self) -> list[str]:
+        """Change the target. Returns the warnings for the user. Raises OSError or DiskError if the
+        target cannot be changed, and InUseError if another process does not let go of it."""
+        with contextlib.ExitStack() as stack:
+            if not self._changes.is_marked:
+                stack.enter_context(locks.excluded(self._place.anchor, locks.WAIT_S))
+            for each in (self._aside, self._target, self._stage):
+                stack.callback(each.close)
+            if self._changes.is_one_step:
+                is_flushed = self._in_one_step()
             else:
-                self._file_by_file(copy)
+                if self._changes.has_new_entries or self._changes.leaving:
+                    self._file_by_file()
+                is_flushed = self._settle()
+        if "owners" in self._not_kept and self._survey.rules.owners == "all":
+            raise messages.of_refused_owners(self._place)
+        return [
+            *messages.of_merge(self._changes, self._aside),
+            *self._notes,
+            *file_system_notes(self._not_kept, flushes_folders=is_flushed),
+            *messages.of_refusals(self._refusals, self._place),
+        ]
 
-    def _in_one_step(self, copy: LocalCopy) -> OldVersion | None:
-        assert copy.signatures is not None
-        self.signatures, self._is_own_root = copy.signatures[:], True
-        root, is_tree = self._place.root, self._manifest.is_tree
-        if is_tree and kind_at(root) == "dir":
-            self._keep_before_swap()
-            return swap.take_place(copy, None)
-        with (
-            folder_of(root) as (folder_fd, name),
-            folder_of(copy.placement.root) as (part_fd, part),
-        ):
-            old_inode = os.lstat(root).st_ino if kind_in(folder_fd, name) else 0
-            is_kept_aside = is_tree or self.change_set.actions.get(0) == "replace and keep"
-            if old_inode and (is_kept_aside or self._was_edited(folder_fd, name)):
-                self.aside.keep(folder_fd, name, "")
-            if is_tree:
+    def _in_one_step(self) -> bool:
+        """Rename a single file, or a new folder. Returns whether its name could be flushed."""
+        is_tree, stage = self._survey.is_tree, os.path.basename(self._stage.root)
+        with folder_of(self._place.root) as (folder_fd, name):
+            kind = kind_in(folder_fd, name)
+            if is_tree and kind == "dir":
+                raise DiskError(f"{self._place.root!r} was created meanwhile", hint="try again")
+            try:
+                final_mark(self._changes, self._stage.root).write(folder_fd, stage, name)
+            except OSError as error:
+                self._notes.append(messages.of_lost_mark(error, self._place))
+            old_inode = os.lstat(name, dir_fd=folder_fd).st_ino if kind else 0
+            is_kept = is_tree or self._changes.actions[0] == "replace and keep"
+            if kind and (is_kept or self._was_edited(folder_fd, name)):
+                self._aside.keep(folder_fd, name, "")
+            if kind == "dir" or (kind and is_tree):
                 with contextlib.suppress(FileNotFoundError):
-                    os.unlink(name, dir_fd=folder_fd)
-            elif kind_in(folder_fd, name) == "dir":
-                os.rmdir(name, dir_fd=folder_fd)
-            os.rename(part, name, src_dir_fd=part_fd, dst_dir_fd=folder_fd)
+                    (os.unlink if is_tree else os.rmdir)(name, dir_fd=folder_fd)
+            os.rename(stage, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
             remove_in(folder_fd, hidden.of_inode(name, old_inode, hidden.MARK))
-        return None
+            if is_tree:
+                _remove_earlier_marks(folder_fd, name)
+            return sync_folder(folder_fd)
 
-    def _keep_before_swap(self) -> None:
-        """Give the files that are to be kept a second name, as the old version is deleted whole."""
-        if not (paths := self.change_set.kept_paths()):
-            return
-        with _Folders.of(self._place.root) as target:
-            for path in paths:
-                folder_fd, name = target.parent_of(path)
-                if kind_in(folder_fd, name):
-                    self.aside.keep(folder_fd, name, path)
+    def _file_by_file(self) -> None:
+        with contextlib.suppress(OSError):  # writing the final mark reports it
+            self._place.write_mark(unfinished_mark(self._changes))
+        self._touch_root()
+        for path, is_folder in self._changes.leaving:
+            self._remove(path, is_folder=is_folder)
+        for index in self._changes.new:
+            self._put(index, self._version.entries[index])
+        self._target.close()
+        self._stage.close()
+        if self._changes.has_new_entries:  # hidden files leave the folder before it gets its time
+            (staging.discard if self._place.is_inside else remove)(self._stage.root)
 
-    def _file_by_file(self, copy: LocalCopy) -> None:
-        """Move the new and changed files of a download into a folder, and delete the rest of it."""
-        self._mark_as_unfinished(copy)
-        with (
-            _Folders.of(self._place.root) as target,
-            _Folders.of(copy.placement.root) as part,
-        ):
-            for path, is_folder in self.change_set.leaving:
-                self._remove(target, path, is_folder=is_folder)
-            for index, action in self.change_set.actions.items():
-                if action != "adjust":
-                    self._put(part, target, index)
-        shape.flush(self._survey.placement, self._manifest)
-        with folder_of(copy.placement.root) as (folder_fd, name):
-            remove_in(folder_fd, name)
-            target_name = os.path.basename(copy.root)
-            remove_in(folder_fd, hidden.of_inode(target_name, copy.part_inode, hidden.MARK))
-
-    def settle(self) -> Mark:
-        """Give the files and folders their permissions and times. Returns the target's new mark."""
-        manifest, survey, change_set = self._manifest, self._survey, self.change_set
-        survey.placement.close_files()
-        mark, has_earlier_files = change_set.staying, bool(change_set.staying)
-        for index, entry in enumerate(manifest.entries):
-            status = survey.status(entry.path) if entry.kind != "dir" else None
-            if status is None or not self._is_in_place(index, entry, status):
-                continue
-            if change_set.actions.get(index) == "adjust":
-                status = self._adjust(entry, entry.path)
-            if entry.kind != "link":
-                sign(self.signatures, index, status)
-            if change_set.is_own[index]:
-                mark.add(survey.path_in_mark(entry), status, entry.target)
-                if change_set.actions.get(index) in (None, "adjust"):
-                    change_set.note_if_foreign(entry.path)
-            elif entry.kind != "link":
-                mark.add_found(survey.path_in_mark(entry), status)
-        index = len(manifest.entries)
-        for entry in reversed(manifest.entries):  # what is inside comes before its folder
-            index -= 1
-            if entry.kind == "dir":
-                self._adjust(entry, entry.path)
-                mark.add_folder(entry.path, is_own=bool(change_set.is_own[index]))
-        survey.placement.close_files()
-        if self._is_own_root:
-            mark.add_root(manifest.name)
-        keeps_manifest = change_set.rules.keeps_manifest and manifest.is_tree
-        raw = manifest.raw if keeps_manifest else b""
-        mark.record = MarkedArtifact.of(
-            manifest.id, change_set.name_digest, raw, has_earlier_files=has_earlier_files
-        )
-        return mark
+    def _settle(self) -> bool:
+        """Set permissions and times, and write the mark. Returns whether all could be flushed."""
+        changes, version, signatures = self._changes, self._version, self._survey.signatures
+        indexes = {index for index, action in changes.actions.items() if action == "adjust"}
+        for path in self._changed:
+            with contextlib.suppress(KeyError):  # the version lacks that folder
+                indexes.add(version.find(path))
+        for index in sorted(indexes, reverse=True):  # what is inside comes before its folder
+            entry = version.entries[index]
+            status, is_file = self._target.status(entry.path), entry.kind == "file"
+            if status is not None and (not is_file or is_signed(signatures, index, status)):
+                self._adjust(entry, entry.path, status.st_ino)
+                if is_file:
+                    sign(signatures, index, self._target.status(entry.path) or status)
+        is_flushed = staging.flush(self._target, (), self._changed)
+        if self._survey.is_tree and (changes.actions or changes.leaving):
+            self._touch_root()
+        if not changes.is_marked:
+            try:
+                self._place.write_mark(final_mark(changes, self._place.root))
+            except OSError as error:
+                if changes.has_new_entries:
+                    self._notes.append(messages.of_lost_mark(error, self._place))
+        self.settle_root()
+        return is_flushed
 
     def settle_root(self) -> None:
-        """Give the folder itself its permissions and time, after its mark, which may be in it."""
-        if self._manifest.is_tree and (self.change_set.sets_root or self.is_one_step):
-            self._adjust(self._manifest.root, ".")
-            self._survey.placement.close_files()
+        """Give the folder itself its permissions and time, after the hidden files in it."""
+        if self._survey.is_tree and self._changes.sets_root:
+            self._adjust(self._version.root, ROOT)
 
-    def _is_in_place(self, index: int, entry: Entry, status: os.stat_result) -> bool:
-        """Whether an entry is still at the target; False if somebody has changed it just now."""
-        if entry.kind == "link":
-            is_link = stat.S_ISLNK(status.st_mode)
-            return is_link and self._survey.placement.link_target(entry.path) == entry.target
-        first = self._manifest.find(entry.target) if entry.kind == "hard" else index
-        return any(is_signed(self.signatures, each, status) for each in (index, first))
+    def _adjust(self, entry: Entry, path: str, inode: int = 0) -> None:
+        folder_fd, name = self._target.parent_of(path)
+        refused = self._survey.metadata.set(folder_fd, name, entry, inode)
+        if refused and os.geteuid() not in (0, os.lstat(name, dir_fd=folder_fd).st_uid):
+            self._refusals.append(path)
+        else:
+            self._not_kept |= refused
 
-    def _adjust(self, entry: Entry, path: str) -> os.stat_result:
-        """Set the permissions and the time of an entry, if they differ. Returns its status."""
-        with self._survey.placement.folder_of(path) as (folder_fd, name):
-            status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
-            if self._survey.has_metadata(entry, status):
-                return status
-            is_set = True
-            if entry.kind != "link" and (status.st_mode ^ entry.mode) & MODE_MASK:
-                mode = entry.mode & MODE_MASK | status.st_mode & _SPECIAL_BITS
-                is_set = give_mode(folder_fd, name, mode)
-            if (time_ns := entry.time_ns) is not None:
-                is_set &= is_kept(
-                    lambda: os.utime(
-                        name, ns=(time_ns, time_ns), dir_fd=folder_fd, follow_symlinks=False
-                    )
-                )
-            if not is_set and status.st_uid != os.geteuid():
-                self.refusals.append(path)
-            return os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+    def _touch_root(self) -> None:
+        """Those who recorded the old version compare the folder's time, and `Survey.is_unedited`
+        its ctime."""
+        with contextlib.suppress(OSError):
+            os.utime(self._target.folder(""))
 
-    def _mark_as_unfinished(self, copy: LocalCopy) -> None:
-        old = self._survey.mark
-        mark = old.copy() if old else Mark(needs_inodes=self.change_set.staying.needs_inodes)
-        name_digest = self.change_set.name_digest
-        has_one_name = not old or old.record.installed_by == name_digest
-        mark.record = MarkedArtifact.of(UNFINISHED, name_digest if has_one_name else "")
-        for index, action in self.change_set.actions.items():
-            entry = self._manifest.entries[index]
-            if action != "adjust":
-                mark.add(entry.path, copy.placement.stat(entry.path), entry.target)
-        copy.placement.close_files()
-        with contextlib.suppress(OSError):  # writing the final mark reports it
-            self._place.write_mark(mark)
-        with contextlib.suppress(OSError):  # those who recorded the old version compare its time
-            os.utime(self._place.root)
+    def _changing(self, path: str) -> tuple[int, str]:
+        self._changed.add(path.rpartition("/")[0])
+        return self._target.writable_parent_of(path)
 
-    def _remove(self, target: "_Folders", path: str, *, is_folder: bool) -> None:
-        folder_fd, name = target.parent_of(path)
-        if not kind_in(folder_fd, name):
+    def _remove(self, path: str, *, is_folder: bool) -> None:
+        if self._target.status(path) is None:
             return
-        if not is_folder and (
-            not self.change_set.may_delete(path) or self._was_edited(folder_fd, name)
-        ):
-            self.aside.keep(folder_fd, name, path)
+        folder_fd, name = self._changing(path)
+        if is_folder:
+            if remove_empty(folder_fd, name):
+                self._changed.discard(path)
+            return
+        if not self._changes.may_delete(path) or self._was_edited(folder_fd, name):
+            self._aside.keep(folder_fd, name, path)
         with contextlib.suppress(FileNotFoundError):
-            if is_folder:
-                remove_empty(folder_fd, name)
-            else:
-                os.unlink(name, dir_fd=folder_fd)
+            os.unlink(name, dir_fd=folder_fd)
 
     def _was_edited(self, folder_fd: int, name: str) -> bool:
         """Whether a file that was to be deleted has changed since the change set was made."""
         status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
-        return stat.S_ISREG(status.st_mode) and not self.change_set.has_judged(status)
+        return stat.S_ISREG(status.st_mode) and not self._changes.has_judged(status)
 
-    def _put(self, part: "_Folders", target: "_Folders", index: int) -> None:
-        entry, action = self._manifest.entries[index], self.change_set.actions[index]
-        folder_fd, name = target.parent_of(entry.path)
+    def _put(self, index: int, entry: Entry) -> None:
+        path, signatures = entry.path, self._survey.signatures
+        status = self._target.status(path) if entry.kind == "hard" else None
+        if status and is_signed(signatures, self._version.find(entry.target), status):
+            sign(signatures, index, status)
+            return
+        if path.rpartition("/")[0] in self._moved:
+            if entry.kind == "dir":
+                self._moved.add(path)
+            elif entry.kind == "hard":  # its file may be outside of the new folder
+                self._create(index, entry)
+            return
+        folder_fd, name = self._changing(path)
         kind = kind_in(folder_fd, name)
         if entry.kind == "dir" and kind == "dir":
             return
-        if kind and (action != "replace" or self._was_edited(folder_fd, name)):
-            self.aside.keep(folder_fd, name, entry.path)
-        if entry.kind == "dir":
-            if kind:
-                with contextlib.suppress(FileNotFoundError):
-                    os.unlink(name, dir_fd=folder_fd)
-            os.mkdir(name, entry.mode & MODE_MASK | OWNER_FOLDER, dir_fd=folder_fd)
-            return
-        part_fd, _ = part.parent_of(entry.path)
-        if entry.kind != "hard" and part.inherited == target.inherited:
-            status = os.stat(name, dir_fd=part_fd, follow_symlinks=False)
-            try:
-                os.rename(name, name, src_dir_fd=part_fd, dst_dir_fd=folder_fd)
-                sign(self.signatures, index, status)
-                return
-            except OSError as error:
-                if error.errno != errno.EXDEV:
-                    raise
-        sign(self.signatures, index, self._create(entry, part_fd, folder_fd, target.root_fd))
+        if kind and (
+            self._changes.actions[index] != "replace" or self._was_edited(folder_fd, name)
+        ):
+            self._aside.keep(folder_fd, name, path)
+        if kind == "dir":
+            self._changed -= {each for each in self._changed if f"{each}/".startswith(f"{path}/")}
+        elif kind and entry.kind == "dir":
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(name, dir_fd=folder_fd)
+        if entry.kind != "hard" and self._rename(index, path, folder_fd):
+            if entry.kind == "dir":
+                self._moved.add(path)
+        elif entry.kind == "dir":
+            os.mkdir(name, OWNER_FOLDER, dir_fd=folder_fd)
+            self._changed.add(path)
+        else:
+            self._create(index, entry)
 
-    def _create(self, entry: Entry, part_fd: int, folder_fd: int, root_fd: int) -> os.stat_result:
-        """Make an entry anew in its folder: that is on another disk, or gives it a group or an ACL,
-        or the entry is another name of a file at the target."""
-        name, new = entry.path.rpartition("/")[2], hidden.probe_name()
+    def _rename(self, index: int, path: str, folder_fd: int) -> bool:
+        """Move an entry from the stage to its folder. Returns False if that is on another disk, or
+        gives new entries another group or ACL."""
+        stage_fd, name = self._stage.writable_parent_of(path)
+        if index not in self._linked and inherited(stage_fd) != inherited(folder_fd):
+            return False
         try:
-            if entry.kind == "file":
-                room = self._survey.placement.room
-                with room.taking(f"/proc/self/fd/{folder_fd}", entry.data_bytes):
-                    _copy(entry, part_fd, name, folder_fd, new)
-            elif entry.kind == "link":
-                os.symlink(entry.target, new, dir_fd=folder_fd)
-                if (time_ns := entry.time_ns) is not None:
-                    os.utime(new, ns=(time_ns, time_ns), dir_fd=folder_fd, follow_symlinks=False)
-            else:
-                parent, _, first = entry.target.rpartition("/")
-                with opened_folder(root_fd, parent) as first_fd:
-                    link_or_copy(first_fd, first, folder_fd, new)
-            status = os.stat(new, dir_fd=folder_fd, follow_symlinks=False)
+            rename_between(stage_fd, name, folder_fd, name)
+        except OSError as error:
+            if error.errno != errno.EXDEV:
+                raise
+            return False
+        return True
+
+    def _create(self, index: int, entry: Entry) -> None:
+        """Make an entry anew in its folder."""
+        (folder_fd, name), new = self._changing(entry.path), hidden.probe_name()
+        source = (self._target if entry.kind == "hard" else self._stage).again()
+        try:
+            inode = staging.create(entry, source, folder_fd, new, self._room)
+            if entry.kind != "hard":
+                self._not_kept |= self._survey.metadata.set(folder_fd, new, entry, inode)
+            sign(self._survey.signatures, index, os.lstat(new, dir_fd=folder_fd))
             os.rename(new, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
         finally:
             remove_in(folder_fd, new)
-        return status
 
 
-class _Folders:
-    """Opens the folders below a root, and makes those of this user writable until it is closed."""
-
-    def __init__(self, root_fd: int) -> None:
-        self.root_fd = root_fd
-        self._folders = OpenFolders(root_fd)
-        self._path: str | None = None
-        self._modes: dict[str, int] = {}
-        self.inherited: tuple[int | None, bytes] = (None, b"")
-        """What new files get from the folder that was opened last."""
-
-    @classmethod
-    @contextlib.contextmanager
-    def of(cls, root: str) -> Iterator["_Folders"]:
-        with folder_of(root) as (parent_fd, name), opened_folder(parent_fd, name) as root_fd:
-            folders = cls(root_fd)
-            try:
-                yield folders
-            finally:
-                folders._close()
-
-    def parent_of(self, path: str) -> tuple[int, str]:
-        """The open folder of a path, good until the next call, and the name in it."""
-        folder, _, name = path.rpartition("/")
-        folder_fd = self._folders.open(folder)
-        if folder != self._path:
-            self._path, self.inherited = folder, inherited(folder_fd)
-            status = os.fstat(folder_fd)
-            if status.st_mode & OWNER_FOLDER != OWNER_FOLDER and status.st_uid == os.geteuid():
-                self._modes[folder] = stat.S_IMODE(status.st_mode)
-                give_open_mode(folder_fd, self._modes[folder] | OWNER_FOLDER)
-        return folder_fd, name
-
-    def _close(self) -> None:
-        for folder, mode in self._modes.items():
-            with contextlib.suppress(OSError):  # it was removed
-                give_open_mode(self._folders.open(folder), mode)
-        self._folders.close()
-
-
-def _copy(entry: Entry, from_fd: int, name: str, to_fd: int, new_name: str) -> None:
-    """Copy the file of an entry with its holes, and flush it."""
-    with contextlib.ExitStack() as stack:
-        source = os.open(name, os.O_RDONLY | OPEN_SAFELY, dir_fd=from_fd)
-        stack.callback(os.close, source)
-        sink = os.open(new_name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=to_fd)
-        stack.callback(os.close, sink)
-        os.ftruncate(sink, entry.size_bytes)
-        whole = ((0, entry.size_bytes),)
-        for offset_bytes, length_bytes in whole if entry.extents is None else entry.extents:
-            copy_range(source, sink, offset_bytes, length_bytes)
-        give_open_mode(sink, entry.mode & MODE_MASK)
-        give_time(sink, os.fstat(source).st_mtime_ns)
-        os.fsync(sink)
+def _remove_earlier_marks(folder_fd: int, name: str) -> None:
+    """Delete the marks of the folders that had this name, and that the user has taken away."""
+    with os.scandir(folder_fd) as listing:
+        inodes = {entry.name: entry.inode() for entry in listing}
+    present = {*inodes.values(), os.lstat(name, dir_fd=folder_fd).st_ino}
+    for each in filter(hidden.is_mark, inodes):
+        if hidden.is_of(each, name) and hidden.inode_in(each) not in present:
+            with contextlib.suppress(OSError):  # it is another user's
+                os.unlink(each, dir_fd=folder_fd)

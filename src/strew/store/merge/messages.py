@@ -1,43 +1,36 @@
 """The warnings of a merge and of a dry run, a line each."""
 
-import math
 import os
 import shlex
 from collections.abc import Sequence
 
 from strew.content.sizes import format_size
-from strew.errors import NoRoomError
-from strew.store.chunks.copy import OldVersion
+from strew.errors import DiskError, NoRoomError
 from strew.store.merge.aside import Aside
 from strew.store.merge.change_set import ChangeSet
 from strew.store.merge.target_paths import TargetPaths
-from strew.store.system.usage import is_used, is_working_folder
 
 PATHS_NAMED = 3
 
 
-def of_merge(change_set: ChangeSet, aside: Aside | None, *, in_one_step: bool) -> list[str]:
+def of_merge(change_set: ChangeSet, aside: Aside | None) -> list[str]:
     """What the user must know of a change set that was carried out. Without `aside` it is a dry
     run."""
     place, lines = change_set.survey.place, _of_kept(change_set, aside)
-    if change_set.opened and not in_one_step:
+    if change_set.opened:
         lines.append(
             f"{_named(change_set.opened)} {_was(change_set.opened, aside)} opened to other "
             "users, as in the source (if that is not meant, change the permissions of the "
             "source, and copy again)"
         )
+    if aside is None and (folders := change_set.changed_folders()):
+        lines.append(f"folders would be added, removed or given other modes: {_named(folders)}")
     if own := sorted(change_set.own_folders.found):
         lines.append(f"--delete leaves the data folders of strew: {_named(own)}")
     if change_set.spared_files:
         lines.append(
             f"the source has no files, so nothing is removed from {place.root!r} (if it is on a "
             "disk, check that this is mounted; --delete empties the folder)"
-        )
-    is_changed = change_set.has_new_entries or change_set.leaving
-    if is_changed and not in_one_step and is_working_folder(place.root, of_this_process=False):
-        lines.append(
-            f"a program runs in {place.root!r}, whose files {'were' if aside else 'would be'} "
-            "replaced one at a time: restart it if it must not mix two versions"
         )
     return lines
 
@@ -74,15 +67,12 @@ def _as_typed(path: str) -> str:
     return shlex.quote(path)
 
 
-def of_old_version(old: OldVersion | None, place: TargetPaths) -> list[str]:
-    """A line if a program still has something open in the folder that was replaced."""
-    path = os.path.join(os.path.dirname(place.root), old.name) if old is not None else ""
-    if not (os.path.isdir(path) and is_used(path, math.inf)):  # only a program that is seen counts
-        return []
-    return [
-        f"a running program still uses the previous {place.root!r}, which is now {path!r}: "
-        "restart it; files that it creates there move to the new version with the next copy"
-    ]
+def of_refused_owners(place: TargetPaths) -> DiskError:
+    """The error for a file system that does not carry out --keep-owners."""
+    return DiskError(
+        f"the files are in {place.root!r}, but its file system refuses their owners or attributes",
+        hint="perhaps it has none, or is NFS with root_squash; leave --keep-owners out",
+    )
 
 
 def of_refusals(paths: Sequence[str], place: TargetPaths) -> list[str]:
@@ -106,7 +96,7 @@ def with_remedies(error: NoRoomError, change_set: ChangeSet) -> NoRoomError:
     hint = error.hint
     if change_set.leaving or not set(change_set.actions.values()) <= {"add", "adjust"}:
         ways = "delete the old file there first"
-        if change_set.survey.manifest.is_tree:
+        if change_set.survey.is_tree:
             ways = "update a part at a time with --include, or delete the old files there first"
         hint = f"the old files stay until all new ones are verified: free some space, or {ways}"
     if os.path.isdir(kept := Aside(change_set.survey.place).folder):

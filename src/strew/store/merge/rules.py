@@ -1,8 +1,9 @@
 """What a user asks of a merge, and what the user is told about it."""
 
-from typing import Final, Literal
+from __future__ import annotations
 
-import msgspec
+from dataclasses import dataclass, replace
+from typing import Final, Literal
 
 from strew.content.selection import EVERYTHING, Selection
 
@@ -15,7 +16,13 @@ Action = Literal["add", "replace", "replace and keep", "adjust", "delete", "keep
 for a file whose content could not be compared."""
 
 
-class MergeRules(msgspec.Struct, frozen=True):
+Owners = Literal["none", "permitted", "all"]
+"""Whether files get their published owners, groups and set-uid bits. `permitted` gives what this
+user may give, as `rsync -a` does. `all` needs root, and adds the extended attributes."""
+
+
+@dataclass(frozen=True)
+class MergeRules:
     """The flags of one merge."""
 
     deletes: Deletes = "own"
@@ -33,9 +40,16 @@ class MergeRules(msgspec.Struct, frozen=True):
     """Whether a folder that is in the way of a file is kept aside, instead of being refused."""
     selection: Selection = EVERYTHING
     """The selected paths. Other files at the target stay there."""
-    only_over: int | None = None
-    """The inode of the target that a repair has checked; 0 if there was none. The repair must not
-    undo a version that was installed since."""
+    spared: tuple[bytes, ...] = ()
+    """Paths that the source has, but that could not be read. What is there at the target stays."""
+    owners: Owners = "none"
+    only_over: str | None = None
+    """`TargetPaths.occupant` as a repair has checked it. The repair must not undo a version that
+    was installed since."""
+
+    def archived(self) -> MergeRules:
+        """The same as with `rsync -a`: nothing is removed without --delete, and owners are kept."""
+        return replace(self, deletes="all" if self.deletes == "all" else "none", owners="permitted")
 
     @property
     def flag(self) -> str:
@@ -48,7 +62,8 @@ class MergeRules(msgspec.Struct, frozen=True):
 MERGING: Final = MergeRules()
 
 
-class Merged(msgspec.Struct, frozen=True):
+@dataclass(frozen=True)
+class Merged:
     """What a merge has done to files and links, or would do. `kept_files` are those of the replaced
     ones, and of those that have left the source, that are kept aside."""
 

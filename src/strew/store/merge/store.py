@@ -1,12 +1,10 @@
 """The store of a command that downloads one artifact to a user's path.
 
 A node owns its folder, and an index tells it what is there. A command has neither: it compares the
-target with the artifact, and downloads the rest into a `.part` that has links to the files that are
-there already. It then merges that into the target."""
+target with the artifact, and downloads the rest into a `.part`, which is the stage of the merge.
+The unchanged files are served from the target meanwhile."""
 
 import contextlib
-import os
-from array import array
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,24 +12,29 @@ from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
-from strew.errors import InputChangedError, NoRoomError
-from strew.store.chunks.copy import LocalCopy, OldVersion
-from strew.store.chunks.placement import SIGNATURE_WORDS, Placement, sign
+from strew.errors import DiskError, InputChangedError, NoRoomError
+from strew.store.chunks.copy import LocalCopy
+from strew.store.chunks.placement import Placement
+from strew.store.chunks.states import CopyEvent
 from strew.store.disk import DiskStore
-from strew.store.merge import messages
+from strew.store.install import installing
+from strew.store.merge import messages, staging
 from strew.store.merge.change_set import ChangeSet
+from strew.store.merge.chunk_survey import ChunkSurvey
 from strew.store.merge.merging import Merging
 from strew.store.merge.rules import Merged, MergeRules
-from strew.store.merge.survey import ContentMatch, Survey
+from strew.store.merge.survey import DIFFERS, SAME, UNDECIDED
 from strew.store.merge.target_paths import TargetPaths
 from strew.store.reuse.conversion import Conversion
 from strew.store.reuse.copying import LocalFilling, OnContent
 from strew.store.system.folders import kind_at
 from strew.store.system.linking import have_same_content
-from strew.store.system.posix import as_disk_errors, inode_at
+from strew.store.system.posix import as_disk_errors
 from strew.store.system.room import KeepFree
-from strew.store.target import leftovers, parts, repair
-from strew.store.target.hard_links import Linker, chunks_without, link_same
+from strew.store.system.signatures import unsign
+from strew.store.target import leftovers, parts
+from strew.store.target.hard_links import Linker, chunks_without
+from strew.store.target.hidden import parts_for
 from strew.store.values import Kind
 
 
@@ -44,20 +47,18 @@ class MergingStore(DiskStore):
         super().__init__(folder, keep_free=keep_free)
         self.merged = Merged()
         self._place, self._rules = place, rules
-        self._survey: Survey | None = None
-        self._merging: Merging | None = None
+        self._survey: ChunkSurvey | None = None
         self._notes: list[str] = []
         for row in self._catalogue.index.all():  # the target may have changed since
             self._catalogue.forget(row, keep_files=True)
 
-    def compare(self, manifest: Manifest, step: Callable[[], None] = lambda: None) -> Survey:
+    def compare(self, manifest: Manifest, step: Callable[[], None] = lambda: None) -> ChunkSurvey:
         """Compare the target with an artifact. `begin` does that if it was not done, but cannot be
         ended by what `step` raises. Raises DiskError if the target cannot be read."""
         place = self._place
         with as_disk_errors("read", place.root):
-            survey = Survey(place, manifest, place.read_mark(), self._catalogue.pool)
-            survey.placement.room = self._catalogue.room
-            survey.run(reads_all=self._rules.reads_all, step=step)
+            survey = ChunkSurvey(place, self._rules, manifest, self._catalogue.pool)
+            survey.run(step)
         self._survey = survey
         return survey
 
@@ -95,24 +96,50 @@ class MergingStore(DiskStore):
     def finish(self, artifact: ArtifactId, *, leaves_replaced: bool = False) -> Path:
         """Merge a complete download into the target. What that replaces is no artifact of this
         store, so nothing is left. Raises as `DiskStore.finish` does."""
-        self.flush(artifact)  # first, so that the change set is fresh when it is carried out
-        with self._changing(artifact, "install"):
-            copy, survey = self._catalogue.downloads.get(artifact), self._survey
-            if copy is not None and survey is not None and copy.have.complete:
-                _decide(survey, copy)
-                survey.mark = self._place.read_mark()
-                self._merging = Merging(self._decide_changes(survey))
-        super().finish(artifact)
-        merging, self._merging = self._merging, None
-        if merging is not None:
+        copy, survey = self._catalogue.downloads.get(artifact), self._survey
+        if copy is not None and survey is not None and not copy.manifest.is_provisional:
             with self._changing(artifact, "install"):
-                self._settle(merging)
-                self._catalogue.places(artifact)[0].set_signatures(merging.signatures)
+                installing.require_all_chunks(copy)
+                self._merge(survey, copy)
+        super().finish(artifact)
         return Path(self._place.root)
+
+    def flush(self, artifact: ArtifactId) -> None:
+        """Do nothing, as the merge flushes its stage."""
+
+    def _merge(self, survey: ChunkSurvey, copy: LocalCopy) -> None:
+        manifest, placement = survey.manifest, copy.placement
+        parts.require_same_part(copy)
+        for index in filter(placement.is_shared, survey.refresh()):
+            raise DiskError(
+                f"files of {self._place.root!r} were edited while its next version was prepared, "
+                f"such as {manifest.entries[index].path!r}",
+                hint="repeat the command",
+            )
+        _decide(survey, copy)
+        change_set = self._decide_changes(survey)
+        for index in change_set.new:
+            placement.copy_shared(manifest, index)
+        merging = Merging(change_set, placement.root, self._catalogue.room, copy.part_inode)
+        try:
+            merging.prepare()
+        except OSError:
+            installing.verify_from_disk(copy)
+            raise
+        with placement.moving():
+            placement.close_files()  # a file that is open for writing cannot be executed
+            if not change_set.has_new_entries:
+                staging.discard(placement.root)
+            self._carry_out(merging, change_set)
+            placement.root = copy.root
+            placement.shared = placement.shared_at = placement.awaited = None
+            copy.set_signatures(survey.signatures)
+            copy.advance(CopyEvent.SWAPPED)
+        self._catalogue.serve(copy)
 
     def notes(self, artifact: ArtifactId) -> tuple[str, ...]:
         """Messages for the user about the merge, a line each."""
-        return (*super().notes(artifact), *self._notes)
+        return tuple(dict.fromkeys((*super().notes(artifact), *self._notes)))
 
     def _root_for(self, manifest: Manifest, target: Path | None, *, cached: bool) -> str:
         super()._root_for(manifest, Path(self._place.root), cached=cached)
@@ -128,88 +155,51 @@ class MergingStore(DiskStore):
         if (survey := self._survey) is None or survey.manifest.id != manifest.id:
             survey = self.compare(manifest)
         change_set = self._decide_changes(survey)
-        if not (change_set.has_new_entries or change_set.leaving):
-            self._adopt_complete(change_set)
+        if not change_set.has_new_entries:
+            self._adopt_complete(manifest, change_set)
             return None
         if conversion is not None:
             if moved := conversion.move(root, kind, None):
                 return moved
             conversion.release_space()
         try:
-            return self._open_part(survey)
+            return self._open_part(survey, change_set)
         except NoRoomError as error:
             if self._remove_other_parts(manifest.id):
                 return self._begin_at(manifest, root, kind, None)
             raise messages.with_remedies(error, change_set) from None
 
-    def _decide_changes(self, survey: Survey) -> ChangeSet:
+    def _decide_changes(self, survey: ChunkSurvey) -> ChangeSet:
         """Decide what the merge changes. Raises InputChangedError if a repair finds something else
         at its target."""
-        change_set, root, checked = (
-            ChangeSet(survey, self._rules),
-            self._place.root,
-            self._rules.only_over,
-        )
-        if checked is not None and change_set.has_new_entries and inode_at(root) != checked:
+        change_set, root, checked = ChangeSet(survey), self._place.root, self._rules.only_over
+        if checked is not None and change_set.has_new_entries and self._place.occupant() != checked:
             raise InputChangedError(
                 f"{root!r} was replaced or removed during the repair", hint="verify it again"
             )
         return change_set
 
-    def _open_part(self, survey: Survey) -> LocalCopy:
-        manifest, linker = survey.manifest, None
-        if manifest.is_tree and any(survey.contents):
-            linker = _SurveyLinker(survey)
-        try:
-            return self._catalogue.open_part(manifest, self._place.anchor, "installed", linker)
-        finally:
-            survey.placement.close_files()
+    def _open_part(self, survey: ChunkSurvey, change_set: ChangeSet) -> LocalCopy:
+        linker = None if change_set.is_one_step else _InPlace(survey, change_set)
+        return self._catalogue.open_part(survey.manifest, self._place.anchor, "installed", linker)
 
-    def _adopt_complete(self, change_set: ChangeSet) -> None:
+    def _adopt_complete(self, manifest: Manifest, change_set: ChangeSet) -> None:
         """Serve a target that has all files, and needs no `.part`."""
-        manifest, catalogue, anchor = (
-            change_set.survey.manifest,
-            self._catalogue,
-            self._place.anchor,
-        )
+        catalogue, anchor, survey = self._catalogue, self._place.anchor, change_set.survey
         self._remove_other_parts(None)
-        self._settle(merging := Merging(change_set))
+        self._carry_out(Merging(change_set, "", catalogue.room), change_set)
         placement = Placement(catalogue.pool, anchor, manifest.is_tree)
-        copy = catalogue.open_complete(manifest, placement, "installed", merging.signatures)
+        copy = catalogue.open_complete(manifest, placement, "installed", survey.signatures)
         catalogue.record_complete(copy)
 
-    def _take_place(
-        self, copy: LocalCopy, former: LocalCopy | None, keep: Callable[[str], None] | None
-    ) -> OldVersion | None:
-        assert self._merging is not None
-        self._merging.take_place(copy)
-        copy.set_signatures(self._merging.signatures[:])
-        return self._merging.old
-
-    def _settle(self, merging: Merging) -> None:
-        change_set, in_one_step = merging.change_set, merging.is_one_step
-        self.merged = change_set.summary(in_one_step=in_one_step)
-        self._notes += messages.of_merge(change_set, merging.aside, in_one_step=in_one_step)
-        with repair.excluded(self._place.anchor, repair.WAIT_S):
-            mark = merging.settle()
-            try:
-                if (
-                    change_set.has_new_entries
-                    or change_set.leaving
-                    or not mark.is_in(change_set.survey.mark)
-                ):
-                    self._place.write_mark(mark)
-            except OSError as error:
-                if change_set.has_new_entries:
-                    self._notes.append(messages.of_lost_mark(error, self._place))
-            merging.settle_root()
-        self._notes += messages.of_old_version(merging.old, self._place)
-        self._notes += messages.of_refusals(merging.refusals, self._place)
+    def _carry_out(self, merging: Merging, change_set: ChangeSet) -> None:
+        self._notes += merging.carry_out()
+        self.merged = change_set.summary()
 
     def _other_parts(self, artifact: ArtifactId | None) -> list[str]:
         """The paths of the interrupted downloads to the target, except that of an artifact."""
         own = parts.part_path(self._place.anchor, artifact) if artifact is not None else ""
-        found = (part for anchor in self._place.anchors for part in leftovers.parts_for(anchor))
+        found = (part for anchor in self._place.anchors for part in parts_for(anchor))
         return [part for part in found if part != own]
 
     def _remove_other_parts(self, artifact: ArtifactId | None) -> bool:
@@ -222,46 +212,44 @@ class MergingStore(DiskStore):
         return any(not kind_at(part) for part in found)
 
 
-class _SurveyLinker(Linker):
-    """Links the files of a target that may have the right content into a `.part`."""
+class _InPlace(Linker):
+    """Shares the files of a target that may have the right content, and leaves them there. One that
+    turns out to differ is copied into the `.part`."""
 
     old_artifact = None
 
-    def __init__(self, survey: Survey) -> None:
-        self._survey, self._entries = survey, survey.manifest.entries
-        self._missing = array("I")
-        self.signatures = array("Q", bytes(8 * SIGNATURE_WORDS * len(self._entries)))
+    def __init__(self, survey: ChunkSurvey, change_set: ChangeSet) -> None:
+        self._survey, entries = survey, survey.manifest.entries
+        self.shared_at, self.staged = survey.placement, change_set.staged
+        self.signatures = survey.signatures[:]
+        self._written = {
+            index
+            for index in change_set.new
+            if change_set.actions[index] != "unknown" and entries[index].kind == "file"
+        }
+        for index in (*self._written, *survey.with_content(DIFFERS)):
+            unsign(self.signatures, index)
 
     def link(self, index: int, entry: Entry, folder_fd: int, *, replaces: bool = False) -> bool:
-        survey = self._survey
-        with contextlib.suppress(OSError):  # another user's, on another disk, or no hard links
-            if survey.contents[index]:
-                with survey.placement.folder_of(entry.path) as (old_fd, name):
-                    status = os.stat(name, dir_fd=old_fd, follow_symlinks=False)
-                    if survey.may_stay(index, status) and link_same(
-                        old_fd, name, folder_fd, status
-                    ):
-                        sign(self.signatures, index, status)
-                        return True
-        self._missing.append(index)
-        return False
+        return self.expects(index)
 
     def expects(self, index: int) -> bool:
-        return bool(self._survey.contents[index])
+        return index not in self._written
 
     @property
     def size_bytes(self) -> int:
-        return sum(entry.data_bytes for i, entry in enumerate(self._entries) if self.expects(i))
+        manifest = self._survey.manifest
+        return manifest.size_bytes - sum(manifest.entries[i].data_bytes for i in self._written)
 
     def chunks(self) -> Bitfield:
-        return chunks_without(self._survey.chunks, self._survey.manifest, self._missing)
+        return chunks_without(self._survey.chunks, self._survey.manifest, self._written)
 
 
-def _decide(survey: Survey, copy: LocalCopy) -> None:
+def _decide(survey: ChunkSurvey, copy: LocalCopy) -> None:
     """Compare the undecided files of a target with those of its finished download."""
-    for index, content in enumerate(survey.contents):
-        if content != ContentMatch.UNDECIDED:
-            continue
+    for index in list(copy.placement.patched):
+        copy.placement.copy_shared(survey.manifest, index)
+    for index in survey.with_content(UNDECIDED):
         is_same = copy.placement.is_shared(index)
         if not is_same:
             with (
@@ -270,5 +258,6 @@ def _decide(survey: Survey, copy: LocalCopy) -> None:
                 survey.placement.opened(survey.manifest, index) as old_fd,
             ):
                 is_same = have_same_content(new_fd, old_fd)
-        survey.contents[index] = ContentMatch.SAME if is_same else ContentMatch.DIFFERS
+        survey.contents[index] = SAME if is_same else DIFFERS
     copy.placement.close_files()
+    survey.placement.close_files()

@@ -1,302 +1,247 @@
-"""Finds out which files of an artifact are at a target already, and reads as little as it can.
+"""Lists a target once, and compares that with the entries of a version.
 
-A manifest has digests of chunks, which may span files. A chunk is known to be there if the mark
-says that strew left the same chunk in the same files, and these have their lengths and times. Other
-chunks are hashed. A file stays undecided if it shares a chunk with one that is missing or differs.
-It is compared when that chunk arrives."""
+A file of the right length stays undecided. Whoever brings the content decides it: by the mark, if
+the file is as strew left it, and else by reading it."""
+
+from __future__ import annotations
 
 import contextlib
 import errno
 import os
 import stat
 from array import array
-from collections.abc import Callable, Iterator
-from enum import IntEnum
+from collections.abc import Callable, Iterator, Sequence
+from itertools import compress, count, repeat
+from operator import attrgetter, itemgetter
+from typing import TYPE_CHECKING, Final, Protocol
 
-from blake3 import blake3
-
-from strew.content.bitfield import Bitfield
-from strew.content.listing import Entry
-from strew.content.manifest import MODE_MASK, Manifest
-from strew.errors import IntegrityError
-from strew.store.chunks.comparing import GONE, compare
-from strew.store.chunks.placement import SIGNATURE_WORDS, Placement, is_signed, sign
+from strew.store.merge.metadata import Metadata
+from strew.store.merge.rules import MergeRules
+from strew.store.merge.runs import DIGEST_BYTES, FILES_MIN, Run, in_runs
 from strew.store.merge.target_paths import TargetPaths
-from strew.store.system.folders import kind_at
+from strew.store.merge.tree import Tree
+from strew.store.system.folders import join, kind_at
 from strew.store.system.linux import SEEK_DATA
-from strew.store.system.pool import FilePool
-from strew.store.system.posix import keeps_modes
-from strew.store.target.mark import Mark
+from strew.store.system.signatures import SIGNATURE_WORDS, WORD, interleaved
 
-_BATCH_BYTES = 64 << 20
-"""Chunks are hashed in batches of this size. A file that differs in one is left out of the next."""
+if TYPE_CHECKING:
+    from strew.content.listing import Entry
 
-_BLOCK_BYTES = 1 << 20
+DIFFERS, UNDECIDED, SAME = range(3)
+"""How the content of a file at the target compares with its entry."""
+
+_BLOCK_BYTES: Final = 1 << 20
+
+_LISTED: Final = attrgetter(
+    "st_mode", "st_mtime_ns", "st_ino", "st_size", "st_uid", "st_gid", "st_ctime_ns"
+)
+"""What is kept of each name in a folder. A whole status takes three times the memory."""
+
+_COMPARED: Final = attrgetter("size_bytes", "time_ns", "attributes", "mode", "owner")
+
+_Folder = dict[str, tuple[int, ...]]
 
 
-class ContentMatch(IntEnum):
-    """How a file at the target compares with its entry."""
+class Version(Protocol):
+    """What a merge needs of a manifest."""
 
-    DIFFERS = 0
-    UNDECIDED = 1
-    SAME = 2
+    @property
+    def id(self) -> str: ...
+    @property
+    def raw(self) -> bytes: ...
+    @property
+    def name(self) -> str: ...
+    @property
+    def root(self) -> Entry: ...
+    @property
+    def entries(self) -> Sequence[Entry]: ...
+    def find(self, path: str) -> int: ...
 
 
 class Survey:
-    """The comparison of one target with an artifact. Its methods raise OSError if the disk fails.
+    """What is at one target. Its methods raise OSError if the disk fails."""
 
-    `contents` has a `ContentMatch` for each entry. `signatures` are those of the files before they
-    were compared. `former` is the manifest in the target's mark, and `chunks` are there for
-    sure."""
+    version: Version
+    contents: bytearray
+    """DIFFERS, UNDECIDED or SAME for each entry that is a file."""
+    signatures: array[int]
+    """The signatures of the files that have the right length."""
+    is_known: bytearray
+    """1 for each of these files that is as strew left it."""
+    is_own: bytearray
+    """1 for each of them that strew put there."""
+    unadjusted: set[int]
+    """The files of the right length that may have other permissions, times or owners."""
+    others: dict[str, list[str]]
+    """The names in each folder that the version lacks."""
+    runs: list[Run]
+    _marked_ns: int
+    """The ctime up to which files are as the mark has them; 0 if it does not tell. It counts if
+    times were published, as another build can then have the same length and time."""
 
-    def __init__(self, place: TargetPaths, manifest: Manifest, mark: Mark, pool: FilePool) -> None:
-        self.place, self.manifest, self.mark = place, manifest, mark
-        self.placement = Placement(pool, place.anchor, manifest.is_tree)
-        self.placement_before = Placement(pool, place.anchor, manifest.is_tree)
-        """The files of the target, by the entries of `former`."""
-        self._is_intact: dict[int, bool | None] = {}
-        """The chunks of `installed` that were looked at; None for those that cannot be hashed."""
-        self.contents = bytearray(len(manifest.entries))
-        self.signatures = array("Q", bytes(8 * SIGNATURE_WORDS * len(manifest.entries)))
-        self.chunks = Bitfield(manifest.chunk_count)
-        self.former = manifest if mark.record.artifact == manifest.id else _recorded(mark, manifest)
-        self.installed = self.former
-        """The manifest of the mark's artifact. A caller may set it if the mark lacks it."""
+    def __init__(self, place: TargetPaths, rules: MergeRules, *, is_tree: bool) -> None:
+        self.place, self.rules, self.is_tree = place, rules, is_tree
+        self.mark = place.read_mark()
+        self.occupant = place.occupant(self.mark)
+        self.files = Tree(place.root, is_tree=is_tree)
+        self.metadata = Metadata(rules.owners, os.path.dirname(place.anchor))
         self._root_changed_ns = os.lstat(place.root).st_ctime_ns if kind_at(place.root) else 0
-        self._has_modes = keeps_modes(place.root)
-        self._is_fixed = bytearray(len(manifest.entries))
-        """1 for each file that has other permissions or times, which may not be changed."""
+        self.changed_ns = 0
+        """The latest ctime of the files that have the right length."""
+        self._ahead: dict[str, _Folder] = {}
 
-    def run(self, *, reads_all: bool, step: Callable[[], None] = lambda: None) -> None:
-        """Compare all files. `step` is called regularly; what it raises ends the work."""
-        if kind_at(self.place.root) != ("dir" if self.manifest.is_tree else "file"):
+    def list_ahead(self, is_over: Callable[[], bool]) -> None:
+        """List the folders of the last version while the entries of the next are not known yet."""
+        self.mark.unpack()
+        waiting = [("", self.rules.selection.top())] if self.is_tree else []
+        with contextlib.closing(self.files), contextlib.suppress(OSError):  # `compare` reports it
+            while waiting and not is_over():
+                path, match = waiting.pop()
+                self._ahead[path] = inside = self._list(path)
+                for name in compress(
+                    inside, map(stat.S_ISDIR, map(itemgetter(0), inside.values()))
+                ):
+                    below, inner = join(path, name), match.below(name, is_folder=True)
+                    if inner.may_contain and self.mark.knows_folder(below):
+                        waiting.append((below, inner))
+
+    def compare(self, version: Version, step: Callable[[], None] = lambda: None) -> None:
+        """Find each entry at the target. What `step` raises ends the work."""
+        self.version, total = version, len(version.entries)
+        self.contents, self.is_known, self.is_own = (bytearray(total) for _ in range(3))
+        self.signatures = array("Q", bytes(8 * SIGNATURE_WORDS * total))
+        self.mark.unpack()
+        marked = self.mark.record.changed_ns
+        self._marked_ns = int(marked) if self.mark.needs_inodes and marked.isdecimal() else 0
+        self.unadjusted, folders = set(), {}
+        with contextlib.closing(self.files):
+            if self.is_tree and kind_at(self.place.root) == "dir":
+                folders[""] = self._list("")
+            elif not self.is_tree and (status := self.files.status("")):
+                folders[""] = {version.entries[0].path: _LISTED(status)}
+            self._compare(folders, step)
+        self.others = {path: list(inside) for path, inside in folders.items() if inside}
+        self._ahead.clear()
+
+    def _compare(self, folders: dict[str, _Folder], step: Callable[[], None]) -> None:
+        """Take the entries out of their folders' lists."""
+        joined, start, self.runs = self.mark.record.runs, 0, []
+        marked = {joined[at : at + DIGEST_BYTES] for at in range(0, len(joined), DIGEST_BYTES)}
+        for folder, names, entries in in_runs(self.version.entries):
+            step()
+            found = list(map(folders.get(folder, {}).pop, names, repeat(())))
+            if not folders.get(folder, True):
+                del folders[folder]
+            if len(entries) >= FILES_MIN:
+                self.runs.append(run := Run.of(start, folder, names))
+                if marked and all(found) and self._take_run(run, entries, found, marked):
+                    found = []
+            for index, entry, values in compress(zip(count(start), entries, found), found):
+                if entry.kind == "file":
+                    self._take_file(index, entry, values)
+                elif entry.kind == "dir" and stat.S_ISDIR(values[0]):
+                    folders[entry.path] = self._list(entry.path)
+            start += len(entries)
+
+    def _take_file(self, index: int, entry: Entry, values: tuple[int, ...]) -> None:
+        mode, time_ns, inode, size_bytes, user, group, changed_ns = values
+        if size_bytes != entry.size_bytes or not stat.S_ISREG(mode):
             return
-        try:
-            is_known = self._look(reads_all=reads_all)
-            self._hash(self._unknown_chunks(is_known), step)
-            self.conclude()
-        finally:
-            self.placement.close_files()
+        self.contents[index], start = UNDECIDED, index * SIGNATURE_WORDS
+        self.signatures[start : start + SIGNATURE_WORDS] = array(
+            "Q", (time_ns & WORD, inode, size_bytes)
+        )
+        self.changed_ns = max(self.changed_ns, changed_ns)
+        own = self.mark.is_own(self.path_in_mark(entry), time_ns, inode, size_bytes)
+        if own is not None:
+            self.is_known[index], self.is_own[index] = not 0 < self._marked_ns < changed_ns, own
+        if entry.attributes or not self.metadata.fits(entry, mode, time_ns, user, group):
+            self.unadjusted.add(index)
 
-    def status(self, path: str) -> os.stat_result | None:
-        """lstat(2) of a path at the target; None if nothing is there, or a link is on the way."""
-        try:
-            return self.placement.stat(path)
-        except OSError as error:
-            if error.errno not in GONE:
-                raise
-            return None
+    def _take_run(
+        self, run: Run, entries: list[Entry], found: list[tuple[int, ...]], marked: set[bytes]
+    ) -> bool:
+        """Like `_take_file` for a whole run. Returns False unless all its files are known, and have
+        the lengths, times and rights of their entries."""
+        modes, times_ns, inodes, sizes, users, groups, changes_ns = zip(*found)
+        signatures, changed_ns = interleaved(times_ns, inodes, sizes), max(changes_ns)
+        own = next((own for own in (1, 0) if run.digest(signatures, own) in marked), None)
+        if own is None or 0 < self._marked_ns < changed_ns:
+            return False
+        wanted_sizes, wanted_times, attributes, *wanted = zip(*map(_COMPARED, entries))
+        has_times = wanted_times == times_ns or wanted_times.count(None) == len(entries)
+        if wanted_sizes != sizes or not has_times or any(attributes):
+            return False
+        rights = modes, users, groups, *wanted
+        are_alike = all(column.count(column[0]) == len(column) for column in rights)
+        some = entries[:1] if are_alike else entries
+        if not all(map(self.metadata.fits, some, modes, times_ns, users, groups)):
+            return False
+        self.signatures[run.start * SIGNATURE_WORDS : run.end * SIGNATURE_WORDS] = signatures
+        for flags, value in ((self.contents, UNDECIDED), (self.is_known, 1), (self.is_own, own)):
+            flags[run.start : run.end] = bytes([value]) * len(entries)
+        self.changed_ns = max(self.changed_ns, changed_ns)
+        return True
+
+    def _list(self, path: str) -> _Folder:
+        if path in self._ahead:
+            return self._ahead.pop(path)
+        folder_fd, inside = self.files.folder(path), {}
+        for name in os.listdir(folder_fd):
+            try:
+                inside[name] = _LISTED(os.lstat(name, dir_fd=folder_fd))
+            except FileNotFoundError:
+                continue  # a program works in the folder
+        return inside
+
+    def with_content(self, content: int) -> Iterator[int]:
+        """The indexes of the entries that have this value in `contents`."""
+        return indexes_of(content, self.contents)
 
     def path_in_mark(self, entry: Entry) -> str:
         """The path by which the mark knows an entry."""
-        return entry.path if self.manifest.is_tree else ""
+        return entry.path if self.is_tree else ""
 
-    def may_stay(self, index: int, status: os.stat_result) -> bool:
-        """Whether a file can stay at the target if it has the right content."""
-        return is_signed(self.signatures, index, status) and not self._is_fixed[index]
+    def is_touched(self, status: os.stat_result) -> bool | None:
+        """Whether a file has changed in any way since it was marked; None if that is not known."""
+        return status.st_ctime_ns > self._marked_ns if self._marked_ns else None
 
-    def has_metadata(self, entry: Entry, status: os.stat_result) -> bool:
-        """Whether something has the permissions and the time of its entry."""
-        has_mode = entry.kind == "link" or not (status.st_mode ^ entry.mode) & MODE_MASK
-        return (has_mode or not self._has_modes) and entry.time_ns in (None, status.st_mtime_ns)
-
-    def hides_edit(self, path: str) -> bool:
-        """Whether a file that fits the mark may have been edited all the same. If times were
-        published, another build can have the same length and time, so the file is read."""
-        is_read = self.former is not None and self.mark.needs_inodes
-        return is_read and self._has_installed_content(path) is False
+    def hides_edit(self, path: str, status: os.stat_result) -> bool:
+        """Whether a file that fits the mark may have been edited all the same. A new hard link
+        also changes the ctime, and that name keeps the content."""
+        is_single = stat.S_ISREG(status.st_mode) and status.st_nlink == 1
+        return self.mark.needs_inodes and is_single and not self.is_unedited(path, status)
 
     def is_unedited(self, path: str, status: os.stat_result) -> bool:
-        """Whether a file that fits the mark has no edit whose time was set back. If its content
-        cannot tell, its ctime must be no later than that of the target."""
-        is_same = self._has_installed_content(path)
-        return status.st_ctime_ns <= self._root_changed_ns if is_same is None else is_same
+        """Whether a file that fits the mark has no edit whose time was set back: its ctime is no
+        later than that in the mark, or else than that of the target, which a merge changes last."""
+        return status.st_ctime_ns <= (self._marked_ns or self._root_changed_ns)
 
-    def _has_installed_content(self, path: str) -> bool | None:
-        """Whether a file has its chunks of `installed`; None if these do not tell."""
-        former = self.installed
-        if former is None or not former.is_tree:
-            return None
+    def has_holes(self, entry: Entry) -> bool:
+        """Whether a file can be read, and has only zeros where its entry has holes. No digest
+        covers these."""
         try:
-            index = former.find(path)
-        except KeyError:
-            return None
-        entry = former.entries[index]
-        if entry.kind != "file":
-            return None
-        chunks = former.chunks_of_file(index)
-        try:
-            unseen = [chunk for chunk in chunks if chunk not in self._is_intact]
-            self._is_intact.update(dict.fromkeys(unseen))
-            wanted = [chunk for chunk in unseen if self._fits_mark(former, chunk)]
-            self._is_intact.update(
-                (c, bool(good)) for c, good in compare(self.placement_before, former, wanted)
-            )
-        finally:
-            self.placement_before.close_files()
-        found = {self._is_intact[chunk] for chunk in chunks}
-        if False in found:
-            return False
-        return None if None in found or entry.data_bytes < entry.size_bytes else True
-
-    def _fits_mark(self, former: Manifest, chunk: int) -> bool:
-        """Whether all files of a chunk of the former version fit the mark. If one does not, a wrong
-        digest of the chunk says nothing about the other files."""
-        paths = (former.entries[span.entry_index].path for span in former.spans(chunk))
-        return all(
-            (found := self.status(path)) and self.mark.knows_file(path, found) for path in paths
-        )
-
-    def is_earlier_content(self, path: str, status: os.stat_result) -> bool:
-        """Whether a file or folder at the target belongs to the earlier version: the mark or the
-        artifact has its path. The files that users have added do not."""
-        if stat.S_ISDIR(status.st_mode):
-            is_known = self.mark.knows_folder(path)
-        elif stat.S_ISREG(status.st_mode):
-            is_known = self.mark.knows_file(path, status)
-        else:
-            return False
-        return is_known or self.index_of(path) is not None
-
-    def is_unlisted_content(self, path: str, status: os.stat_result) -> bool:
-        """Whether a file of the earlier version may have missing chunks that the former manifest
-        does not list: the file was edited, or was cut with other parameters."""
-        if (index := self.index_of(path)) is not None and self.contents[index]:
-            return False
-        is_cut_alike = self.former is not None and self.former.params == self.manifest.params
-        is_listed = is_cut_alike and self.mark.knows_file(path, status)
-        return not is_listed and self.is_earlier_content(path, status)
-
-    def index_of(self, path: str) -> int | None:
-        """The index of the artifact's entry with a path, if it has one."""
-        try:
-            return self.manifest.find(path)
-        except KeyError:
-            return None
-
-    def undecided_chunks(self) -> list[int]:
-        """The chunks with which all files could be decided."""
-        undecided = (
-            i for i, content in enumerate(self.contents) if content == ContentMatch.UNDECIDED
-        )
-        wanted = {chunk for index in undecided for chunk in self.manifest.chunks_of_file(index)}
-        return sorted(chunk for chunk in wanted if chunk not in self.chunks)
-
-    def compare_with(self, chunk: int, data: bytes) -> None:
-        """Compare the undecided files with a verified chunk. `conclude` must follow."""
-        position = 0
-        for index, offset_bytes, length_bytes in self.manifest.spans(chunk):
-            if self.contents[index] == ContentMatch.UNDECIDED:
-                with self.placement.opened(self.manifest, index) as fd:
-                    found = os.pread(fd, length_bytes, offset_bytes)
-                if found != data[position : position + length_bytes]:
-                    self.contents[index] = ContentMatch.DIFFERS
-            position += length_bytes
-
-    def conclude(self, compared: frozenset[int] = frozenset()) -> None:
-        """Decide the files whose chunks are all there, or were `compared`."""
-        for index, content in enumerate(self.contents):
-            if content == ContentMatch.UNDECIDED and all(
-                chunk in self.chunks or chunk in compared
-                for chunk in self.manifest.chunks_of_file(index)
-            ):
-                self.contents[index] = ContentMatch.SAME
-
-    def _look(self, *, reads_all: bool) -> bytearray:
-        """Find the files of the right length. Returns 1 for each that is as strew left it."""
-        is_known = bytearray(len(self.contents))
-        for index, entry in enumerate(self.manifest.entries):
-            status = self.status(entry.path) if entry.kind == "file" else None
-            if status is None or not stat.S_ISREG(status.st_mode):
-                continue
-            if status.st_size != entry.size_bytes:
-                continue
-            is_known[index] = not reads_all and self._is_as_before(entry, status)
-            if not is_known[index] and not self._has_holes(index, entry):
-                continue
-            sign(self.signatures, index, status)
-            self.contents[index] = ContentMatch.UNDECIDED
-            if not self.has_metadata(entry, status):  # other names of the file would change too
-                self._is_fixed[index] = status.st_nlink > 1 or status.st_uid != os.geteuid()
-        return is_known
-
-    def _is_as_before(self, entry: Entry, status: os.stat_result) -> bool:
-        """Whether a file is unchanged since it was that of the former manifest, with the same
-        length and holes."""
-        former, path = self.former, self.path_in_mark(entry)
-        if former is None or not self.mark.knows_file(path, status):
-            return False
-        try:
-            old = entry if former is self.manifest else former.entries[former.find(path)]
-        except KeyError:
-            return False
-        return (old.kind, old.size_bytes, old.extents) == ("file", entry.size_bytes, entry.extents)
-
-    def _unknown_chunks(self, is_known: bytearray) -> Iterator[int]:
-        """Add the chunks that are known to be there, and yield those that are worth hashing."""
-        manifest, former = self.manifest, self.former
-        before: set[bytes] = set()
-        if former is not None and former is not manifest and any(is_known):
-            before = {_position(former, chunk) for chunk in range(former.chunk_count)}
-        for chunk in range(manifest.chunk_count):
-            files = [span.entry_index for span in manifest.spans(chunk)]
-            if not all(self.contents[index] for index in files):
-                continue
-            if all(is_known[index] for index in files) and (
-                former is manifest or _position(manifest, chunk) in before
-            ):
-                self.chunks.add(chunk)
-            else:
-                yield chunk
-
-    def _hash(self, chunks: Iterator[int], step: Callable[[], None]) -> None:
-        while batch := self._batch_of(chunks):
-            for chunk, is_there in compare(self.placement, self.manifest, batch):
-                step()
-                if is_there:
-                    self.chunks.add(chunk)
-                elif len(files := {span.entry_index for span in self.manifest.spans(chunk)}) == 1:
-                    self.contents[files.pop()] = ContentMatch.DIFFERS
-
-    def _batch_of(self, chunks: Iterator[int]) -> list[int]:
-        batch, size_bytes = [], 0
-        for chunk in chunks:
-            batch.append(chunk)
-            size_bytes += self.manifest.lengths[chunk]
-            if size_bytes >= _BATCH_BYTES:
-                break
-        return batch
-
-    def _has_holes(self, index: int, entry: Entry) -> bool:
-        """Whether a file can be read, and has only zeros where its entry has holes. No chunk covers
-        these."""
-        try:
-            with self.placement.opened(self.manifest, index) as fd:
+            with self.files.opened(entry.path) as fd:
                 start_bytes = 0
-                for offset, length in self.manifest.pieces_of(index, 0, entry.size_bytes):
-                    if offset is None and not _is_zero(fd, start_bytes, start_bytes + length):
+                for offset, length in (*extents_of(entry), (entry.size_bytes, 0)):
+                    if start_bytes < offset and not _is_zero(fd, start_bytes, offset):
                         return False
-                    start_bytes += length
-        except OSError as error:
-            if error.errno not in GONE:
-                raise
+                    start_bytes = offset + length
+        except (FileNotFoundError, PermissionError):
             return False
         return True
 
 
-def _recorded(mark: Mark, manifest: Manifest) -> Manifest | None:
-    """The manifest in a folder's mark, if it has one that is intact."""
-    if mark.record.manifest and manifest.is_tree:
-        with contextlib.suppress(IntegrityError):
-            former = Manifest.parse(mark.record.manifest)
-            return former if former.id == mark.record.artifact and former.is_tree else None
-    return None
+def indexes_of(value: int, values: bytearray) -> Iterator[int]:
+    """Where a value occurs. The time depends only on how often it does."""
+    index = -1
+    while (index := values.find(value, index + 1)) >= 0:
+        yield index
 
 
-def _position(manifest: Manifest, chunk: int) -> bytes:
-    """A hash of a chunk's digest, and of the parts of files in which it lies."""
-    spans = [(manifest.entries[index].path, *rest) for index, *rest in manifest.spans(chunk)]
-    return blake3(manifest.digest(chunk) + ascii(spans).encode()).digest(16)
+def extents_of(entry: Entry) -> Sequence[tuple[int, int]]:
+    """The offset and the length of each piece of data in a file."""
+    return ((0, entry.size_bytes),) if entry.extents is None else entry.extents
 
 
 def _is_zero(fd: int, start_bytes: int, end_bytes: int) -> bool:

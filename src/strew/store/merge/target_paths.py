@@ -5,18 +5,26 @@ move into it from beside it: the folder is a mount point, its parent is not writ
 new files another group or ACL. The store then knows the folder as `ROOT/.`, beside which is its
 inside."""
 
+from __future__ import annotations
+
 import contextlib
 import os
+from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple, Self
+from typing import NamedTuple
 
 from strew.errors import UsageError
 from strew.store.system import mounts
-from strew.store.system.folders import folder_of, inherited, kind_at, opened_folder, remove_in
+from strew.store.system.folders import (
+    folder_of,
+    inherited,
+    inode_at,
+    kind_at,
+    opened_folder,
+    remove_in,
+)
 from strew.store.target import hidden
-from strew.store.target.changes import mark_at
-from strew.store.target.mark import Mark
-from strew.store.target.swap import followed
+from strew.store.target.mark import Mark, followed, mark_at
 
 
 class TargetPaths(NamedTuple):
@@ -28,7 +36,7 @@ class TargetPaths(NamedTuple):
     aside_parent: str
 
     @classmethod
-    def of(cls, target: Path, *, is_tree: bool) -> Self:
+    def of(cls, target: Path, *, is_tree: bool) -> TargetPaths:
         """Find the place of a target. Raises UsageError if the target has no name, or is another
         user's link to a folder. Raises OSError if it cannot be examined."""
         if target.name in ("", ".."):
@@ -73,6 +81,11 @@ class TargetPaths(NamedTuple):
         """The mark of the target; an empty one if it has none. Raises OSError if the disk fails."""
         return next(filter(None, map(mark_at, self.anchors)), Mark())
 
+    def occupant(self, mark: Mark | None = None) -> str:
+        """A text that changes when a node or a command changes the target."""
+        mark = self.read_mark() if mark is None else mark
+        return f"{inode_at(self.root)} {mark.record.artifact} {mark.record.changed_ns}"
+
     def write_mark(self, mark: Mark) -> None:
         """Give the target this mark, and no other. Raises OSError if it cannot be written."""
         with folder_of(self.anchor) as (folder_fd, name):
@@ -85,3 +98,43 @@ class TargetPaths(NamedTuple):
 def _is_mount_point(path: str) -> bool:
     """`ismount` finds subvolumes too, but no bind mount within one file system."""
     return os.path.ismount(path) or any(mount.point == path for mount in mounts.mounts())
+
+
+@contextlib.contextmanager
+def without_new_folders(path: Path, *, always: bool = False) -> Iterator[None]:
+    """After a failure, or `always`, remove the empty folders that were made for a path."""
+    path = path.absolute()
+    missing = [folder for folder in (path, *path.parents) if not os.path.lexists(folder)]
+    try:
+        yield
+        if not always:
+            missing = []
+    finally:
+        for folder in missing:
+            with contextlib.suppress(OSError):
+                folder.rmdir()
+
+
+@contextlib.contextmanager
+def as_path_errors(argument: str, path: Path) -> Iterator[None]:
+    """Convert OSErrors to UsageErrors about the argument that names a path."""
+    try:
+        yield
+    except OSError as error:
+        raise UsageError(
+            f"{argument} {str(path)[:80]!r}: {error.strerror}", hint="choose another path"
+        ) from None
+
+
+def require_replaceable(target: Path, missing_flag: str) -> None:
+    """Raises UsageError for a device or a pipe, as replacing it would break other programs. If
+    replacing a file needs a flag that was not given, a file is refused too."""
+    if not os.path.lexists(target) or target.is_dir():
+        return
+    if not (target.is_file() or target.is_symlink()):
+        raise UsageError(
+            f"{str(target)!r} is neither a file nor a folder",
+            hint="to write into it: strew get REF -o - > PATH",
+        )
+    if missing_flag:
+        raise UsageError(f"{str(target)!r} is not a folder", hint=f"{missing_flag} replaces it")

@@ -12,10 +12,10 @@ from strew.content.comparison import Comparison
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError
 from strew.store.chunks.copy import LocalCopy
-from strew.store.chunks.placement import sign
 from strew.store.chunks.states import CopyState
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import IndexRow, prefix_of
+from strew.store.system.signatures import sign
 from strew.store.target.hard_links import equal_inner_chunks, replace_by_link
 
 SAMPLED_CHUNKS = 128

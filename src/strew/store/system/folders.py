@@ -406,3 +406,24 @@ def inode_at(path: str) -> int:
         return os.lstat(path).st_ino
     except (FileNotFoundError, NotADirectoryError):
         return 0
+
+
+def remove_empty(folder_fd: int, name: str) -> bool:
+    """Delete a folder if it is empty."""
+    try:
+        os.rmdir(name, dir_fd=folder_fd)
+    except OSError as error:
+        if error.errno in (errno.ENOTEMPTY, errno.EEXIST, errno.EBUSY):
+            return False
+        raise
+    return True
+
+
+def make_below(folder_fd: int, path: str) -> None:
+    """Create what is missing of a private folder's path below an open folder."""
+    with contextlib.closing(OpenFolders(folder_fd)) as folders:
+        above = ""
+        for step in filter(None, path.split("/")):
+            with contextlib.suppress(FileExistsError):
+                os.mkdir(step, OWNER_FOLDER, dir_fd=folders.open(above))
+            above = join(above, step)

@@ -6,13 +6,14 @@ device number, and may have its own mount point or inodes, or an outdated time. 
 inode and time of the last change must be the same.
 """
 
+from __future__ import annotations
+
 import errno
 import os
+from dataclasses import dataclass, replace
 from hashlib import blake2b
 from pathlib import Path
-from typing import Final, Self
-
-import msgspec
+from typing import Final
 
 from strew.store.system.posix import disk_error, is_local_disk
 
@@ -21,7 +22,8 @@ _NOT_THERE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLON
 reach."""
 
 
-class Identity(msgspec.Struct, frozen=True):
+@dataclass(frozen=True)
+class Identity:
     """Tells a file or folder from its copies. `machine` is empty if machines may share its disk."""
 
     path: bytes
@@ -31,15 +33,15 @@ class Identity(msgspec.Struct, frozen=True):
     changed_ns: int
 
     @classmethod
-    def of(cls, path: Path) -> Self:
+    def of(cls, path: Path) -> Identity:
         """Read the identity of a file or folder. Raises OSError if nothing is at the path."""
         status, real = path.stat(), os.fsencode(os.path.realpath(path))
         machine = boot_id() if is_local_disk(path) else ""
         return cls(real, machine, status.st_dev, status.st_ino, status.st_ctime_ns)
 
-    def with_hashed_path(self) -> Self:
+    def with_hashed_path(self) -> Identity:
         """The same identity, for those who need not learn the path."""
-        return msgspec.structs.replace(self, path=blake2b(self.path, digest_size=16).digest())
+        return replace(self, path=blake2b(self.path, digest_size=16).digest())
 
     def is_at(self, path: Path) -> bool:
         """Whether this machine has the same file or folder at a path. Raises DiskError if the disk

@@ -1,4 +1,6 @@
-"""Owners, groups and extended attributes of files, for nodes that run as root and keep them."""
+"""Owners, groups and extended attributes of files."""
+
+from __future__ import annotations
 
 import contextlib
 import functools
@@ -7,10 +9,13 @@ import os
 import pwd
 import stat
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
-from strew.content.listing import Entry, Owner
 from strew.store.system.folders import NO_ATTRIBUTE, is_kept
 from strew.store.system.linux import O_PATH
+
+if TYPE_CHECKING:
+    from strew.content.listing import Entry, Owner
 
 _CAPABILITY = "security.capability"
 
@@ -18,20 +23,21 @@ _KEPT_PREFIXES = ("user.", "trusted.", _CAPABILITY, "system.posix_acl_")
 """The extended attributes that are published. Others belong to the machine, such as SELinux labels,
 or are set by other means."""
 
+PROGRAM_BITS = 0o6111
+"""A file without any of these bits in its mode gives a program no rights."""
+
 _OURS = "user.strew"
 
 
-def owner_of(status: os.stat_result) -> Owner:
-    """Who a file belongs to, by number and name."""
-    return Owner(status.st_uid, status.st_gid, _user(status.st_uid), _group(status.st_gid))
+def ids_of(owner: Owner) -> tuple[int, int]:
+    """The user and the group on this machine. A name that it knows counts more than the number."""
+    return _user_id(owner.user, owner.user_id), _group_id(owner.group, owner.group_id)
 
 
 def has_rights(path: str, status: os.stat_result) -> bool:
     """Whether a program runs with rights that its file gives: set-uid, set-gid or capabilities."""
     if status.st_mode & (stat.S_ISUID | stat.S_ISGID):
         return True
-    if not status.st_mode & (stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH):
-        return False
     try:
         return bool(os.getxattr(path, _CAPABILITY))
     except OSError:
@@ -61,30 +67,27 @@ def _unless_none() -> Iterator[None]:
 
 
 def give(folder_fd: int, name: str, entry: Entry) -> bool:
-    """Give an entry its owner and attributes. A name that this machine knows counts more than its
-    number. Returns False if the file system does not keep them. Raises OSError if a call fails for
-    another reason."""
-    is_all_kept = True
-    if entry.owner is not None:
-        user = _user_id(entry.owner.user, entry.owner.user_id)
-        group = _group_id(entry.owner.group, entry.owner.group_id)
-        is_all_kept = is_kept(
-            lambda: os.chown(name, user, group, dir_fd=folder_fd, follow_symlinks=False)
-        )
-    if entry.attributes and entry.kind != "link":
-        fd = os.open(name, O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder_fd)
-        try:
-            for key, value in entry.attributes.items():
-                if key.startswith(_KEPT_PREFIXES):
-                    set_it = functools.partial(os.setxattr, f"/proc/self/fd/{fd}", key, value)
-                    is_all_kept &= is_kept(set_it)
-        finally:
-            os.close(fd)
-    return is_all_kept
+    """Give an entry its owner and attributes. Returns False if the file system does not keep them.
+    Raises OSError if a call fails for another reason."""
+    fd = os.open(name, O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder_fd)
+    try:
+        return give_at(f"/proc/self/fd/{fd}", entry)
+    finally:
+        os.close(fd)
+
+
+def give_at(path: str, entry: Entry) -> bool:
+    """Like `give`, for a descriptor's path in /proc. That stands for a link itself too."""
+    calls = [functools.partial(os.chown, path, *ids_of(entry.owner))] if entry.owner else []
+    for key, value in (entry.attributes or {}).items():
+        if key.startswith(_KEPT_PREFIXES) and entry.kind != "link":
+            calls.append(functools.partial(os.setxattr, path, key, value))
+    return all(list(map(is_kept, calls)))
 
 
 @functools.lru_cache(1024)
-def _user(number: int) -> str:
+def user_name(number: int) -> str:
+    """The name of a user; empty if it has none."""
     try:
         return pwd.getpwuid(number).pw_name
     except KeyError:
@@ -92,7 +95,8 @@ def _user(number: int) -> str:
 
 
 @functools.lru_cache(1024)
-def _group(number: int) -> str:
+def group_name(number: int) -> str:
+    """The name of a group; empty if it has none."""
     try:
         return grp.getgrgid(number).gr_name
     except KeyError:

@@ -8,10 +8,14 @@ import re
 import resource
 from collections.abc import Iterator
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from strew.content.sizes import format_size
-from strew.errors import DiskError, NoRoomError
+from strew.errors import DiskError, InputChangedError, NoRoomError, UsageError
 from strew.store.system.private import keep_private
+
+if TYPE_CHECKING:
+    from strew.content.listing import Entry
 
 libc = ctypes.CDLL(None, use_errno=True)
 
@@ -22,6 +26,11 @@ NEED_BYTES_MIN = 16 * 1024 * 1024
 _UNSUPPORTED = (errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP)
 _REFUSED = (*_UNSUPPORTED, errno.EPERM, errno.EACCES, errno.EBADF)
 """Errors of fsync(2) on file systems that cannot flush folders."""
+
+_NO_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
+"""Errors of symlink(2) on FAT, exFAT and many network disks."""
+
+_REFUSED_NAMES = (errno.EILSEQ, errno.EINVAL, errno.ENAMETOOLONG)
 
 _KEEP_SIZE, _PUNCH_HOLE = 1, 2
 """Flags of fallocate(2)."""
@@ -39,6 +48,9 @@ overlayfs, ramfs and tmpfs."""
 
 _STATFS_BYTES_MAX = 256
 """Larger than struct statfs, which has 120 bytes on common platforms."""
+
+_FSYNC_FILES_MAX = 32
+"""The most files that are flushed one by one, as each fsync takes milliseconds."""
 
 _UNKNOWN_BYTES = 1 << 60
 
@@ -117,6 +129,23 @@ def as_disk_errors(doing: str, path: str | os.PathLike[str]) -> Iterator[None]:
         yield
     except OSError as error:
         raise disk_error(error, doing, path) from None
+
+
+@contextlib.contextmanager
+def as_refusals(entry: "Entry") -> Iterator[None]:
+    """Convert OSErrors to UsageErrors if this disk can never have the entry."""
+    try:
+        yield
+    except OSError as error:
+        if entry.kind == "link" and error.errno in _NO_LINKS:
+            hint = "the disk may have no symbolic links: choose a folder on another disk"
+        elif error.errno in _REFUSED_NAMES:
+            hint = "the disk may not take this name: choose a folder on another disk"
+        elif error.errno == errno.EFBIG:
+            hint = hint_for(error)
+        else:
+            raise
+        raise UsageError(f"cannot create {entry.path!r}: {reason_of(error)}", hint=hint) from None
 
 
 def no_room_error(
@@ -296,6 +325,11 @@ def syncfs_reports_errors() -> bool:
     return (int(major), int(minor)) >= (5, 8)
 
 
+def flushes_at_once(count: int) -> bool:
+    """Whether this many files are better flushed by `sync_file_system` than one by one."""
+    return count > _FSYNC_FILES_MAX and syncfs_reports_errors()
+
+
 def sync_file_system(fd: int) -> None:
     """syncfs(2): one flush for all files of a tree, instead of a journal commit per file."""
     call(libc.syncfs(fd))
@@ -307,9 +341,28 @@ def start_writing(fd: int) -> None:
     call(libc.sync_file_range(fd, zero, zero, ctypes.c_uint(2)))
 
 
-def inode_at(path: str | Path) -> int:
-    """The inode of what a path leads to; 0 if it cannot be found."""
-    try:
-        return os.stat(path).st_ino
-    except OSError:
-        return 0
+def write_all(fd: int, data: memoryview, offset_bytes: int) -> None:
+    """pwrite(2) of all the data. Raises OSError if the write fails."""
+    written = os.pwrite(fd, data, offset_bytes)
+    while written < len(data):  # interrupted by a signal, or the disk is almost full
+        written += os.pwrite(fd, data[written:], offset_bytes + written)
+
+
+def file_system_notes(not_kept: set[str], *, flushes_folders: bool) -> list[str]:
+    """The lines that tell a user what a file system cannot do."""
+    lines = []
+    if "permissions" in not_kept:
+        lines.append("the file system stores no permissions: files have those of the mount")
+    if others := sorted(not_kept - {"permissions"}):
+        lines.append(f"the file system does not keep {' and '.join(others)} of files")
+    if not flushes_folders:
+        lines.append("the file system cannot flush folders: run 'strew verify' after a power loss")
+    return lines
+
+
+def changed(path: str, how: str = "changed") -> InputChangedError:
+    """The error for a file of a source that is no longer as it was when strew looked at it."""
+    return InputChangedError(
+        f"{path!r} {how} while it was read",
+        hint="try again when no program writes to it, or leave it out with --exclude",
+    )

@@ -15,13 +15,13 @@ import threading
 import weakref
 from collections import Counter
 from collections.abc import Callable, Iterator
-from typing import Final, TypeAlias
+from typing import Final, Union
 
 from strew.content.sizes import DiskShare
 from strew.store.system.folders import folder_of, opened_folder, walk
 from strew.store.system.posix import KeptFreeError, free_bytes_at
 
-KeepFree: TypeAlias = int | DiskShare | None
+KeepFree = Union[int, DiskShare, None]
 """The setting: bytes, or a share of each disk; None if it is not set."""
 
 STATE_BYTES: Final = 256 * 1024

@@ -43,18 +43,6 @@ def is_used(path: str, idle_s: float | None = None) -> bool:
     return Uses(path).has(path, idle_s)
 
 
-def is_working_folder(path: str, *, of_this_process: bool = True) -> bool:
-    """Whether a process works in a folder or below it, as far as this one may see. The path is
-    absolute and without links."""
-    for process in (*_processes(), *["self"] * of_this_process):
-        with contextlib.suppress(OSError):  # another user's process, or it has ended
-            folder = os.readlink(link := f"/proc/{process}/cwd")
-            # in a container the same path can be another folder
-            if is_below(folder, path) and os.path.samefile(link, folder):
-                return True
-    return False
-
-
 def common_folder(path: str, others: Iterable[str]) -> str:
     """The folder for one `Uses` that knows a path, and as many others as are on its mount."""
     mount = mount_of(path)

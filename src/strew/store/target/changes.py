@@ -9,7 +9,6 @@
 Nothing about edits is stored. Content is hashed only if the mark does not fit."""
 
 import contextlib
-import errno
 import os
 import stat
 from enum import Enum, auto
@@ -17,9 +16,9 @@ from functools import cached_property
 
 from strew.content.bitfield import Bitfield
 from strew.store.chunks.copy import LocalCopy
-from strew.store.chunks.placement import is_signed
-from strew.store.system.folders import NOT_THERE, folder_of, kind_in, opened_folder, walk
-from strew.store.target.mark import Mark
+from strew.store.system.folders import kind_in, opened_folder, walk
+from strew.store.system.signatures import is_signed
+from strew.store.target.mark import Mark, mark_at
 
 
 class Ownership(Enum):
@@ -153,15 +152,3 @@ class Changes:
                     if not self.is_ours(parent_fd, entry.name, path):
                         paths.append(path)
         return sorted(paths)
-
-
-def mark_at(root: str) -> Mark | None:
-    """The mark of the file or folder at a target; None if it has none, or this user may not look.
-    Raises OSError if the disk fails: the files must not pass for a user's then."""
-    try:
-        with folder_of(root) as (folder_fd, name):
-            return Mark.read(folder_fd, name, name)
-    except OSError as error:
-        if error.errno not in (*NOT_THERE, errno.EACCES):
-            raise
-        return None

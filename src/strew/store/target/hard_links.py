@@ -23,9 +23,11 @@ from strew.content.listing import Entry
 from strew.content.manifest import MODE_MASK, Manifest
 from strew.errors import NotFoundError
 from strew.store.chunks.copy import LocalCopy
-from strew.store.chunks.placement import SIGNATURE_WORDS, sign
+from strew.store.chunks.placement import Files
 from strew.store.system.folders import OpenFolders
-from strew.store.target.changes import Changes, mark_at
+from strew.store.system.signatures import SIGNATURE_WORDS, sign
+from strew.store.target.changes import Changes
+from strew.store.target.mark import mark_at
 
 COMPARED_BYTES_MAX = 64 * 1024
 """Files up to this size are also shared if their content may have changed, but not their size and
@@ -42,6 +44,10 @@ class Linker(Protocol):
 
     signatures: "array[int]"
     old_artifact: ArtifactId | None
+    shared_at: Files | None = None
+    """Where the shared files are read, if `link` leaves them there."""
+    staged: Iterable[int] | None = None
+    """The entries that the `.part` gets, in order and with their folders; None for all."""
 
     def link(self, index: int, entry: Entry, folder_fd: int, *, replaces: bool = False) -> bool:
         """Link a file into an open folder of the new version; False if it must be created.

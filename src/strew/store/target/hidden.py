@@ -16,8 +16,7 @@ import os
 import unicodedata
 from collections.abc import Collection, Iterator
 
-from strew.content.digest import ArtifactId
-from strew.store.system.folders import kind_in
+from strew.store.system.folders import OPEN_SAFELY, kind_in
 
 PREFIX = ".strew-"
 OLD = ".old"
@@ -43,7 +42,7 @@ _ID_CHARS = 12
 """Length of the artifact's id in a hidden name, so that two versions get different names."""
 
 
-def of_artifact(name: str, artifact: ArtifactId, suffix: str) -> str:
+def of_artifact(name: str, artifact: str, suffix: str) -> str:
     """The hidden name of a file that belongs to a download."""
     return f"{PREFIX}{cut(name, NAME_BYTES_MAX)}-{_short(artifact)}.{suffix}"
 
@@ -56,6 +55,11 @@ def of_inode(name: str, inode: int, suffix: str) -> str:
 def probe_name() -> str:
     """A name for a file of this process that exists only for a moment."""
     return f"{PREFIX}{os.getpid()}.new"
+
+
+def is_probe(name: str) -> bool:
+    """Whether this is a name of `probe_name`."""
+    return name.startswith(PREFIX) and name.endswith(".new") and name[len(PREFIX) : -4].isdecimal()
 
 
 def inode_in(hidden_name: str) -> int:
@@ -137,7 +141,7 @@ def is_aside(name: str, target_name: str) -> bool:
     return bool(start) and os.fsencode(target_name).startswith(os.fsencode(start))
 
 
-def _short(artifact: ArtifactId) -> str:
+def _short(artifact: str) -> str:
     return artifact.removeprefix("blake3:")[:_ID_CHARS]
 
 
@@ -157,3 +161,28 @@ def cut(name: str, bytes_max: int) -> str:
     while letter_end and unicodedata.combining(name[letter_end]):
         letter_end -= 1
     return name[: letter_end or end]
+
+
+def parts_for(root: str) -> list[str]:
+    """The paths of the downloads to a target."""
+    folder, target = os.path.split(root)
+    try:
+        names = sorted(filter(is_part, os.listdir(folder)))
+    except OSError:
+        return []
+    return [os.path.join(folder, name) for name in names if is_of(name, target)]
+
+
+def is_own(folder_fd: int, status: os.stat_result) -> bool:
+    """Whether a file has the same owner as new files in this folder. On FAT and SMB that is the
+    user who mounted it."""
+    if status.st_uid == os.geteuid():
+        return True
+    probe = probe_name()
+    flags = os.O_CREAT | os.O_EXCL | OPEN_SAFELY
+    fd = os.open(probe, flags, 0o600, dir_fd=folder_fd)
+    try:
+        return os.fstat(fd).st_uid == status.st_uid
+    finally:
+        os.close(fd)
+        os.unlink(probe, dir_fd=folder_fd)

@@ -11,7 +11,6 @@ the old versions of its own target."""
 import contextlib
 import fcntl
 import os
-import re
 import stat
 import threading
 from collections.abc import Container
@@ -36,8 +35,6 @@ _LOOKING_MAX = 0.01
 _LOOKED_QUICKLY_S = 0.001
 _FOLDERS_MAX = 1024
 
-_PROBE = re.compile(re.escape(hidden.PREFIX) + r"\d+\.new")
-
 
 class Leftovers:
     """Deletes abandoned downloads beside targets, in the background. It is thread-safe."""
@@ -59,7 +56,7 @@ class Leftovers:
                 restore_old(folder, {target}, known)
                 self._deletion.find(folder, known)
         for name in self._names_in(folder):
-            if _PROBE.fullmatch(name):
+            if hidden.is_probe(name):
                 self._deletion.later(partial(_remove_probe, folder, name))
             elif name.endswith(hidden.OLD):
                 if hidden.is_of(name, target) and name not in known:
@@ -85,7 +82,7 @@ class Leftovers:
                 found = [name for name in os.listdir(folder) if name.startswith(hidden.PREFIX)]
             except OSError:
                 return []
-            names = [name for name in found if hidden.is_part(name) or _PROBE.fullmatch(name)]
+            names = [name for name in found if hidden.is_part(name) or hidden.is_probe(name)]
             names += [name for name in found if hidden.is_old(name) and name.endswith(hidden.OLD)]
             names += [
                 part
@@ -116,16 +113,6 @@ class Leftovers:
             self._deletion.remove(
                 os.path.join(folder, hidden.target_in(old, (target,))), OldVersion(old)
             )
-
-
-def parts_for(root: str) -> list[str]:
-    """The paths of the downloads to a target."""
-    folder, target = os.path.split(root)
-    try:
-        names = sorted(filter(hidden.is_part, os.listdir(folder)))
-    except OSError:
-        return []
-    return [os.path.join(folder, name) for name in names if hidden.is_of(name, target)]
 
 
 def is_unused_part(path: str) -> bool:

@@ -10,9 +10,9 @@ from blake3 import blake3
 
 from strew.content.manifest import Manifest
 from strew.store.chunks.copy import LocalCopy
-from strew.store.chunks.placement import is_signed
 from strew.store.chunks.states import CopyState
 from strew.store.system.folders import open_folder, remove, remove_in, walk
+from strew.store.system.signatures import is_signed
 
 _IS_KIND = {"file": stat.S_ISREG, "hard": stat.S_ISREG, "dir": stat.S_ISDIR, "link": stat.S_ISLNK}
 

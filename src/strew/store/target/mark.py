@@ -20,6 +20,8 @@ whose paths the mark has as foreign.
 Copying a file with its times and attributes copies the mark as well, which is correct: the content
 is the same. The inodes are others then, also that of the target, so they are not compared."""
 
+from __future__ import annotations
+
 import contextlib
 import errno
 import itertools
@@ -28,23 +30,31 @@ import stat
 import sys
 from array import array
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from hashlib import blake2b
-from typing import Self
+from typing import TYPE_CHECKING, NamedTuple
 
-import msgspec
-
-from strew.content.bitfield import Bitfield
-from strew.content.manifest import Manifest
-from strew.store.chunks.placement import SIGNATURE_WORDS
-from strew.store.system.folders import NO_ATTRIBUTE, OPEN_SAFELY, chmod_in
+from strew.store.system.folders import (
+    NO_ATTRIBUTE,
+    NOT_THERE,
+    OPEN_SAFELY,
+    chmod_in,
+    folder_of,
+    kind_at,
+    remove_in,
+)
 from strew.store.system.linux import O_PATH
+from strew.store.system.signatures import SIGNATURE_WORDS, WORD
 from strew.store.target import hidden
+
+if TYPE_CHECKING:
+    from strew.content.bitfield import Bitfield
+    from strew.content.manifest import Manifest
 
 ATTRIBUTE = "user.strew"
 
+_HASH = blake2b(digest_size=8)
 _HEADER = b"strew\x01"
-_WORD = (1 << 64) - 1
 _MARK_BYTES_MAX = 64 << 20
 """The size limit of a mark. Two million entries take 16 to 48 MB."""
 
@@ -54,10 +64,15 @@ UNFINISHED = "unfinished"
 _RECORD_END = b"\x00strew\x00r"
 """The last word of a mark with a record. The word before it has the length of the record."""
 
-_MANIFEST_BYTES_MAX = 16 << 20
+MANIFEST_BYTES_MAX = 16 << 20
+"""A larger manifest is left out of a mark."""
+
+_ARRAY, _SHORT_TEXT, _TEXT_8, _BYTES_32 = 0x90, 0xA0, 0xD9, 0xC6
+_LENGTH_BYTES = {_TEXT_8: 1, 0xC4: 1, 0xC5: 2, _BYTES_32: 4}
+"""The types of MessagePack in a record. A host of a copy may have no library for that format."""
 
 
-class MarkedArtifact(msgspec.Struct, frozen=True, array_like=True):
+class MarkedArtifact(NamedTuple):
     """The artifact that a target has. Each field is empty if it is not known."""
 
     for_released: str = ""
@@ -65,6 +80,10 @@ class MarkedArtifact(msgspec.Struct, frozen=True, array_like=True):
     artifact: str = ""
     manifest: bytes = b""
     name_digest: str = ""
+    changed_ns: str = ""
+    """The latest ctime of a folder's files after the merge. Released versions ignore it."""
+    runs: bytes = b""
+    """The digests of strew.store.merge.runs, which they ignore too."""
 
     @classmethod
     def of(
@@ -74,10 +93,11 @@ class MarkedArtifact(msgspec.Struct, frozen=True, array_like=True):
         manifest: bytes = b"",
         *,
         has_earlier_files: bool = False,
-    ) -> Self:
+    ) -> MarkedArtifact:
         """A record with which released versions keep files aside. They take "-" for another source,
         unless they fetch this very artifact by its id. They would then delete the files that stay
         of earlier versions, so a mark with such files names no source."""
+        manifest = manifest if len(manifest) <= MANIFEST_BYTES_MAX else b""
         return cls("" if has_earlier_files else "-", artifact, manifest, name_digest)
 
     @property
@@ -92,20 +112,20 @@ class Mark:
     """The entries that strew installed. An empty mark means: found at its path, not installed by
     strew, so nothing may be deleted."""
 
-    __slots__ = ("_accepted", "_stamps", "needs_inodes", "record")
+    __slots__ = ("_accepted", "_is_sorted", "_stamps", "needs_inodes", "record")
 
     def __init__(self, stamps: Iterable[int] = (), *, needs_inodes: bool = False) -> None:
         self.needs_inodes = needs_inodes
         """Whether files are compared by their inodes, too."""
         # A set would take eight times as much memory: trees have millions of files.
-        self._stamps = array("Q", sorted(array("Q", stamps)))
+        self._stamps, self._is_sorted = array("Q", stamps), False
         self._accepted: set[int] = set()
         self.record = MarkedArtifact()
 
     @classmethod
     def from_signatures(
-        cls, manifest: Manifest, signatures: "array[int]", have: Bitfield | None = None
-    ) -> "Mark":
+        cls, manifest: Manifest, signatures: array[int], have: Bitfield | None = None
+    ) -> Mark:
         """The mark of an artifact with these file signatures. With `have`, without files that lack
         chunks of it or have another length."""
         has_times = manifest.root.time_ns is not None
@@ -133,16 +153,25 @@ class Mark:
         return bool(self._stamps or self._accepted)
 
     def __len__(self) -> int:
-        return len(self._stamps)
+        return len(self._stamps) + len(self._accepted)
 
-    def is_in(self, other: "Mark") -> bool:
-        """Whether another mark has the same record, and all entries of this one."""
-        is_alike = (self.record, self.needs_inodes) == (other.record, other.needs_inodes)
-        return is_alike and all(map(other._has, self._all()))
+    def unpack(self) -> None:
+        """Make questions about all entries quicker, for more memory."""
+        self._accepted.update(self._stamps)
+        self._stamps = array("Q")
 
-    def copy(self) -> "Mark":
+    def amended(self, removed: Mark, added: Mark) -> Mark:
+        """This mark without the entries of one, and with those of another. All are unpacked."""
+        mark = self.copy()
+        mark._accepted -= removed._accepted
+        mark._accepted |= added._accepted
+        return mark
+
+    def copy(self) -> Mark:
         """A mark with the same entries, and without a record."""
-        return Mark(self._all(), needs_inodes=self.needs_inodes)
+        mark = Mark(needs_inodes=self.needs_inodes)
+        mark._stamps, mark._accepted = self._stamps, self._accepted.copy()
+        return mark
 
     def has(self, path: str, status: os.stat_result, link_target: str) -> bool:
         """Whether strew put this file, folder or link there, and nobody changed it since."""
@@ -160,11 +189,11 @@ class Mark:
         """Whether a file that had this many bytes was not written to since, whatever its length is
         now: disks cut files off, and set no time."""
         inode = status.st_ino if self.needs_inodes else 0
-        return self._has(_file_stamp(path, size_bytes, status.st_mtime_ns & _WORD, inode))
+        return self._has(_file_stamp(path, size_bytes, status.st_mtime_ns & WORD, inode))
 
     def has_published_time(self, path: str, size_bytes: int, time_ns: int) -> bool:
         """Whether the mark has a file of this length and published time, whatever its inode."""
-        return self._has(_file_stamp(path, size_bytes, time_ns & _WORD))
+        return self._has(_file_stamp(path, size_bytes, time_ns & WORD))
 
     def has_link(self, path: str, target: str) -> bool:
         """Whether strew put a link there that leads to `target`."""
@@ -191,26 +220,33 @@ class Mark:
 
     def knows_file(self, path: str, status: os.stat_result) -> bool:
         """Whether a regular file is as strew left it, whoever put it there."""
-        return self.has_file(path, status) or self._has(_found_stamp(path, status))
+        found = status.st_mtime_ns, status.st_ino, status.st_size
+        return self.is_own(path, *found) is not None
+
+    def is_own(self, path: str, time_ns: int, inode: int, size_bytes: int) -> bool | None:
+        """Whether strew put a regular file there, or found it; None if it is unknown or changed."""
+        stamp = _file_stamp(path, size_bytes, time_ns & WORD, self.needs_inodes and inode)
+        if stamp in self._accepted or self._is_written(stamp):
+            return True
+        return False if self._has(_found_stamp(path, time_ns, inode, size_bytes)) else None
 
     def knows_folder(self, path: str) -> bool:
         """Whether an artifact had this folder, whoever created it."""
         return self.has_folder(path) or self._has(_stamp("found", path))
 
-    def add(self, path: str, status: os.stat_result, link_target: str) -> None:
-        """Add a file, folder or link of strew's."""
-        if stat.S_ISDIR(status.st_mode):
-            self.add_folder(path, is_own=True)
-        elif stat.S_ISLNK(status.st_mode):
-            self._accepted.add(_stamp("link", path, link_target))
-        else:
-            for inode in {0, status.st_ino if self.needs_inodes else 0}:
-                time_ns = status.st_mtime_ns & _WORD
-                self._accepted.add(_file_stamp(path, status.st_size, time_ns, inode))
+    def add_link(self, path: str, target: str) -> None:
+        """Add a link of strew's."""
+        self._accepted.add(_stamp("link", path, target))
 
-    def add_found(self, path: str, status: os.stat_result) -> None:
-        """Add a user's file that has the content of the artifact."""
-        self._accepted.add(_found_stamp(path, status))
+    def add_file(self, path: str, signature: Sequence[int], *, is_own: bool = True) -> None:
+        """Add a file of strew's, or a user's file that has the content of the artifact."""
+        time_ns, inode, size_bytes = signature
+        if not is_own:
+            self._accepted.add(_found_stamp(path, time_ns, inode, size_bytes))
+            return
+        self._accepted.add(_file_stamp(path, size_bytes, time_ns))
+        if self.needs_inodes:
+            self._accepted.add(_file_stamp(path, size_bytes, time_ns, inode))
 
     def add_foreign(self, path: str) -> None:
         """Note that a file or link of strew's did not come by the name in the record."""
@@ -227,16 +263,15 @@ class Mark:
     def accept(self, path: str, status: os.stat_result) -> None:
         """Take a file for ours although its time changed: its content did not."""
         for inode in (0, status.st_ino):
-            time_ns = status.st_mtime_ns & _WORD
+            time_ns = status.st_mtime_ns & WORD
             self._accepted.add(_file_stamp(path, status.st_size, time_ns, inode))
-
-    def _all(self) -> Iterable[int]:
-        return itertools.chain(self._stamps, self._accepted)
 
     def _has(self, stamp: int) -> bool:
         return stamp in self._accepted or self._is_written(stamp)
 
     def _is_written(self, stamp: int) -> bool:
+        if not self._is_sorted:
+            self._stamps, self._is_sorted = array("Q", sorted(self._stamps)), True
         position = bisect_left(self._stamps, stamp)
         return position < len(self._stamps) and self._stamps[position] == stamp
 
@@ -244,33 +279,38 @@ class Mark:
         """Mark the file or folder `name`, which has or will have the name `target_name`. Raises
         OSError if the mark cannot be written."""
         status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
-        added = {*self._accepted, *([_root_stamp(status)] if self.needs_inodes else [])}
-        words = self._stamps[:]
-        words.extend(stamp for stamp in added if not self._is_written(stamp))
+        words, added = self._stamps[:], list(self._accepted)
+        if self.needs_inodes and _root_stamp(status) not in self._accepted:
+            added.append(_root_stamp(status))
+        words.fromlist(list(itertools.filterfalse(self._is_written, added)) if words else added)
         if sys.byteorder == "big":
             words.byteswap()
         record = self.record
-        short = msgspec.structs.replace(record, manifest=b"")
-        if len(record.manifest) > _MANIFEST_BYTES_MAX:
-            record = short
+        short = record._replace(manifest=b"", runs=b"")
         content = _HEADER + words.tobytes() + _encoded(record)
         beside = hidden.of_inode(target_name, status.st_ino, hidden.MARK)
-        is_attribute = _set_attribute(folder_fd, name, status, content)
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(beside, dir_fd=folder_fd)
-        if is_attribute:
+        if _set_attribute(folder_fd, name, status, content):
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(beside, dir_fd=folder_fd)
             return
         if record != short:  # the attribute goes with a folder that is moved
             without_manifest = _HEADER + words.tobytes() + _encoded(short)
             _set_attribute(folder_fd, name, status, without_manifest)
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
-        with open(os.open(beside, flags, 0o600, dir_fd=folder_fd), "wb") as file:
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
+        new = hidden.of_inode("..", status.st_ino, hidden.MARK)  # no target has this name
+        remove_in(folder_fd, new)
+        try:
+            with open(os.open(new, flags, 0o600, dir_fd=folder_fd), "wb") as file:
+                file.write(content)
+                file.flush()
+                os.fsync(file.fileno())
+            os.rename(new, beside, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+        except OSError:
+            remove_in(folder_fd, new)
+            raise
 
     @classmethod
-    def read(cls, folder_fd: int, name: str, target_name: str) -> "Mark | None":
+    def read(cls, folder_fd: int, name: str, target_name: str) -> Mark | None:
         """The mark of the file or folder `name`, which is or was installed as `target_name`; None
         if there is none. Raises OSError if it cannot be read."""
         try:
@@ -295,24 +335,83 @@ class Mark:
             words.byteswap()
         mark = cls(words)
         mark.record = record
-        mark.needs_inodes = mark._has(_root_stamp(status))
+        mark.needs_inodes = _root_stamp(status) in words
         return mark
+
+
+def mark_at(root: str) -> Mark | None:
+    """The mark of the file or folder at a target; None if it has none, or this user may not look.
+    Raises OSError if the disk fails: the files must not pass for a user's then."""
+    try:
+        with folder_of(root) as (folder_fd, name):
+            return Mark.read(folder_fd, name, name)
+    except OSError as error:
+        if error.errno not in (*NOT_THERE, errno.EACCES):
+            raise
+        return None
+
+
+def followed(root: str, *, is_tree: bool) -> str:
+    """The destination of a target that is a symbolic link, if that should be updated instead of the
+    link.
+
+    An administrator may have moved `app` to a larger disk and left a link. The link is followed if
+    it belongs to root or this user, and leads to something that strew installed, to an empty
+    folder, or to a free name. Otherwise the link itself is moved aside. Raises OSError if a disk
+    fails."""
+    try:
+        status = os.lstat(root)
+        if not stat.S_ISLNK(status.st_mode) or status.st_uid not in (0, os.geteuid()):
+            return root
+        real = os.path.realpath(root)
+        kind = kind_at(real)
+        if kind == "":
+            return real if os.path.isdir(os.path.dirname(real)) else root
+        if kind != ("dir" if is_tree else "file"):
+            return root
+        if kind == "dir" and not os.listdir(real):
+            return real
+    except OSError as error:
+        if error.errno not in (*NOT_THERE, errno.EACCES, errno.ENAMETOOLONG):
+            raise
+        return root
+    return real if mark_at(real) else root
 
 
 def _encoded(record: MarkedArtifact) -> bytes:
     """The end of a mark with this record, in whole words."""
     if record == MarkedArtifact():
         return b""
-    raw = msgspec.msgpack.encode(record)
+    raw = bytes([_ARRAY + len(record)])
+    for field in record:
+        data, kind = (field.encode(), _TEXT_8) if isinstance(field, str) else (field, _BYTES_32)
+        raw += bytes([kind]) + len(data).to_bytes(_LENGTH_BYTES[kind], "big") + data
     return bytes(-len(raw) % 8) + raw + len(raw).to_bytes(8, "little") + _RECORD_END
+
+
+def _decoded(raw: bytes) -> MarkedArtifact:
+    """Raises LookupError or ValueError if the record is damaged."""
+    fields, start = [b""] * len(MarkedArtifact._fields), 1
+    for number in range(min(raw[0] - _ARRAY, len(fields))):
+        kind, start = raw[start], start + 1
+        if not 0 <= (length := kind - _SHORT_TEXT) < 32:
+            length = int.from_bytes(raw[start : start + _LENGTH_BYTES[kind]], "big")
+            start += _LENGTH_BYTES[kind]
+        fields[number], start = raw[start : start + length], start + length
+    if start > len(raw):
+        raise ValueError("the record is cut off")
+    source, artifact, manifest, name, time, runs = fields
+    return MarkedArtifact(
+        source.decode(), artifact.decode(), manifest, name.decode(), time.decode(), runs
+    )
 
 
 def _split(content: bytes) -> tuple[bytes, MarkedArtifact]:
     """The content of a mark without its record, and that."""
     if content.endswith(_RECORD_END):
         length_bytes = int.from_bytes(content[-16:-8], "little")
-        with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
-            record = msgspec.msgpack.decode(content[-16 - length_bytes : -16], type=MarkedArtifact)
+        with contextlib.suppress(LookupError, ValueError):
+            record = _decoded(content[-16 - length_bytes : -16])
             return content[: -16 - length_bytes - -length_bytes % 8], record
     return content, MarkedArtifact()
 
@@ -367,13 +466,15 @@ def _root_stamp(status: os.stat_result) -> int:
 
 def _file_stamp(path: str, size_bytes: int, mtime_ns: int, inode: int = 0) -> int:
     """The stamp of a file. `inode` is 0 if the mark has no inodes."""
-    return _stamp("file", path, f"{size_bytes}/{mtime_ns}" + (f"/{inode}" if inode else ""))
+    more = f"{size_bytes}/{mtime_ns}/{inode}" if inode else f"{size_bytes}/{mtime_ns}"
+    return _stamp("file", path, more)
 
 
-def _found_stamp(path: str, status: os.stat_result) -> int:
-    return _stamp("found", path, f"{status.st_size}/{status.st_mtime_ns}/{status.st_ino}")
+def _found_stamp(path: str, time_ns: int, inode: int, size_bytes: int) -> int:
+    return _stamp("found", path, f"{size_bytes}/{time_ns & WORD}/{inode}")
 
 
 def _stamp(kind: str, path: str, more: str = "") -> int:
-    text = f"{kind}\0{path}\0{more}".encode("utf-8", "surrogateescape")
-    return int.from_bytes(blake2b(text, digest_size=8).digest(), "little")
+    state = _HASH.copy()
+    state.update(f"{kind}\0{path}\0{more}".encode("utf-8", "surrogateescape"))
+    return int.from_bytes(state.digest(), "little")

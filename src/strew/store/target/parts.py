@@ -33,6 +33,7 @@ from strew.store.system.folders import (
 from strew.store.system.pool import FilePool
 from strew.store.system.posix import (
     KeptFreeError,
+    as_refusals,
     disk_error,
     free_bytes_at,
     is_disk_full,
@@ -247,7 +248,8 @@ def _open_in(
         with opened_folder(folder_fd, name) as root_fd:
             if resumed:
                 remove_in(root_fd, copy_name(manifest))
-            shape.create_files(root_fd, manifest, has_file, is_resumed=resumed)
+            only = linker.staged if linker is not None else None
+            shape.create_files(root_fd, manifest, has_file, is_resumed=resumed, only=only)
     return inode, *(loaded or (ClaimList.create(folder_fd, claims, inode, count), bytes(count)))
 
 
@@ -359,20 +361,20 @@ def _make_file(
         if (
             not status.st_mode & stat.S_IWUSR
             and status.st_nlink == 1
-            and _is_own(folder_fd, status)
+            and hidden.is_own(folder_fd, status)
         ):
             give_mode(folder_fd, name, _OWNER_FILE)
     file = manifest.entries[0]
-    with shape.as_refusals(file):
+    with as_refusals(file):
         fd = os.open(name, os.O_RDWR | os.O_CREAT | OPEN_SAFELY, _OWNER_FILE, dir_fd=folder_fd)
     try:
         status = os.fstat(fd)
         if not stat.S_ISREG(status.st_mode):
             raise _foreign_file(name, "not a regular file")
-        if status.st_nlink != 1 or (kind and not _is_own(folder_fd, status)):
+        if status.st_nlink != 1 or (kind and not hidden.is_own(folder_fd, status)):
             raise _foreign_file(name, "linked elsewhere or of another user")
         give_open_mode(fd, _OWNER_FILE)
-        with shape.as_refusals(file):
+        with as_refusals(file):
             if file.size_bytes and file.extents is None:
                 preallocate(fd, file.size_bytes, in_memory=is_cached)
             os.ftruncate(fd, file.size_bytes)
@@ -389,25 +391,10 @@ def _make_tree(folder_fd: int, name: str, manifest: Manifest) -> tuple[int, int,
     if not kind:
         os.mkdir(name, OWNER_FOLDER, dir_fd=folder_fd)
     status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
-    if kind and not _is_own(folder_fd, status):
+    if kind and not hidden.is_own(folder_fd, status):
         raise _foreign_file(name, "of another user")
     give_mode(folder_fd, name, OWNER_FOLDER | status.st_mode & stat.S_ISGID)
     return status.st_ino, status.st_uid, bool(kind)
-
-
-def _is_own(folder_fd: int, status: os.stat_result) -> bool:
-    """Whether a file has the same owner as new files in this folder. On FAT and SMB that is the
-    user who mounted it."""
-    if status.st_uid == os.geteuid():
-        return True
-    probe = hidden.probe_name()
-    flags = os.O_CREAT | os.O_EXCL | OPEN_SAFELY
-    fd = os.open(probe, flags, _OWNER_FILE, dir_fd=folder_fd)
-    try:
-        return os.fstat(fd).st_uid == status.st_uid
-    finally:
-        os.close(fd)
-        os.unlink(probe, dir_fd=folder_fd)
 
 
 def _foreign_file(name: str, what: str) -> DiskError:

@@ -5,18 +5,14 @@ processes. For the same reason it keeps the times of files until it ends."""
 
 import contextlib
 import errno
-import fcntl
 import os
 import stat
-import time
 from collections.abc import Iterator
 from functools import partial
 
-from strew import clocks
 from strew.content.listing import Entry
-from strew.errors import DiskError, InUseError
+from strew.errors import DiskError
 from strew.store.chunks.copy import LocalCopy
-from strew.store.chunks.placement import SIGNATURE_WORDS, doubt
 from strew.store.chunks.states import CopyEvent, CopyState
 from strew.store.system.folders import (
     OPEN_SAFELY,
@@ -28,13 +24,11 @@ from strew.store.system.folders import (
 )
 from strew.store.system.linking import copy_file
 from strew.store.system.posix import as_disk_errors
+from strew.store.system.signatures import SIGNATURE_WORDS, doubt
 from strew.store.target import hidden, shape
-from strew.store.target.changes import Changes, Ownership, mark_at
-
-WAIT_S = 30.0
-"""How long an installation waits until another process has repaired the files it replaces."""
-
-_POLL_S = 0.05
+from strew.store.target.changes import Changes, Ownership
+from strew.store.target.locks import excluded, is_lock_of, lock
+from strew.store.target.mark import mark_at
 
 _TIME_NS_MAX = (1 << 63) - 1
 """The largest positive time in a signature. Larger values are times before 1970."""
@@ -151,7 +145,7 @@ def _keep_edited(copy: LocalCopy) -> None:
             _copy_aside(copy, edited)
     copy.placement.close_files()
     copy.lose_missing_files(entry.path for entry in edited if entry.kind == "file")
-    if copy.repair_lock >= 0 and not _is_lock_of(copy.repair_lock, copy.root):
+    if copy.repair_lock >= 0 and not is_lock_of(copy.repair_lock, copy.root):
         os.close(copy.repair_lock)  # the locked file was moved aside
         copy.repair_lock = -1
         copy.repair_lock = lock(copy.root)
@@ -245,60 +239,9 @@ def _add_to_mark(copy: LocalCopy, created: dict[str, int]) -> None:
         mark.write(folder_fd, name, name)
 
 
-def lock(root: str) -> int:
-    """Lock the file or folder at `root` until the returned descriptor is closed. Returns -1 if the
-    file system has no locks. Raises InUseError if another process repairs it."""
-    while True:
-        try:
-            with folder_of(root) as (folder_fd, name):
-                fd = os.open(name, os.O_RDONLY | OPEN_SAFELY, dir_fd=folder_fd)
-        except OSError:
-            return -1
-        try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            os.close(fd)
-            raise InUseError(
-                f"another strew process is repairing {root!r}", hint="wait until it has finished"
-            ) from None
-        except OSError:
-            os.close(fd)
-            return -1
-        if _is_lock_of(fd, root):
-            return fd
-        os.close(fd)  # it was replaced in the meantime
-
-
-@contextlib.contextmanager
-def excluded(root: str, wait_s: float) -> Iterator[None]:
-    """Wait until no other process repairs the file or folder at `root`, and let none begin until
-    the context ends. Raises InUseError if a repair still runs after `wait_s`."""
-    end_s = clocks.monotonic_s() + wait_s
-    while True:
-        try:
-            fd = lock(root)
-            break
-        except DiskError:
-            if clocks.monotonic_s() >= end_s:
-                raise
-        time.sleep(_POLL_S)
-    try:
-        yield
-    finally:
-        if fd >= 0:
-            os.close(fd)
-
-
 def _is_locked(root: str) -> bool:
     try:
         with excluded(root, 0.0):
             return False
     except DiskError:
         return True
-
-
-def _is_lock_of(fd: int, root: str) -> bool:
-    try:
-        return os.path.samestat(os.fstat(fd), os.lstat(root))
-    except OSError:
-        return False

@@ -6,10 +6,9 @@ sticky bits. Files belong to the user who runs strew. The group is inherited fro
 its setgid bit is kept for all folders below."""
 
 import contextlib
-import errno
 import os
 import stat
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import islice
 
@@ -36,13 +35,13 @@ from strew.store.system.folders import (
 )
 from strew.store.system.linking import link_or_copy
 from strew.store.system.posix import (
-    hint_for,
+    as_refusals,
+    flushes_at_once,
     keeps_modes,
     preallocate,
     reason_of,
     sync_file_system,
     sync_folder,
-    syncfs_reports_errors,
 )
 from strew.store.target import hidden
 
@@ -50,9 +49,6 @@ _PREALLOCATE_BYTES_MIN = 1024 * 1024
 """The minimum size of a file that is preallocated. For ten thousand small files, preallocation
 costs more than the early detection of a full disk saves."""
 
-_FSYNC_FILES_MAX = 32
-"""The most files that are flushed one by one. Trees with more files are flushed with a single
-syncfs(2), if that reports errors; each fsync takes milliseconds."""
 
 _ENTRIES_LOOKED_AT = 4096
 """Entries that are counted to see whether there are that many files."""
@@ -62,10 +58,6 @@ _KIND_ON_DISK = {"file": "file", "hard": "file", "dir": "dir", "link": "other"}
 
 _OWNER_FILE = 0o600
 
-_NO_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
-"""Errors of symlink(2) on FAT, exFAT and many network disks."""
-
-_REFUSED_NAMES = (errno.EILSEQ, errno.EINVAL, errno.ENAMETOOLONG)
 
 HasFile = Callable[[int, Entry, int], bool]
 
@@ -89,17 +81,19 @@ def create_files(
     has_file: HasFile = lambda index, entry, folder_fd: False,
     *,
     is_resumed: bool = False,
+    only: Iterable[int] | None = None,
 ) -> None:
     """Make a tree's folders and files of full length; those that are there stay. `has_file` may put
     a file there itself, given its entry and open folder. In a `.part` that `is_resumed`, files that
-    also have another name are replaced: it may be that of an old version.
+    also have another name are replaced: it may be that of an old version. `only` selects entries.
 
     Raises UsageError if the disk cannot have an entry, such as a link on FAT, and OSError if one
     cannot be created."""
     has_links = False
     folders = OpenFolders(root_fd)
     try:
-        for index, entry in enumerate(manifest.entries):
+        entries = manifest.entries
+        for index, entry in enumerate(entries) if only is None else ((i, entries[i]) for i in only):
             if entry.kind == "hard" or (entry.kind == "link" and has_links):
                 continue
             parent, _, name = entry.path.rpartition("/")
@@ -116,23 +110,6 @@ def create_files(
                     _create_file(folder_fd, name, entry)
     finally:
         folders.close()
-
-
-@contextlib.contextmanager
-def as_refusals(entry: Entry) -> Iterator[None]:
-    """Convert OSErrors to UsageErrors if this disk can never have the entry."""
-    try:
-        yield
-    except OSError as error:
-        if entry.kind == "link" and error.errno in _NO_LINKS:
-            hint = "the disk may have no symbolic links: choose a folder on another disk"
-        elif error.errno in _REFUSED_NAMES:
-            hint = "the disk may not take this name: choose a folder on another disk"
-        elif error.errno == errno.EFBIG:
-            hint = hint_for(error)
-        else:
-            raise
-        raise UsageError(f"cannot create {entry.path!r}: {reason_of(error)}", hint=hint) from None
 
 
 def is_created_late(entry: Entry) -> bool:
@@ -254,7 +231,7 @@ def flush(placement: Placement, manifest: Manifest) -> bool:
     After an OSError, do not retry."""
     flushes_folders = True
     files = sum(1 for entry in islice(manifest.entries, _ENTRIES_LOOKED_AT) if entry.kind == "file")
-    if files > _FSYNC_FILES_MAX and syncfs_reports_errors():
+    if flushes_at_once(files):
         fd = placement.open_folder("")
         try:
             sync_file_system(fd)

@@ -17,28 +17,26 @@ nobody finds it any more, before it is deleted or moved into the store."""
 import contextlib
 import errno
 import os
-import stat
 from collections.abc import Callable, Collection, Container
 
 from strew.errors import DiskError
 from strew.store.chunks.copy import LocalCopy, OldVersion
 from strew.store.system import mounts
 from strew.store.system.folders import (
-    NOT_THERE,
     exchange_at_once,
     folder_of,
-    kind_at,
     kind_in,
     move,
     open_folder,
     opened_folder,
+    remove_empty,
     remove_in,
 )
 from strew.store.system.usage import is_used
 from strew.store.target import hidden
-from strew.store.target.changes import Changes, mark_at
+from strew.store.target.changes import Changes
 from strew.store.target.mark import Mark
-from strew.store.target.user_files import UserFiles, delete_ours, delete_ours_at, remove_empty
+from strew.store.target.user_files import UserFiles, delete_ours, delete_ours_at
 
 
 def take_place(
@@ -141,33 +139,6 @@ def delete_old(
         if aside := _name_rest(folder_fd, old.name, name):
             notes.append(f"files added to its old version were moved to {aside!r}")
     return tuple(notes)
-
-
-def followed(root: str, *, is_tree: bool) -> str:
-    """The destination of a target that is a symbolic link, if that should be updated instead of the
-    link.
-
-    An administrator may have moved `app` to a larger disk and left a link. The link is followed if
-    it belongs to root or this user, and leads to something that strew installed, to an empty
-    folder, or to a free name. Otherwise the link itself is moved aside. Raises OSError if a disk
-    fails."""
-    try:
-        status = os.lstat(root)
-        if not stat.S_ISLNK(status.st_mode) or status.st_uid not in (0, os.geteuid()):
-            return root
-        real = os.path.realpath(root)
-        kind = kind_at(real)
-        if kind == "":
-            return real if os.path.isdir(os.path.dirname(real)) else root
-        if kind != ("dir" if is_tree else "file"):
-            return root
-        if kind == "dir" and not os.listdir(real):
-            return real
-    except OSError as error:
-        if error.errno not in (*NOT_THERE, errno.EACCES, errno.ENAMETOOLONG):
-            raise
-        return root
-    return real if mark_at(real) else root
 
 
 def _edited_notes(name: str, asides: dict[str, str]) -> list[str]:

@@ -24,13 +24,14 @@ from strew.store.system.folders import (
     join,
     kind_in,
     opened_folder,
+    remove_empty,
     remove_in,
     unlocked,
     walk,
 )
 from strew.store.target import hidden
-from strew.store.target.changes import Changes, mark_at
-from strew.store.target.mark import Mark
+from strew.store.target.changes import Changes
+from strew.store.target.mark import Mark, mark_at
 
 
 class UserFiles:
@@ -284,17 +285,6 @@ def mark_as_found(root: str) -> None:
     with contextlib.suppress(OSError), folder_of(root) as (folder_fd, name):
         if Mark.read(folder_fd, name, name) is None:
             Mark().write(folder_fd, name, name)
-
-
-def remove_empty(folder_fd: int, name: str) -> bool:
-    """Delete a folder if it is empty."""
-    try:
-        os.rmdir(name, dir_fd=folder_fd)
-    except OSError as error:
-        if error.errno in (errno.ENOTEMPTY, errno.EEXIST, errno.EBUSY):
-            return False
-        raise
-    return True
 
 
 def _is_among(inodes: "array[int] | None", inode: int) -> bool:

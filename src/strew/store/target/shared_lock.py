@@ -3,15 +3,13 @@
 flock may be missing there, or be local to each machine. But only one machine can create a file. The
 one that has created it touches it regularly, and the others delete it if that stops."""
 
-import asyncio
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, Never
+from typing import Final
 
 from strew import clocks
 from strew.store.target.hidden import NAME_BYTES_MAX, cut
-from strew.tasks import in_thread
 
 TOUCH_EVERY_S: Final = 2.0
 
@@ -59,13 +57,11 @@ class SharedTargetLock:
             self._seen, self._seen_s = (status.st_ino, status.st_mtime_ns), clocks.monotonic_s()
         return holder == self._holder or clocks.monotonic_s() - self._seen_s > SILENT_S
 
-    async def keep(self) -> Never:
-        """Show the other machines that this one is alive, until cancelled."""
-        while True:
-            await asyncio.sleep(TOUCH_EVERY_S)
-            with suppress(OSError):
-                if self._is_ours:
-                    await in_thread(os.utime, self._path)
+    def touch(self) -> None:
+        """Show the other machines that this one is alive. It is due every TOUCH_EVERY_S."""
+        with suppress(OSError):
+            if self._is_ours:
+                os.utime(self._path)
 
     def end(self) -> None:
         """Let the next machine begin; later calls are ignored."""

@@ -1,0 +1,122 @@
+"""Compares the files of a host with the sender's digests of their blocks, and writes the new files
+to the stage. A block that the old file has is not sent. It is looked for at the same distance from
+the beginning and from the end, which covers edits in place, appending, and one insertion."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby
+from typing import TYPE_CHECKING, Optional
+
+from strew.client.copy.login.channel import Channel
+from strew.client.copy.login.frames import BLOCK_BYTES, DIGEST_BYTES, Range, blocks_of, digest
+from strew.store.merge.change_set import ChangeSet
+from strew.store.merge.survey import DIFFERS, SAME, UNDECIDED, Survey, extents_of, indexes_of
+from strew.store.merge.tree import Tree
+from strew.store.system.posix import as_refusals, write_all
+
+if TYPE_CHECKING:
+    from strew.content.listing import Entry
+
+Doubts = Mapping[int, Optional[Sequence[tuple[int, int]]]]
+"""See strew.content.layout.doubtful_ranges."""
+
+
+def decide(survey: Survey, doubts: Doubts | None, channel: Channel) -> None:
+    """Decide the undecided files of a survey. `doubts` is None if the sender does not know the
+    version in the mark."""
+    entries, contents, ranges = survey.version.entries, survey.contents, list[Range]()
+    unknown = range(len(entries)) if doubts is None else indexes_of(0, survey.is_known)
+    doubts = {**(doubts or {}), **dict.fromkeys(unknown)}
+    contents[:] = contents.replace(bytes([UNDECIDED]), bytes([SAME]))
+    for index in sorted(filter(contents.__getitem__, doubts)):
+        entry = entries[index]
+        if entry.extents is not None and not survey.has_holes(entry):
+            contents[index] = DIFFERS
+        elif (some := doubts[index]) is None:
+            ranges += _ranges_of(index, entry)
+        else:
+            ranges += ((index, offset, length) for offset, length in some)
+    for index, fd, blocks in _old_files(survey, ranges, channel):
+        if any(_block_in(fd, [at], length, wanted) is None for (_, at, length), wanted in blocks):
+            contents[index] = DIFFERS
+
+
+def fill(stage: Tree, change_set: ChangeSet, channel: Channel, rate: float | None) -> None:
+    """Write the files that are added or replaced. `rate` limits how fast the sender sends."""
+    survey, entries = change_set.survey, change_set.survey.version.entries
+    files = [index for index in change_set.new if entries[index].kind == "file"]
+    missing = {index: _ranges_of(index, entries[index]) for index in files}
+    old = [each for index in files if _may_reuse(change_set, index) for each in missing[index]]
+    for index, old_fd, blocks in _old_files(survey, old, channel):
+        entry, missing[index] = entries[index], []
+        shift = os.fstat(old_fd).st_size - entry.size_bytes if old_fd >= 0 else 0
+        with _staged(stage, entry) as fd:
+            for (_, at, length), wanted in blocks:
+                if data := _block_in(old_fd, [at, at + shift] if shift else [at], length, wanted):
+                    write_all(fd, memoryview(data), at)
+                else:
+                    missing[index].append((index, at, length))
+    if ranges := [each for index in files for each in missing[index]]:
+        channel.ask("data", ranges=ranges, rate_bytes_per_s=rate)
+    for index in files:
+        with _staged(stage, entries[index]) as fd:
+            for _, at, length in missing[index]:
+                while length:
+                    write_all(fd, piece := channel.data(length), at)
+                    at, length = at + len(piece), length - len(piece)
+
+
+def _ranges_of(index: int, entry: Entry) -> list[Range]:
+    return [(index, offset, length) for offset, length in extents_of(entry) if length]
+
+
+def _may_reuse(change_set: ChangeSet, index: int) -> bool:
+    survey = change_set.survey
+    if change_set.actions[index] == "add":
+        return False
+    status = survey.files.status(survey.version.entries[index].path)
+    is_long = status is not None and stat.S_ISREG(status.st_mode) and status.st_size > BLOCK_BYTES
+    return is_long or survey.contents[index] == SAME
+
+
+def _old_files(
+    survey: Survey, ranges: list[Range], channel: Channel
+) -> Iterator[tuple[int, int, Iterator[tuple[Range, bytes]]]]:
+    """Each file of the ranges: its index, its descriptor at the target or -1, and its blocks with
+    their digests in the source."""
+    if not ranges:
+        return
+    channel.ask("digests", ranges=ranges)
+    joined = channel.answer()
+    digests = (joined[at : at + DIGEST_BYTES] for at in range(0, len(joined), DIGEST_BYTES))
+    for index, blocks in groupby(zip(blocks_of(ranges), digests), lambda pair: pair[0][0]):
+        channel.step()
+        with contextlib.ExitStack() as stack:
+            try:
+                fd = stack.enter_context(survey.files.opened(survey.version.entries[index].path))
+            except (FileNotFoundError, PermissionError):
+                fd = -1
+            yield index, fd, blocks
+
+
+def _block_in(fd: int, offsets: list[int], length: int, wanted: bytes) -> bytes | None:
+    found = (os.pread(fd, length, offset) for offset in offsets if fd >= 0 and offset >= 0)
+    return next((data for data in found if digest(data) == wanted), None)
+
+
+@contextlib.contextmanager
+def _staged(stage: Tree, entry: Entry) -> Iterator[int]:
+    with as_refusals(entry), stage.opened(entry.path, os.O_WRONLY | os.O_CREAT) as fd:
+        if entry.extents is not None:
+            os.ftruncate(fd, entry.size_bytes)
+        yield fd
+        with contextlib.suppress(
+            OSError
+        ):  # the merge would set them by name, and reports a failure
+            os.fchmod(fd, entry.mode & 0o777 | 0o600 if stage.is_tree else 0o600)
+            if entry.time_ns is not None:
+                os.utime(fd, ns=(entry.time_ns, entry.time_ns))

@@ -1,0 +1,208 @@
+"""The source of a copy, as the sender offers it: to the logins once it is read, and by a node once
+a host needs one. A source that is no path needs the node from the start."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING
+
+from strew.client.copy.login.answers import Answers
+from strew.client.copy.source import Source, stamp_of
+from strew.client.loading import lean_aiohttp, without_collection
+from strew.client.output.listener import Listener, run_with_progress
+from strew.client.output.text import counted, first_few
+from strew.client.push.known_digests import known_digests
+from strew.client.push.last_push import subject_of_share, update_last_push
+from strew.client.push.local_input import tell_of_reading, without_own_folders
+from strew.client.push.request import is_path
+from strew.client.share_request import Share
+from strew.content.manifest import Manifest
+from strew.errors import DiskError, InputChangedError, StrewError
+from strew.late_imports import import_late
+from strew.settings.settings import Settings
+from strew.store.ingest.in_use import SourceInUse
+from strew.store.ingest.scanning import CHANGED, LISTED_MAX, REMOVED, SPECIAL, UNREADABLE
+from strew.store.merge.rules import MergeRules
+from strew.store.system.textfile import expanded
+from strew.tasks import in_thread
+
+if TYPE_CHECKING:
+    from strew.client.share import Shared
+
+ATTEMPTS_MAX = 10
+"""Each attempt logs in at the hosts again."""
+
+_WHY_NOT_COPIED = {
+    CHANGED: "changed during the copy",
+    REMOVED: "vanished during the copy",
+    UNREADABLE: "this user may not read",
+    SPECIAL: "cannot travel, as FIFOs, sockets and devices do not",
+}
+
+
+class Offer:
+    """`run` must be running for the coroutines that wait for a part of it. It must be closed."""
+
+    def __init__(self, share: Share, settings: Settings, out: Listener, rules: MergeRules) -> None:
+        self.share = share
+        self.manifest: Manifest | None = None
+        """None until the source is read; all hosts may fail before that."""
+        self.attempt = 1
+        self.is_sending = False
+        self.sent_bytes = self.saved_bytes = 0
+        self._settings, self._out, self._rules = settings, out, rules
+        source = share.push.source
+        self.path = expanded(source) if isinstance(source, str) and is_path(source) else None
+        self._files: SourceInUse | None = None
+        self._begin()
+
+    def _begin(self) -> None:
+        loop = asyncio.get_running_loop()
+        self.needs_node = asyncio.Event()
+        self._answers: asyncio.Future[Answers] = loop.create_future()
+        self._shared: asyncio.Future[Shared] = loop.create_future()
+
+    async def answers(self) -> Answers:
+        return await asyncio.shield(self._answers)
+
+    async def shared(self) -> Shared:
+        self.needs_node.set()
+        return await asyncio.shield(self._shared)
+
+    async def described(self) -> tuple[str, bool, Source | None]:
+        """The name, whether it is that of a folder, and what identifies a path on a host."""
+        if self.path is not None and await in_thread(os.path.exists, self.path):
+            source = await in_thread(Source.of, self.path)
+            return os.fsdecode(source.name), await in_thread(self.path.is_dir), source
+        manifest = (await self.answers()).manifest
+        if self.path is not None:
+            return manifest.root.path, manifest.is_tree, await in_thread(Source.of, self.path)
+        return manifest.root.path, manifest.is_tree, None
+
+    def stamp(self, manifest: Manifest) -> bytes:
+        return stamp_of(self.path, manifest) if self.path is not None else b""
+
+    async def run(self) -> None:
+        """Offer the source until cancelled. Raises StrewError if it cannot be read, or changes."""
+        if self.path is not None:
+            await self._read()
+            await self.needs_node.wait()
+        with without_collection(), lean_aiohttp():
+            await import_late("strew.client.share")
+        from strew.client.share import shared
+
+        async with shared(self.share, self._settings, self._out, self._files) as source:
+            if not self._answers.done():
+                self.manifest, store = source.manifest, source.process.store
+                read_chunk = partial(store.read, source.manifest.id)
+                self._answers.set_result(Answers(source.manifest, read_chunk))
+            self._shared.set_result(source)
+            await self._watch(source)
+
+    async def _watch(self, source: Shared) -> None:
+        counts = 0, 0
+
+        def count() -> None:  # a node forgets them when it finds its source changed
+            nonlocal counts
+            counts = max(counts, (source.sent_bytes, source.saved_bytes))
+
+        try:
+            await source.watch(count)
+        except InputChangedError:
+            if self._files is not None:
+                lost = source.process.store.bitfield(source.manifest.id).missing()
+                self._files.lost_chunks.update(lost)
+            raise
+        finally:
+            count()
+            self.sent_bytes += counts[0]
+            self.saved_bytes += counts[1]
+
+    async def _read(self) -> None:
+        assert self.path is not None
+        path, out, is_first = self.path, self._out, self._files is None
+        files = await in_thread(self._list) if self._files is None else self._files
+        self._files = files
+        with closing(out.progress()) as progress:
+            await run_with_progress(files.read, progress, path.name, "reading")
+        self.manifest, known = files.manifest, files.known
+        if is_first:
+            await tell_of_reading(
+                path,
+                files.manifest,
+                files.scanned.notes,
+                files.scanned.kept,
+                out,
+                deletes=self._rules.deletes == "all",
+            )
+            if known.failure:
+                out.warn(
+                    f"cannot write {str(known.path)!r}: {known.failure}; the next copy reads all "
+                    "files"
+                )
+            elif known.is_new:
+                name = files.manifest.name
+                out.note(f"kept the digests of {name} in {known.path}; 'strew gc' deletes them")
+        self._answers.set_result(await in_thread(Answers, files.manifest, files.chunk, files))
+
+    def _list(self) -> SourceInUse:
+        assert self.path is not None
+        known = known_digests(self._settings, self.path, reads_all=self._rules.reads_all)
+        return SourceInUse(
+            self.path, without_own_folders(self.share.push.kept, self._settings), known
+        )
+
+    async def revise(self, error: InputChangedError) -> None:
+        """Leave out what has changed, for another `run`. Raises the error if that cannot help."""
+        if self._files is None or not self._answers.done():
+            raise error
+        if self.attempt == ATTEMPTS_MAX:
+            self._files.known.forget()
+            raise InputChangedError(
+                f"files of {str(self.path)!r} have changed in each of {ATTEMPTS_MAX} attempts, "
+                f"such as {first_few(list(map(repr, self._files.left_out)), 3)}",
+                hint=error.hint,
+            )
+        await in_thread(self._files.revise)
+        self._out.note("the source has changed, so the hosts that are not done begin again")
+        self.attempt += 1
+        self._begin()
+
+    async def keep_for_patches(self) -> None:
+        """Keep a copy of what hosts have now, if their link is slow."""
+        if self._shared.done() and (last := self._shared.result().last) is not None:
+            await last.keep()
+        elif (files := self._files) is not None and self._answers.done():
+            subject = subject_of_share(files.manifest)
+            await update_last_push(self._settings, subject, files.manifest, files.chunk)
+
+    def report(self) -> StrewError | None:
+        """Name the paths that were left out, or have changed. Returns the error for the exit
+        code."""
+        left_out = self._files.left_out if self._files is not None else {}
+        for reason, why in _WHY_NOT_COPIED.items():
+            if paths := [repr(path) for path, found in left_out.items() if found == reason]:
+                count = counted(len(paths), "path")
+                self._out.warn(f"left out {count} that {why}: {first_few(paths, LISTED_MAX)}")
+        outdated = list(map(repr, self._files.outdated())) if self._files is not None else []
+        if outdated:
+            self._out.warn(
+                f"{counted(len(outdated), 'file')} changed during the copy, so hosts may have an "
+                f"earlier version: {first_few(outdated, LISTED_MAX)}"
+            )
+        if paths := [repr(path) for path, found in left_out.items() if found != SPECIAL]:
+            message = f"all was copied except {first_few(paths, 3)}"
+        elif outdated:
+            message = f"all was copied, but {first_few(outdated, 3)} changed meanwhile"
+        else:
+            return None
+        if UNREADABLE in left_out.values():
+            return DiskError(message, hint="check the permissions, or use --exclude")
+        return InputChangedError(message, hint="run the same command again, or use --exclude")
+
+    def close(self) -> None:
+        if self._files is not None:
+            self._files.close()

@@ -1,0 +1,139 @@
+"""The stage of a merge: a private folder with the entries that are added or replaced, at the paths
+that they get. For a single file it is that file."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from collections.abc import Collection
+from functools import partial
+from typing import TYPE_CHECKING
+
+from strew.store.merge.change_set import ChangeSet
+from strew.store.merge.survey import extents_of
+from strew.store.merge.tree import ROOT, Tree
+from strew.store.system.folders import OWNER_FOLDER, remove, remove_in
+from strew.store.system.linking import copy_range, have_same_content, link_or_copy
+from strew.store.system.posix import as_refusals, flushes_at_once, sync_file_system, sync_folder
+from strew.store.system.room import Room
+from strew.store.system.signatures import sign
+from strew.store.target.hidden import probe_name
+
+if TYPE_CHECKING:
+    from strew.content.listing import Entry
+
+
+def make_folders(stage: Tree, change_set: ChangeSet) -> None:
+    """Create the folders that a stage needs. Raises UsageError if the disk refuses a name."""
+    for index in change_set.staged:
+        if (entry := change_set.survey.version.entries[index]).kind == "dir":
+            folder_fd, name = stage.writable_parent_of(entry.path)
+            with as_refusals(entry), contextlib.suppress(FileExistsError):
+                os.mkdir(name, OWNER_FOLDER, dir_fd=folder_fd)
+
+
+def link_unchanged(stage: Tree, change_set: ChangeSet) -> set[int]:
+    """Find the staged files that the target has under one of their later names, and stage a link to
+    that instead, so that it is not replaced. Returns their indexes."""
+    survey, version, linked = change_set.survey, change_set.survey.version, set[int]()
+    for index in change_set.new:
+        if change_set.actions[index] == "add" or (hard := version.entries[index]).kind != "hard":
+            continue
+        first, status = version.find(hard.target), survey.files.status(hard.path)
+        if first in linked or not change_set.is_new(first):
+            continue
+        if status is None or not stat.S_ISREG(status.st_mode):
+            continue
+        old_fd, old = survey.files.parent_of(hard.path)
+        if not survey.metadata.is_set(old_fd, old, version.entries[first], status):
+            continue
+        with contextlib.suppress(OSError):  # it is replaced then
+            with survey.files.opened(hard.path) as one, stage.opened(hard.target) as other:
+                is_same = have_same_content(one, other)
+            if is_same:
+                (folder_fd, name), new = stage.writable_parent_of(hard.target), probe_name()
+                os.link(old, new, src_dir_fd=old_fd, dst_dir_fd=folder_fd, follow_symlinks=False)
+                os.rename(new, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+                remove_in(folder_fd, new)
+                linked.add(first)
+    return linked
+
+
+def complete(stage: Tree, change_set: ChangeSet, room: Room) -> set[str]:
+    """Give a stage whose files are verified its links, permissions, times and owners, sign its
+    files in the survey, and flush it. Returns what the file system does not keep. Raises UsageError
+    if the disk cannot have an entry, and OSError."""
+    survey, version, refused = change_set.survey, change_set.survey.version, set[str]()
+    make_folders(stage, change_set)
+    folders, files = [version.root] * change_set.is_missing, []
+    for index in change_set.new:
+        entry = version.entries[index]
+        folder_fd, name = stage.writable_parent_of(entry.path)
+        if entry.kind == "dir":
+            folders.append(entry)
+            continue
+        if entry.kind == "hard" and not change_set.is_new(version.find(entry.target)):
+            continue  # its file is at the target
+        if entry.kind == "file":
+            files.append(entry.path)
+        else:
+            remove_in(folder_fd, name)
+            with as_refusals(entry):
+                create(entry, stage.again(), folder_fd, name, room)
+        if entry.kind != "hard":
+            refused |= survey.metadata.set(
+                folder_fd, name, entry, 0 if stage.is_tree else stage.inode
+            )
+        if entry.kind != "link":
+            sign(survey.signatures, index, os.lstat(name, dir_fd=folder_fd))
+    stage.close()
+    paths = [ROOT if entry is version.root else entry.path for entry in folders]
+    for path, entry in reversed(list(zip(paths, folders))):  # what is inside comes first
+        refused |= survey.metadata.set(*stage.parent_of(path), entry)
+    flush(stage, files, paths)
+    return refused
+
+
+def create(entry: Entry, source: Tree, folder_fd: int, name: str, room: Room) -> int:
+    """Make a link, another name of a file of `source`, or a copy of the entry's file there. It
+    closes `source`. Returns the inode of a copy, and else 0."""
+    with contextlib.closing(source):
+        admit = partial(room.taking, f"/proc/self/fd/{folder_fd}")
+        if entry.kind == "link":
+            os.symlink(entry.target, name, dir_fd=folder_fd)
+        elif entry.kind == "hard":
+            first_fd, first = source.parent_of(entry.target)
+            size_bytes = os.lstat(first, dir_fd=first_fd).st_size
+            link_or_copy(first_fd, first, folder_fd, name, partial(admit, size_bytes))
+        else:
+            with admit(entry.data_bytes), source.opened(entry.path) as source_fd:
+                fd = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folder_fd)
+                try:
+                    os.ftruncate(fd, entry.size_bytes)
+                    for offset_bytes, length_bytes in extents_of(entry):
+                        copy_range(source_fd, fd, offset_bytes, length_bytes)
+                    os.fsync(fd)
+                    return os.fstat(fd).st_ino
+                finally:
+                    os.close(fd)
+    return 0
+
+
+def flush(tree: Tree, files: Collection[str], folders: Collection[str]) -> bool:
+    """Bring files and folders to the disk. Returns False if the file system cannot flush folders.
+    After an OSError, do not retry."""
+    if not flushes_at_once(len(files) + len(folders)):
+        with contextlib.suppress(PermissionError):  # a mode shuts out the owner
+            for path in files:
+                with tree.opened(path) as fd:
+                    os.fsync(fd)
+            return all(sync_folder(tree.folder(path)) for path in folders)
+    sync_file_system(tree.folder(""))
+    return True
+
+
+def discard(stage: str) -> None:
+    """Delete a stage, and the file beside it that its process locks."""
+    remove(stage)
+    remove(f"{stage.removesuffix('.part')}.have")

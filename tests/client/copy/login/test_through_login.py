@@ -1,0 +1,175 @@
+"""Copies that need no node, with a script as the remote shell."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from strew.client.copy import shells
+from strew.client.copy.login.answers import Answers
+from tests.cli.commands.test_cp import hosts as hosts
+from tests.cli.commands.test_cp import portrait
+from tests.packing.contents import program, rebuilt
+from tests.store.merges import picture, texts, write
+from tests.support.processes import call
+from tests.support.pythons import interpreter
+
+pytestmark = pytest.mark.slow
+
+HEAVY = {
+    *("aiohttp", "cryptography", "cyclopts", "sqlite3", "strew.api.client", "strew.discovery"),
+    *("strew.node", "strew.telemetry", "strew.store.disk"),
+}
+
+LISTING = """import os, sys; from strew.cli.main import main
+def end(code, end=os._exit): print(*sys.modules, file=open("modules", "w"), flush=True); end(code)
+os._exit = end; end(main())"""
+
+
+def in_process(hosts, *words):
+    return call("cp", *words, "--json", *hosts.flags, env=hosts.env, cwd=hosts.folder)
+
+
+def test_a_small_copy_imports_no_node_at_either_end(hosts):
+    hosts.program("strew", f"#!{sys.executable}\n{LISTING}")
+    words = ["strew", "cp", "-aT", "m", "a:m", "--exclude", "notes", "--delete", *hosts.flags]
+    variables = hosts.env | {"STREW_TRUST": f"ed25519:{'A' * 43}=app:*"}
+    subprocess.run(words, env=variables, cwd=hosts.folder, check=True)
+    here, there = ((hosts.folder / end / "modules").read_text().split() for end in ("", "hosts/a"))
+    assert not HEAVY.intersection(here)
+    assert not {*HEAVY, "asyncio", "msgspec", "blake3"}.intersection(there)
+
+
+@pytest.mark.guard("`strew cp` runs only the code that it has sent")
+@pytest.mark.parametrize("python", ["own", "oldest host", "free-threaded"])
+def test_a_host_without_strew_needs_only_its_python(hosts, monkeypatch, python):
+    (hosts.folder / "bin/python3").symlink_to(
+        sys.executable if python == "own" else interpreter(python)
+    )
+    monkeypatch.setattr(shells.Shell, "script", lambda self: shells.SAY_BARE)
+    source, target = hosts.folder / "m", hosts.folder / "hosts/a/m"
+    os.link(source / "w.bin", source / "twin")
+    for number, flags in enumerate([["--dry-run"], [], ["--delete", "--exclude", "[!a]*x*y"]]):
+        write(source, {"sub/notes": str(number), "é": "text"})
+        write(target, {"sub/notes": "mine", "other": "mine"})
+        done = in_process(hosts, "-a", "m", "a:", *flags)
+        assert done.code == 0 and "brought" not in [event["type"] for event in done.events]
+    assert picture(target, times=True) == picture(source, times=True) and not hosts.leftovers()
+
+
+@pytest.mark.guard("lost data")
+@pytest.mark.parametrize("flags", [[], ["-a"]])
+def test_a_copy_without_changes_touches_nothing(hosts, flags):
+    assert hosts.cp("m", "a:", *flags).code == 0
+    before = portrait(hosts.folder / "hosts")
+    assert hosts.cp("m", "a:", "--json", *flags).final["sent_bytes"] == 0
+    assert portrait(hosts.folder / "hosts") == before
+
+
+def test_hosts_with_different_earlier_versions_get_what_each_lacks(hosts):
+    source = hosts.folder / "m"
+    for number, host in enumerate("abc"):
+        write(source, {"sub/notes": f"v{number}", host: host})
+        assert hosts.cp("m", f"{host}:").code == 0
+    copied = hosts.cp("m", "a,b,c:", "--json").final["copied"]
+    assert [host["fetched_bytes"] for host in copied] == [4, 3, 0]
+    assert all(picture(hosts.folder / "hosts" / host / "m") == picture(source) for host in "abc")
+
+
+@pytest.mark.guard("false success")
+def test_an_earlier_version_of_a_file_that_comes_back_is_not_taken_for_the_new_one(hosts):
+    notes, saved = hosts.folder / "hosts/a/m/sub/notes", hosts.folder / "saved"
+    assert hosts.cp("m", "a:").code == 0
+    notes.rename(saved)
+    write(hosts.folder / "m", {"sub/notes": "TEXT"})
+    assert hosts.cp("m", "a:").code == 0
+    saved.rename(notes)
+    assert hosts.cp("m", "a:").code == 0 and notes.read_text() == "TEXT"
+
+
+def test_hosts_that_share_a_disk_take_turns(hosts):
+    target = hosts.folder / "shared"
+    for text in ("first", "second"):
+        write(hosts.folder / "m", {"sub/notes": text})
+        done = hosts.cp("m", f"n[1-4]:{target}", "--json")
+        assert (
+            done.code == 0 and sum(host["fetched_bytes"] > 0 for host in done.final["copied"]) == 1
+        )
+        assert picture(target / "m") == picture(hosts.folder / "m") and os.listdir(target) == ["m"]
+
+
+def test_the_next_copy_deletes_the_stage_of_a_killed_host(hosts):
+    assert hosts.cp("m", "a:").code == 0
+    stage = f".strew-m-{os.geteuid():x}"
+    write(hosts.folder / "hosts/a", {f"{stage}.part/w.bin": "half", f"{stage}.have": ""})
+    assert hosts.cp("m", "a:").code == 0 and os.listdir(hosts.folder / "hosts/a") == ["m"]
+
+
+@pytest.mark.guard("false success")
+def test_bytes_that_the_remote_shell_damages_are_not_installed(hosts, monkeypatch):
+    data = Answers._data
+    monkeypatch.setattr(Answers, "_data", lambda *given: data(*given)[:-2] + b"??")
+    (failed,) = in_process(hosts, "m", "a:").final["failed"]
+    assert "has changed the data" in failed["message"] and hosts.files("a") == []
+
+
+def test_the_space_that_a_host_keeps_free_applies(hosts):
+    write(hosts.folder / "hosts/a", {".config/strew/config.toml": 'keep-free = "1000TB"'})
+    hosts.env.pop("XDG_CONFIG_HOME", None)
+    (failed,) = hosts.cp("m", "a:", "--json").final["failed"]
+    assert "for keep-free" in failed["message"]
+
+
+def test_a_small_change_in_between_does_not_cost_the_next_patch(hosts):
+    first = program(1_000_000)
+    for content, pack in ((first, "always"), (first + b"!", "auto"), (rebuilt(first), "always")):
+        write(hosts.folder / "m", {"w.bin": content})
+        final = hosts.cp("m", "a:", "--pack", pack, "--json").final
+    assert final["sent_bytes"] - final["saved_bytes"] < len(first) / 100
+
+
+@pytest.mark.guard("lost data")
+def test_with_equal_times_an_edit_is_kept_and_strews_own_copy_is_not(hosts):
+    def build(folder, text):
+        os.utime(write(folder, {"sub/notes": text}) / "sub/notes", (1000, 1000))
+
+    source, host = hosts.folder / "m", hosts.folder / "hosts/a"
+    for text in "12":
+        build(source, text)
+        assert hosts.cp("-a", "m", "a:").code == 0 and os.listdir(host) == ["m"]
+    build(host / "m", "X")
+    write(host / "m", {"log": "mine"})
+    build(source, "longer")
+    assert hosts.cp("-a", "m", "a:").code == 0
+    assert texts(host / ".before-strew") == {"1/m/sub/notes": "X"}
+
+
+def test_an_archive_takes_over_the_folder_of_another_program(hosts):
+    shutil.copytree(hosts.folder / "m", hosts.folder / "hosts/a/m")
+    assert hosts.cp("-a", "m", "a:", "--json").final["sent_bytes"] == 0
+    write(hosts.folder / "m", {"sub/notes": "new"})
+    assert hosts.cp("-a", "m", "a:").code == 0 and os.listdir(hosts.folder / "hosts/a") == ["m"]
+
+
+def test_a_dry_run_names_the_folders_that_would_change(hosts):
+    assert hosts.cp("-a", "m", "a:").code == 0
+    (hosts.folder / "m/new").mkdir()
+    (hosts.folder / "m/sub").chmod(0o710)
+    (hosts.folder / "hosts/a/m/gone").mkdir()
+    assert "'gone', 'new', 'sub'" in hosts.cp("-a", "m", "a:", "--delete", "--dry-run").err
+
+
+@pytest.mark.guard("false success")
+def test_a_stage_that_was_exchanged_is_not_installed(hosts, monkeypatch):
+    frames_for = Answers._frames_for
+
+    def exchanging(*given):
+        (stage,) = hosts.folder.glob("hosts/a/.*.part")
+        stage.rename(hosts.folder / "moved")
+        write(stage, {"w.bin": "other", "sub/notes": "other"})
+        return frames_for(*given)
+
+    monkeypatch.setattr(Answers, "_frames_for", exchanging)
+    assert in_process(hosts, "-a", "m", "a:").code == 8 and hosts.files("a") == []

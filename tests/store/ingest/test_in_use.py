@@ -1,0 +1,157 @@
+"""Programs write to a source while it is read."""
+
+import os
+import random
+from contextlib import closing
+
+import pytest
+
+from strew.content.selection import Selection
+from strew.errors import InputChangedError
+from strew.store.ingest import snapshots
+from strew.store.ingest.in_use import SourceInUse
+from strew.store.ingest.ingest import read_manifest
+from strew.store.ingest.known import KnownDigests
+from strew.store.ingest.scanning import (
+    CHANGED,
+    PLAIN,
+    REMOVED,
+    SPECIAL,
+    KeptAttributes,
+    ScannedInput,
+    scan,
+)
+from tests.store.merges import write
+
+FILES = {"a": b"first", "run/log": b"line\n", "z": random.Random(0).randbytes(300_000)}
+
+
+@pytest.fixture
+def folder(tmp_path):
+    return write(tmp_path / "m", FILES)
+
+
+@pytest.fixture(autouse=True)
+def without_snapshots(monkeypatch):
+    """All files count as old, and as large."""
+    monkeypatch.setattr(snapshots, "RECENT_NS", -(10**12))
+    monkeypatch.setattr(snapshots, "FILE_BYTES_MAX", 0)
+
+
+def listed(path, kept=PLAIN):
+    return closing(SourceInUse(path, kept, KnownDigests(None)))
+
+
+def sent(source):
+    manifest = source.manifest
+    content = b"".join(map(source.chunk, range(manifest.chunk_count)))
+    return {
+        entry.path: content[manifest.file_offset(index) :][: entry.size_bytes]
+        for index, entry in enumerate(manifest.entries)
+        if entry.kind == "file"
+    }
+
+
+def append(path):
+    with path.open("ab") as file:
+        file.write(b"line\n")
+
+
+@pytest.mark.parametrize("path", ["", "run/log"])
+def test_a_log_that_never_stops_growing_is_sent_up_to_its_listed_length(folder, path):
+    with listed(folder / path) as source:
+        source.read(lambda *_: append(folder / "run/log"))
+        expected = {"log": b"line\n" * 2} if path else FILES | {"run/log": b"line\n" * 2}
+        assert sent(source) == expected and not source.left_out
+
+
+REWRITES = {
+    "longer": lambda path: path.write_bytes(b"new" + path.read_bytes()),
+    "shorter": lambda path: os.truncate(path, 1),
+    "renamed": lambda path: write(path.parent, {"new": "saved"}).joinpath("new").replace(path),
+    "removed": lambda path: path.unlink(missing_ok=True),
+}
+
+
+@pytest.mark.parametrize("how", REWRITES)
+def test_a_file_that_is_rewritten_is_left_out(folder, how):
+    with listed(folder) as source:
+        REWRITES[how](folder / "a")
+        source.read(lambda *_: REWRITES[how](folder / "a"))
+        assert source.left_out == {"a": REMOVED if how == "removed" else CHANGED}
+        assert sent(source) | {"a": b"first"} == FILES
+
+
+def test_a_change_after_the_reading_is_found_before_it_is_sent(folder):
+    os.link(folder / "a", folder / "twin")
+    with listed(folder) as source:
+        source.read()
+        os.truncate(folder / "a", 1)
+        with pytest.raises(InputChangedError):
+            sent(source)
+        source.revise()
+        source.read()
+        assert set(source.left_out) == {"a", "twin"} and set(sent(source)) == {"run/log", "z"}
+
+
+def test_a_single_file_that_is_rewritten_is_an_error(folder):
+    with listed(folder / "a") as source, pytest.raises(InputChangedError, match="/a' changed"):
+        source.read(lambda *_: os.truncate(folder / "a", 1))
+
+
+def test_a_new_name_elsewhere_is_no_change(folder, tmp_path):
+    with listed(folder) as source:
+        os.link(folder / "z", tmp_path / "snapshot")
+        source.read()
+        assert sent(source) == FILES
+
+
+def test_an_archive_goes_on_without_a_fifo(folder):
+    os.mkfifo(folder / "pipe")
+    with listed(folder, PLAIN.archived()) as source:
+        assert source.left_out == {"pipe": SPECIAL}
+
+
+def test_only_a_selected_new_file_stops_a_push(folder):
+    os.utime(folder / "run", (0, 0))
+    source = scan(folder, None, KeptAttributes(selection=Selection.of(None, "status.*")))
+    write(folder, {"run/status.json": "{}"})
+    assert len(read_manifest(source, None).entries) == 4
+    write(folder, {"run/other": ""})
+    with pytest.raises(InputChangedError, match="/run' changed"):
+        read_manifest(source, None)
+
+
+@pytest.mark.parametrize("how", REWRITES)
+def test_a_small_recent_file_is_sent_as_it_was_and_named(folder, monkeypatch, how):
+    monkeypatch.undo()
+    with listed(folder) as source:
+        source.read()
+        REWRITES[how](folder / "a")
+        append(folder / "run/log")
+        assert sent(source) == FILES and source.outdated() == ["a"]
+
+
+def test_a_file_that_is_rewritten_longer_after_hosts_may_have_it_is_named(folder):
+    with listed(folder) as source:
+        source.read()
+        REWRITES["longer"](folder / "a")
+        source.revise()
+        assert source.outdated() == ["a"]
+
+
+@pytest.mark.parametrize("path", ["a", "z"])
+def test_a_file_that_changes_without_a_new_time_does_not_stop_the_others(folder, monkeypatch, path):
+    """So it is with mmap."""
+    monkeypatch.setattr(snapshots, "FILE_BYTES_MAX", 100)
+    monkeypatch.setattr(ScannedInput, "is_unchanged", lambda *given: True)
+    with listed(folder) as source:
+        for number in range(3):
+            source.read()
+            write(folder, {path: bytes([number]) + FILES[path][1:]})
+            try:
+                assert sent(source).items() >= FILES.items() - {(path, FILES[path])}
+            except InputChangedError:
+                assert number < 2
+                source.revise()
+        assert [*source.left_out, *source.outdated()] == [path]
