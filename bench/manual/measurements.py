@@ -75,6 +75,9 @@ MEASUREMENTS = {
     ),
     "small-copy": _lab("--unshaped --contender cp,rsync", size="8M"),
     "copy": _lab("--rate 50Mbit --contender cp,rsync", size="32M"),
+    "updating": Measurement(
+        "bench.networks.updating --files 50000 --rounds 9", "--files 200 --rounds 1"
+    ),
     "push": _lab("--rate 50Mbit --way push-outside"),
     "model": _lab("--rate 50Mbit --way push-hf"),
     "url": _lab("--rate 50Mbit --way mirror-url"),

@@ -12,6 +12,7 @@ from bench.harness.figures import MIB, number
 from bench.manual.measurements import CONTENDERS, MEASUREMENTS, Results
 from bench.manual.record import Conditions
 from bench.manual.running import FiguresError, Samples
+from bench.networks import updating
 
 MANUAL, README = "docs/performance.md", "README.md"
 
@@ -104,6 +105,19 @@ def _rivals(copy: Samples, small_copy: Samples) -> str:
     return _table(("comparison", "case", "strew", "other program"), rows)
 
 
+def _updating(samples: Samples) -> str:
+    columns = ("strew CPU", "rsync CPU", "strew wall", "rsync wall")
+    rows = [
+        (
+            text.format(files=median(samples[f"{case}: files"].values)),
+            f"**{median(samples[f'{case}: ratio'].values):.2f}**",
+            *(_quantity(samples, f"{case}: {name}") for name in columns),
+        )
+        for case, text in updating.CASES.items()
+    ]
+    return _table(("case", "CPU over rsync's", *columns), rows)
+
+
 def _sites(samples: Samples) -> str:
     run = _Transfer(samples)
     return _paragraph(
@@ -163,6 +177,7 @@ SECTIONS = {
     "large-fleets": Section(_large_fleets, ("fleet-112", "fleet-200", "simulated-200")),
     "transfers": Section(_transfers, tuple(_COMMANDS)),
     "rivals": Section(_rivals, ("copy", "small-copy")),
+    "updating": Section(_updating, ("updating",)),
     "sites": Section(_sites, ("sites",)),
     "packing": Section(_packing, ("packing",)),
     "startup": Section(_medians, ("startup",)),
