@@ -3,7 +3,7 @@ them again, and each change of a file that is yet to be sent makes a copy begin 
 
 import contextlib
 import os
-import time
+import threading
 from collections.abc import Iterable
 from typing import Final
 
@@ -27,7 +27,7 @@ def recent_files(source: ScannedInput, count: int) -> list[int]:
     changes_ns, now_ns = source.identities[IDENTITY_WORDS - 1 :: IDENTITY_WORDS], clocks.unix_ns()
     if (age_ns := now_ns - max(changes_ns, default=0)) > RECENT_NS:
         return []
-    time.sleep(max(0, QUIET_S - max(0, age_ns) / 1e9))
+    threading.Event().wait(QUIET_S - max(0, age_ns) / 1e9)  # time.sleep fails under libfaketime
     newest = sorted(range(len(changes_ns)), key=changes_ns.__getitem__)[: -count - 1 : -1]
     recent = [index for index in newest if now_ns - changes_ns[index] <= RECENT_NS]
     files = {index for index in sorted(recent) if source.entries[index].kind == "file"}
