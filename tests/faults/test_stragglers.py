@@ -111,10 +111,17 @@ def test_a_slow_downlink(case: Case, measured: Measured) -> None:
 
 
 @pytest.mark.virtual
-def test_a_slow_uplink(case: Case, measured: Measured) -> None:
-    slow = victim(case, "--rate-down", RATE, "--rate-up", "200K")
+def test_a_slow_uplink_delays_nobody(case: Case) -> None:
+    """A push gives that machine nothing to forward, so there is no cause to tell."""
+    victim(case, "--rate-down", RATE, "--rate-up", "200K")
     case.push()
-    case.shows(slow, "slow-up", measured)
+
+    def have_all() -> bool:
+        rows = case.rows().values()
+        assert not any(row["cause"] for row in rows), rows
+        return [row["state"] for row in rows] == ["seeding"] * (len(NAMES) + 2)
+
+    until(have_all, "the end of the push", WITHIN_S)
 
 
 def test_a_slow_disk(case: Case, tmp_path: Path, measured: Measured) -> None:

@@ -50,6 +50,10 @@ BANNED_BY_PART: Final = 1 / 3
 rather than they."""
 
 RECEIVING_SHARE: Final = 0.6
+ONE_STREAM_RATIO: Final = 0.4
+"""A machine with one child in a push forwards half of what it receives. One that has sent at this
+share of its download rate keeps up with that, so its uplink does not count as slow."""
+
 SENDING_SHARE: Final = 0.5
 """Minimum share of time in which a link was busy, to consider it the cause."""
 
@@ -367,6 +371,8 @@ def _uplink(machine: Observation, telemetry: SwarmTelemetry, medians: FleetMedia
     best, middle = telemetry.fastest_sent_bytes_per_s, medians.sent_bytes_per_s
     busy = _share(machine.up, Uplink.SENDING) + _share(machine.up, Uplink.LIMITED)
     has_held = telemetry.sent_link_bytes >= SETTLING_S * best > 0
+    if best >= ONE_STREAM_RATIO * telemetry.fastest_received_bytes_per_s > 0:
+        return FINE
     if has_held and busy >= SENDING_SHARE and best < SLOW_RATIO * middle:
         return Diagnosis(
             "slow-up",
