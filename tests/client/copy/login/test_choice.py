@@ -31,8 +31,8 @@ def test_a_short_copy_starts_no_node(job):
 @pytest.mark.parametrize(
     "job", [(8, 8 * MIB, 50 * MBIT), (1, 8 * MIB, MBIT), (200, MIB, 50 * MBIT)]
 )
-def test_a_slow_link_is_noticed_within_a_second(job):
-    assert 0 < change_s(*job) < 1
+def test_a_slow_link_is_noticed_soon(job):
+    assert 0 < change_s(*job) < 1.5
 
 
 def test_a_copy_that_is_long_at_any_permitted_rate_does_not_try_the_logins():
@@ -48,3 +48,12 @@ def test_a_host_that_lacks_little_needs_no_node_although_others_do():
     choice = Choice(3, None, prefers_nodes=False)
     choice.on_need("new", 1000 * MIB)
     assert choice.needs_node(1000 * MIB) and not choice.needs_node(MIB)
+
+
+def test_a_slow_first_second_on_a_fast_link_starts_no_node():
+    choice = Choice(8, None, prefers_nodes=False)
+    choice.on_need("the first host", 8 * MIB)
+    for quarter, size_mib in enumerate((1, 1, 2, 2, 4, 7, 7, 7)):
+        choice.on_sent(size_mib * MIB, quarter / 4)
+        choice.on_taken(size_mib * MIB, (quarter + 1) / 4)
+        assert not choice.needs_node(4 * MIB)

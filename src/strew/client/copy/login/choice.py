@@ -24,6 +24,10 @@ SAMPLE_S, SAMPLES = 0.25, 4
 """The rate is the best of the last samples, as logins that begin take the processor for a moment.
 The first sample does not count: the windows still grow, and a shaper lets a burst pass."""
 
+TRUSTED_AFTER_S: Final = 3.0
+"""A rate that was measured for a part of this time must promise that many times the gain. Many
+logins at once can fill the processor for a second or two, and nodes would make that worse."""
+
 COMPARED_BYTES_MAX: Final = 128 << 20
 """A host that would compare more needs a node, which hashes on all cores, and without the
 sender."""
@@ -46,8 +50,7 @@ class Choice:
         """Once nodes are chosen: the most bytes for which a host still needs none."""
         self._samples: deque[float] = deque(maxlen=SAMPLES)
         self._flying_bytes = self._sample_bytes = 0
-        self._sample_s = self._last_s = 0.0
-        self._is_first_sample = True
+        self._sample_s = self._last_s = self._measured_s = 0.0
 
     def on_need(self, host: Hashable, size_bytes: int) -> None:
         """Note how many bytes a host takes in all."""
@@ -73,9 +76,10 @@ class Choice:
         if self._sample_s >= SAMPLE_S:
             rate = self._sample_bytes / self._sample_s
             self.best_bytes_per_s = max(self.best_bytes_per_s, rate)
-            if not self._is_first_sample:
+            if self._measured_s:
                 self._samples.append(rate)
-            self._sample_bytes, self._sample_s, self._is_first_sample = 0, 0.0, False
+            self._measured_s += self._sample_s
+            self._sample_bytes, self._sample_s = 0, 0.0
 
     def needs_node(self, left_bytes: int) -> bool:
         """Whether a host that lacks this many bytes is to use a node. `on_need` comes first. Hosts
@@ -84,6 +88,8 @@ class Choice:
             all_bytes = self._needed_bytes * self._hosts / len(self._needs) - self._taken_bytes
             node_bytes = NODE_SHARE * self._largest_bytes + BUNDLE_BYTES * self.needs_bundle
             gain_s = (all_bytes - node_bytes) / max(self._samples, default=self._limit)
+            if self._samples:
+                gain_s *= min(1.0, self._measured_s / TRUSTED_AFTER_S)
             if gain_s <= START_S + START_S_PER_ENTRY * self.entries:
                 return False
             self._small_bytes = NODE_SHARE * self._largest_bytes / self._hosts
