@@ -103,17 +103,19 @@ async def test_a_peer_opens_a_swarm_only_for_an_intact_cached_artifact(node, tmp
 
 
 async def test_a_cached_swarm_closes_when_it_was_idle_at_two_checks_in_a_row(node):
+    # The node's own timer would add a check at any moment.
+    close_idle, node.cached.close_idle = node.cached.close_idle, lambda: None
     idle, held, asked = (node.store.cache.add("file", data).id for data in (b"1", b"2", b"3"))
     for artifact in (idle, held, asked):
         await is_served_to_a_peer(node, artifact)
-    node.cached.close_idle()
+    close_idle()
     assert node.swarms.unlisted == {idle, held, asked}
     node.artifacts.stop_serving(asked)
     await is_served_to_a_peer(node, asked)
     with node.artifacts.hold(held):
-        node.cached.close_idle()
+        close_idle()
     assert node.swarms.unlisted == {held, asked}
-    node.cached.close_idle()
+    close_idle()
     assert node.swarms.unlisted == {held}
 
 
