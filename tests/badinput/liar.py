@@ -46,7 +46,9 @@ class Liar:
         self._server.shutdown(socket.SHUT_RDWR)
         self._server.close()
         for connection in self._open:
-            connection.close()
+            # Only its thread may close it: OpenSSL would go on writing to a reused descriptor.
+            with contextlib.suppress(OSError):
+                socket.socket.shutdown(connection, socket.SHUT_RDWR)
 
     def _accept(self) -> None:
         with contextlib.suppress(OSError):  # closed: the test is over
