@@ -42,8 +42,16 @@ def test_a_small_copy_imports_no_node_at_either_end(hosts):
     assert not {*HEAVY, "asyncio", "msgspec", "blake3"}.intersection(there)
 
 
-@pytest.mark.guard("`strew cp` runs only the code that it has sent")
-@pytest.mark.parametrize("python", ["own", "oldest host", "free-threaded"])
+@pytest.mark.parametrize(
+    "python",
+    [
+        pytest.param(
+            "own", marks=pytest.mark.guard("`strew cp` runs only the code that it has sent")
+        ),
+        "oldest host",
+        "free-threaded",
+    ],
+)
 def test_a_host_without_strew_needs_only_its_python(hosts, monkeypatch, python):
     (hosts.folder / "bin/python3").symlink_to(
         sys.executable if python == "own" else interpreter(python)
