@@ -201,7 +201,7 @@ test-guards: test-programs
 
 test-seeds: $(VENV)/.test-stamp
 	$(BIN)/python -m tests.fleets --jobs 2 --seeds 13-24,196,781
-	$(BIN)/python -m tests.fleets.releasing --jobs 2 --seeds 1-3
+	$(BIN)/python -m tests.fleets.releasing --jobs 2 --seeds 1-6
 	$(BIN)/python -m tests.fleets.lasting --jobs 2 --seeds 1-2
 
 # Without root it installs no system packages, and the tests that lack one are skipped.

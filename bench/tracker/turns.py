@@ -47,7 +47,7 @@ from strew.protocol.messages import PeerId
 from strew.tasks import keep_running
 from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.tracker.postgres.database import Database
-from strew.tracker.postgres.shared_nodes import SharedNodes
+from strew.tracker.postgres.node_table import NodeTable
 from strew.tracker.service import Tracker
 from tests.support.postgres import server
 
@@ -164,7 +164,7 @@ class Fleet:
 
     def write(self, database: Database, other: int, *have: tuple[Manifest, int]) -> None:
         """What another tracker writes of its nodes."""
-        shared = SharedNodes(database, f"tracker-{other}", HOST, time.time)
+        shared = NodeTable(database, f"tracker-{other}", HOST, time.time)
         with database.transaction() as cursor:
             cursor.execute(
                 "INSERT INTO strew.trackers VALUES (%s, %s, 7300, now() + interval '1 hour')"

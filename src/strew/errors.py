@@ -220,6 +220,12 @@ class DatabaseAwayError(UnavailableError):
     code = "database"
 
 
+class CutOffError(UnavailableError):
+    """A tracker hears neither the other trackers nor a machine, so it decides nothing."""
+
+    code = "cut-off"
+
+
 class DeniedError(PeerError):
     """The fleet key, token or certificate was rejected, or its role does not allow this."""
 

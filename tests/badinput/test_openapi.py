@@ -34,7 +34,7 @@ EXAMPLES = {"serve": 10, "node": 4}
 FAULTS_ALLOWED = (503, 507)
 """Not now, and no space: answers that promise to be others later. Any other 5xx is a fault."""
 
-TRACKERS_OWN = {"announce", "telemetry", "readers"}
+TRACKERS_OWN = {"announce", "telemetry", "readers", "rows"}
 STREAMS = {"events"}
 """Answers that do not end are read by other tests."""
 

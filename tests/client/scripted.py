@@ -16,6 +16,7 @@ from strew.api.client.connection import NoAnswerError
 from strew.api.formats.values import (
     ArtifactReport,
     CheckReport,
+    Departures,
     HistoryReport,
     HistoryRequest,
     NodeReport,
@@ -53,6 +54,9 @@ class Machine:
     done_s: float = 0.0
     activates_s: float = 0.0
     vanishes_s: float = NEVER
+    goes: str = ""
+    """Its field of the Departures once it has vanished."""
+    silent: tuple[float, float] = (0.0, 0.0)
     returns_s: float = 0.0
     """When it reaches a tracker that has just restarted."""
     layout: str = "flat"
@@ -73,6 +77,7 @@ class Machine:
             **dict.fromkeys(("holdings", "complete", "up_s", "heard_s", "lease_s"), 0),
             fetching=int(now_s < self.done_s and self.stuck.get("state", "fetching") == "fetching"),
             follows=("app:*",),
+            is_silent=self.silent[0] <= now_s < self.silent[1],
             machine=MachineFacts(name=f"n{self.number}"),
             **fields,
         )
@@ -205,6 +210,12 @@ class Tracker(NodeClient):
     async def away(self, *, returning: bool = False) -> list[NodeReport]:
         return [machine.report(away_s=90.0) for machine in self._away]
 
+    async def departures(self) -> Departures:
+        gone = [one for one in self.machines if one.vanishes_s <= self.now_s]
+        return Departures(
+            *(tuple(one.id for one in gone if one.goes == way) for way in ("stopped", "retired"))
+        )
+
     async def swarm(self, artifact: ArtifactId) -> SwarmReport:
         nodes = tuple(machine.in_swarm(self.now_s) for machine in self._living())
         done = sum(node.state == "seeding" for node in nodes)
@@ -257,7 +268,7 @@ class Tracker(NodeClient):
     async def names(self) -> list[Publication]:
         return list(self.records.values())
 
-    async def history(self, name: str, *, held: bool = False) -> HistoryReport:
+    async def history(self, name: str, **_: bool) -> HistoryReport:
         if not self.keeps_history:
             raise NotFoundError("no history")
         names = NameIndex()

@@ -74,7 +74,7 @@ during a download it announces every 10 s."""
 
 SILENT_PER_MACHINE_S: Final = 0.002
 """The allowed silence for each machine of a large fleet. There, machines announce less often, and
-trackers tell each other of them less often (strew.tracker.postgres.shared_nodes). 200 s with
+trackers tell each other of them less often (strew.tracker.sharing.shared_nodes). 200 s with
 100,000."""
 
 SAMPLE_S_PER_ROW: Final = 0.00003

@@ -10,9 +10,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
@@ -62,7 +61,6 @@ from strew.discovery.announce.registry import (
     RegistryEvent,
     changed_swarms,
 )
-from strew.discovery.gossip.membership import GONE
 from strew.errors import (
     DatabaseAwayError,
     DeniedError,
@@ -84,12 +82,17 @@ from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.tasks import Work, in_detached_thread, in_thread, next_beat, running
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
 from strew.telemetry.steps import Steps
-from strew.tracker.boards.liveness import has_ended, probe
+from strew.tracker.boards.lease_keeper import LeaseKeeper
+from strew.tracker.boards.liveness import probe
 from strew.tracker.boards.observer import Observer
 from strew.tracker.origin_copies import OriginCopies
 from strew.tracker.postgres.cut_off import CutOff
 from strew.tracker.recordings.recording_files import RecordingFiles
 from strew.tracker.recordings.recordings import Recordings
+from strew.tracker.sharing.exchange import RowExchange
+from strew.tracker.sharing.isolation import CUT_OFF, Isolation
+from strew.tracker.sharing.replica import Replica
+from strew.tracker.sharing.shared_nodes import SharedNodes
 from strew.tracker.state.state import Overtaken, StateStore
 from strew.tracker.view.fleet import FleetView
 from strew.tracker.view.followers import AWAY_FOR_S, Followers
@@ -226,8 +229,14 @@ class Tracker:
         """Names of other members that could not be kept, and the reason."""
         self._changed: dict[ArtifactId, None] = {}
         """Swarms that changed since their last event, the first one first."""
-        self._resting: set[PeerId] = set()
-        """The nodes that rested at their last announce, and have a long lease."""
+        self._shared_nodes = (
+            sync.nodes if sync else SharedNodes("", lambda peer, _: self.exchange.on_change(peer))
+        )
+        replica = Replica(self, None if sync else self._shared_nodes)
+        self.exchange: RowExchange = RowExchange(self.fleet, replica, clock, self._on_heard)
+        self.followers.on_absent = self.exchange.on_change
+        self._isolation: Isolation | None = None
+        self._leases = LeaseKeeper(state, self.feed, clock, self._shared_nodes.on_announce)
         self._copies = OriginCopies(state.facts, clock)
         self.metrics = CollectorRegistry()
         self.gate = Gate(key, RequestMetrics(self.metrics), guard, fleet=self.fleet)
@@ -256,6 +265,11 @@ class Tracker:
                 self.followers.away_count,
             ),
             (
+                "strew_tracker_trackers_away",
+                "Other trackers that are away, and have not been forgotten or evicted",
+                self.followers.trackers_away,
+            ),
+            (
                 "strew_tracker_database_up",
                 "Whether the database that trackers share answers; 1 without one",
                 lambda: self._sync is None or self._sync.is_up,
@@ -276,14 +290,21 @@ class Tracker:
             self._cut_off = CutOff(
                 clients, lambda: sync.away_s, lambda: sync.known_others, clocks.monotonic_s
             )
+        elif clients is not None:
+            self._isolation = Isolation(self.fleet, self.exchange, clients, self._leases.recall)
         history = HistoryHandlers(self.fleet, self, self.gate, clients)
         return {
+            "rows": self.exchange.handle,
             **FleetHandlers(self.fleet, self.observer.swarm, clients=clients).handlers(),
             **NameHandlers(self, self.gate, history).handlers(),
             **history.handlers(),
             **ProgressHandlers(self.observer, self.feed, has_publications=True).handlers(),
             **AnnounceHandlers(self, self.gate).handlers(),
         }
+
+    def deciding(self, handlers: Mapping[str, Handler]) -> dict[str, Handler]:
+        """Wrappers of those handlers that a tracker refuses while it is cut off."""
+        return self._isolation.guards(handlers) if self._isolation is not None else {}
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -298,6 +319,8 @@ class Tracker:
             works["tracker sharing"] = partial(self._sync.run, self, self._address)
         if self._cut_off is not None:
             works["tracker database"] = partial(self._cut_off.watch, self.feed.end_nodes)
+        if self._isolation is not None:
+            works["tracker isolation"] = self._isolation.watch
         self.fleet.names()  # joins many thousands, which the first client need not wait for
         with rare_full_collections():
             async with running(works):
@@ -319,17 +342,18 @@ class Tracker:
         for write in decision.writes:
             if isinstance(write, PutNode):
                 self._on_record(write.record)
-                if self._sync is not None:
-                    self._sync.nodes.on_announce(write.record)
+                self._shared_nodes.on_announce(write.record)
             elif isinstance(write, DropNode):
-                self._resting.discard(write.peer)
+                self._leases.resting.discard(write.peer)
                 if isinstance(event, AnnounceReceived):  # else it may live on, out of reach
                     self.fleet.mark_departed(write.peer, DEPARTED_S)
+                    if event.announce.follows:
+                        self.followers.goodbyes[write.peer] = self.clock()
                     if write.peer == event.announce.node and event.announce.deployment:
                         self.followers.set_deployment(write.peer, event.announce.deployment)
                 self.observer.on_leave(write.peer, heard_s[write.peer])
-                if self._sync is not None:
-                    self._sync.nodes.on_leave(write.peer)
+                self._shared_nodes.on_leave(write.peer)
+                self.exchange.on_change(write.peer)  # a database does not carry its last report
         return decision
 
     def _last_heard_s(self, peer: PeerId) -> float:
@@ -351,33 +375,10 @@ class Tracker:
             await next_beat(LEASES_EVERY_S)
             if not self.feed.wanted("swarm"):
                 self._changed.clear()  # `_send_progress` sleeps
-            self._end_leases_by_gossip()
+            if self.fleet.gossip is not None:
+                self._leases.apply_gossip(self.fleet.gossip.members())
             while self._decide(LeasesDue()).writes:  # some at a time
                 await asyncio.sleep(0)
-
-    def _end_leases_by_gossip(self) -> None:
-        """End the leases of nodes that have left or died according to gossip. A node that was
-        restarted meanwhile announces again when its event stream opens."""
-        for member in self.fleet.gossip.members() if self.fleet.gossip is not None else ():
-            record = self.state.node(member.id) if member.state >= GONE else None
-            if record is not None:
-                self._recall(record)
-            if record is None or record.is_elsewhere or self.feed.stream(record.stream) is not None:
-                continue
-            if has_ended(record, member.state):
-                self._shorten_lease(record, self.clock())
-
-    def _recall(self, record: NodeRecord) -> bool:
-        """Make a resting node announce now, by ending its event stream. False if it is awake."""
-        if record.peer.id not in self._resting:
-            return False
-        if (stream := self.feed.stream(record.stream)) is not None:
-            stream.end()
-        return True
-
-    def _shorten_lease(self, record: NodeRecord, until_s: float) -> None:
-        if record.lease_until_s > until_s:
-            self.state.apply([PutNode(replace(record, lease_until_s=until_s))])
 
     async def _watch_names(self) -> None:
         """Take over names from gossip and prune manifests, until cancelled. This runs apart from
@@ -424,6 +425,8 @@ class Tracker:
 
     def _lacking(self, with_database: bool) -> str:
         """As strew.api.server.gate.Gate.lacking."""
+        if self._is_cut_off:
+            return CUT_OFF
         is_alone = self._cut_off is not None and self._cut_off.is_alone
         if self._sync is None or self._sync.is_up or not (is_alone or with_database):
             return ""
@@ -449,8 +452,10 @@ class Tracker:
         if isinstance(reply, Refused):
             raise refusal_of_decision(reply)
         assert isinstance(reply, Handout)
+        if announce.follows and may_ask_others:
+            self._on_heard()
         rests = announce.rests and not announce.leaving
-        (self._resting.add if rests else self._resting.discard)(announce.node)
+        (self._leases.resting.add if rests else self._leases.resting.discard)(announce.node)
         nearby = tuple(near for near in reply.nearby if self._may_be_near(announce, near.peer))
         reply = msgspec.structs.replace(reply, nearby=nearby)
         peers, gossip = reply.peers, self.fleet.gossip
@@ -480,12 +485,7 @@ class Tracker:
         return rests == announce.rests and (bool(announce.zone) or not rests)
 
     def _stream_ended(self, node: PeerId, stream: str) -> None:
-        """Shorten the lease of a node whose event stream has ended. A node that listened was given
-        a long lease. If it lives, it opens another stream within 15 s, and announces itself then;
-        perhaps it has, before the loss of this one was noticed."""
-        record = self.state.node(node)
-        if record is not None and not record.is_elsewhere and record.stream == stream:
-            self._shorten_lease(record, self.clock() + UNHEARD_LEASE_S)
+        if self._leases.on_stream_end(node, stream):
             self.observer.on_stream_end(node)
 
     async def _is_gone(self, announce: Announce, host: str) -> bool:
@@ -494,12 +494,13 @@ class Tracker:
         for the node in this process."""
         if announce.node == self._registry.own:
             return True
-        if self._sync is not None and self._sync.nodes.is_elsewhere(announce.node):
+        if self._shared_nodes.is_elsewhere(announce.node):
             return True  # it comes from another tracker, which may know it by another address
         known = self.state.node(announce.node)
         if known is None or known.peer.host == host:
             return False
-        if self._recall(known):
+        if announce.node in self._leases.resting:
+            self._leases.recall(announce.node)
             await asyncio.sleep(RECALLED_WITHIN_S)
             return (self.state.node(announce.node) or known).heard_s == known.heard_s
         return await probe(known.peer.host, known.peer.port) == "refused"
@@ -537,7 +538,20 @@ class Tracker:
             change = ReadersChanged(self._readers.version, spread_of(self.state.node_count()))
             self.feed.publish(READERS, _encoder.encode(change), self.clock())
 
-    # --- other trackers on the same database -----------------------------------------------------
+    # --- other trackers --------------------------------------------------------------------------
+
+    @property
+    def _is_cut_off(self) -> bool:
+        return self._isolation is not None and self._isolation.is_cut_off
+
+    def _on_heard(self) -> None:
+        if self._isolation is not None:
+            self._isolation.on_heard()
+
+    @property
+    def known_others(self) -> list[Address]:
+        """The addresses of the other trackers, as the database has named them last."""
+        return self._sync.known_others if self._sync is not None else []
 
     async def others(self) -> list[Address]:
         """The addresses of the other trackers, as far as the database answers."""
@@ -568,11 +582,12 @@ class Tracker:
             self._changed[artifact] = None
         self._on_record(record)
 
-    def left_elsewhere(self, peer: PeerId) -> None:
-        """Drop a node of another tracker that has left."""
+    def left_elsewhere(self, peer: PeerId, *, may_live: bool = False) -> None:
+        """Drop a node of another tracker that has left. If it `may_live`, gossip decides."""
         self.state.apply([DropNode(peer)])
-        self._resting.discard(peer)
-        self.fleet.mark_departed(peer, DEPARTED_ELSEWHERE_S)
+        self._leases.resting.discard(peer)
+        if not may_live:
+            self.fleet.mark_departed(peer, DEPARTED_ELSEWHERE_S)
         self.observer.on_leave(peer)
 
     def revoked_elsewhere(self, token_id: str) -> None:
@@ -662,7 +677,7 @@ class Tracker:
 
         def decide() -> Decision:
             known, above = self.fleet.resolve(record.reference), self.fleet.newest_by_gossip()
-            if known.version > record.version:
+            if known.version > record.version or self._is_cut_off:
                 return Decision(known)
             return self._decided(WithdrawAsked(Withdrawal.of(known, successor), above=above))
 

@@ -45,7 +45,7 @@ REFUSED = (401, 403)
 
 FILES = "of these files"
 
-TRACKERS_OWN = {"announce", "telemetry", "readers"}
+TRACKERS_OWN = {"announce", "telemetry", "readers", "rows"}
 """What a node that is no tracker does not do."""
 
 

@@ -5,12 +5,12 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from strew.tracker.postgres.shared_nodes import (
+from strew.tracker.postgres.node_table import NodeTable
+from strew.tracker.sharing.shared_nodes import (
     LEASE_S,
     PROGRESS_PER_NODE_S,
     NodeRow,
     SharedNode,
-    SharedNodes,
 )
 from tests.discovery.announce.makers import holding, peer_id, record
 
@@ -18,7 +18,7 @@ NODE = peer_id(1)
 
 
 def tracker(name="me"):
-    return SharedNodes(None, name, "10.9.9.9", lambda: 0.0)
+    return NodeTable(None, name, "10.9.9.9", lambda: 0.0)
 
 
 def row_of(name, announced):
@@ -33,7 +33,7 @@ def test_a_change_of_state_is_written_at_once_and_progress_at_intervals():
         (1, 0.0, True),
         (2, soon_s, False),
         (2, 10.0, True),
-        (2, 20.0, False),
+        (2, 20.0, True),  # for the age of the row
         (3, 30.0, True),
         (4, 30.0 + soon_s, True),
     ):

@@ -215,6 +215,11 @@ class Trackers:
             self._clients[name, lasting] = client
         return client
 
+    def running_client(self) -> NodeClient | None:
+        """The client of the tracker that takes the announces, while its event stream is open."""
+        name = self.answering or ""
+        return self.client(name) if name in self._stream_ids else None
+
     def start(self) -> None:
         """Listen to every tracker."""
         self._choose_streams()

@@ -127,6 +127,7 @@ class NodeProcess(MemberProcess):
         )
         self.follower, self._pods = storage.follower, storage.pods
         self._key_rotation.on_key.append(lambda shared: self.gate.use_salt(shared.salt))
+        self.fleet.tracker_client = self.trackers.running_client
 
     def _fleet_service(self, guard: Guard) -> FleetService:
         folder = self.settings.data_folder

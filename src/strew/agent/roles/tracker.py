@@ -138,13 +138,25 @@ class TrackerProcess(MemberProcess):
         )
         self._revocations, self._fellows = self._new_revocations(), self._new_fellows()
         machines = partial(tracker.fleet.followers_of_names, self.clients)
-        releases = FleetReleases(self.driver, tracker.fleet.names, machines)
+        releases = FleetReleases(self.driver, lambda: tracker.fleet.index.records(), machines)
         self.metrics.watch(releases, releases.refresh)
         self.metrics.watch_tracker(tracker)
         for empty in ActiveVersions(tuple, lambda _: ()), MountedVersions(tuple):
             self.metrics.watch(empty)  # a tracker has every metric of a node
         self._key_rotation.on_key.append(tracker.share)
         custody.on_authority.append(self._on_authority)
+        tracker.exchange.addresses = self._other_trackers
+        tracker.exchange.may_be_tracker = self._may_be_tracker
+
+    def _other_trackers(self) -> list[Address]:
+        issuers = issuers_in(self.names, self.identity.node)
+        return [*self.settings.join, *issuers, *self.tracker.known_others]
+
+    def _may_be_tracker(self, peer: PeerId) -> bool:
+        """Whether a machine may speak for others. Until the lock, each member can do that
+        anyway."""
+        holder = self.custody.holders.get_here(peer)
+        return not self.protection.is_locked or (holder is not None and holder.is_tracker)
 
     def _fleet_service(self, guard: Guard) -> FleetService:
         """Have the tracker answer for the fleet, and let it see what its node knows by gossip."""
@@ -205,6 +217,7 @@ class TrackerProcess(MemberProcess):
 
     def _handlers(self) -> dict[str, Handler]:
         handlers = super()._handlers()
+        handlers |= self.tracker.deciding(handlers)
         return handlers | (self._fellows.handlers(handlers) if self._fellows is not None else {})
 
     # --- the authority ---------------------------------------------------------------------------
@@ -256,6 +269,7 @@ class TrackerProcess(MemberProcess):
         await super()._start_tasks()
         keep = self.driver.keep
         keep("ephemeral", partial(keep_ephemeral, lambda: self.issuer, self.tracker.followers))
+        keep("rows", partial(self.tracker.exchange.run, self.clients, self.port.port))
         if self._revocations is not None:
             keep("revocations", partial(self._revocations.run, self.settings.join))
         if self._fellows is not None:

@@ -52,6 +52,7 @@ from strew.api.formats.values import (
     BASE_TOKEN,
     CHANGES,
     CHUNK,
+    DECIDING,
     DEPLOYMENTS,
     DETACHED,
     DIRECT,
@@ -73,6 +74,7 @@ from strew.api.formats.values import (
     ArtifactReport,
     CheckReport,
     CheckRequest,
+    Departures,
     EvictionReport,
     EvictionRequest,
     FleetKeyAnswer,
@@ -299,10 +301,14 @@ class NodeClient(Connection):
         path = f"/api/v1/releases?{AS_ROWS}=1&{OF_NAME}={name}"
         return (await self._get_json(path, ReleaseRows)).rows
 
-    async def history(self, name: str, *, held: bool = False) -> HistoryReport:
+    async def history(
+        self, name: str, *, held: bool = False, deciding: bool = False
+    ) -> HistoryReport:
         """The history of a NAME. Only with `held` are versions without a tag looked for among the
-        stored artifacts. NotFoundError from a version without this route."""
-        query = f"?{HELD}=1" if held else ""
+        stored artifacts. NotFoundError from a version without this route. For a caller that is
+        `deciding`, CutOffError."""
+        flags = [f"{flag}=1" for flag, is_set in ((HELD, held), (DECIDING, deciding)) if is_set]
+        query = f"?{'&'.join(flags)}" if flags else ""
         return await self._get_json(f"/api/v1/histories/{name}{query}", HistoryReport)
 
     async def changes(self, name: str) -> tuple[NameChange, ...]:
@@ -320,6 +326,21 @@ class NodeClient(Connection):
     async def gossip_nodes(self) -> list[NodeReport]:
         """Members by gossip, also if the node is a tracker."""
         return await self._get_json("/api/v1/gossip/nodes", list[NodeReport])
+
+    async def departures(self) -> Departures:
+        """The machines that are gone on purpose. Raises NotFoundError at a released version."""
+        return await self._get_json("/api/v1/departures", Departures)
+
+    async def share_rows(self, message: bytes, within_s: float) -> bytes:
+        """Send another tracker a message of strew.tracker.sharing, and return its answer."""
+        return await self._exchange(
+            "POST",
+            "/api/v1/rows",
+            self._node,
+            data=message,
+            content_type="application/octet-stream",
+            within_s=within_s,
+        )
 
     async def remembers_away(self) -> bool:
         """Whether an empty result of `away` means that no machine is away. A version that does not

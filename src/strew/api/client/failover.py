@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.content.reference import Address
-from strew.errors import DatabaseAwayError, PeerError, StrewError, UnavailableError
+from strew.errors import CutOffError, DatabaseAwayError, PeerError, StrewError, UnavailableError
 from strew.fleet_key import FleetKey
 from strew.tasks import Tasks
 
@@ -94,7 +94,7 @@ class FailoverClient(NodeClient):
                 raise MovedError(f"tracker {self.address} does not answer any more")
             try:
                 return await self._while_answering(tracker, ask(tracker))
-            except (NoAnswerError, DatabaseAwayError):  # others may have the database
+            except (NoAnswerError, DatabaseAwayError, CutOffError):  # others may be able to
                 if not await self.trackers.leave(tracker):
                     raise
 

@@ -52,6 +52,7 @@ def _completed(node: NodeReport, snapshot: NodeSnapshot) -> NodeReport:
         machine=snapshot.machine,
         trouble=next(iter(troubles.values()), ""),
         troubles=troubles,
+        is_silent=False,
     )
 
 

@@ -2,6 +2,7 @@
 
 from strew.errors import (
     ConfigurationError,
+    CutOffError,
     DatabaseAwayError,
     DeniedError,
     DiskError,
@@ -24,6 +25,7 @@ _BY_CODE: dict[str, type[StrewError]] = {
         IntegrityError,
         ProtocolError,
         UnavailableError,
+        CutOffError,
         DatabaseAwayError,
         DeniedError,
         DiskError,

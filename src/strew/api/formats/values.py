@@ -94,6 +94,9 @@ has it either."""
 STARTING: Final = "starting"
 """The answer to GET /readyz from a process that has not joined its fleet yet."""
 
+DECIDING: Final = "deciding"
+"""GET a history: status 503 if the tracker is cut off, because a change will follow from it."""
+
 AWAY: Final = "away"
 """GET the nodes: only machines that follow names and are away."""
 
@@ -376,6 +379,19 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     """The round trips from the node to some of the other sites."""
     site_rate_bytes_per_s: float = 0.0
     """The node's own setting `site-rate`, if its `site` is known; 0 without."""
+    is_silent: bool = False
+    """Whether a listed node has ceased to answer. Its `deployment` is then its last report."""
+    is_tracker: bool = False
+    """Whether a machine that is away is a tracker."""
+
+
+class Departures(msgspec.Struct, frozen=True):
+    """GET /api/v1/departures: the machines that are gone on purpose. The `stopped` ones have said
+    goodbye, and are expected back. The `retired` ones were forgotten or evicted, or are ephemeral
+    and have said goodbye."""
+
+    stopped: tuple[PeerText, ...] = ()
+    retired: tuple[PeerText, ...] = ()
 
 
 class SwarmNode(Traffic, frozen=True, kw_only=True):

@@ -32,6 +32,7 @@ from strew.api.formats.values import (
     RECORDING,
     RETURNING,
     ArtifactReport,
+    Departures,
     NodeReport,
     SwarmReport,
     TargetGroup,
@@ -60,11 +61,14 @@ class Fleet(ManifestSource, Protocol):
     """One process's view of the fleet. Methods about one artifact or name raise NotFoundError if it
     is unknown."""
 
+    reconnected_s: float
+    """When this process last began to hear another tracker or its fleet, by the monotonic clock."""
+
     def nodes(self) -> Iterable[NodeReport]:
         """All living nodes."""
 
     async def deployments(self, clients: Clients) -> list[NodeReport]:
-        """All living nodes, with what is installed on each. Those that do not announce it are
+        """All living nodes, with what is installed on each. Those that no tracker hears are
         asked."""
 
     async def followers_of_names(self, clients: Clients | None) -> list[NodeReport]:
@@ -78,6 +82,9 @@ class Fleet(ManifestSource, Protocol):
     def away(self, *, returning: bool = False) -> list[NodeReport]:
         """The machines that follow names or had pods, and are away. With `returning`, also those
         that have not reconnected to a tracker that has just started."""
+
+    def departures(self) -> Departures:
+        """The machines that are gone on purpose."""
 
     def returning_s(self, reference: str) -> float:
         """For how long followers of a name may still reconnect to a tracker that has just
@@ -133,6 +140,7 @@ class FleetHandlers:
             "names": self._names,
             "resolve": self._resolve,
             "nodes": self._nodes,
+            "departures": self._departures,
             "releases": self._releases,
             "targets": self._targets,
             "swarm": self._swarm,
@@ -196,6 +204,9 @@ class FleetHandlers:
             nodes = self._fleet.nodes()
         return await send_json(request, await self._long_work.take(encoding(nodes)))
 
+    async def _departures(self, _request: web.Request) -> web.Response:
+        return json_response(self._fleet.departures())
+
     async def _with_deployments(self) -> Iterable[NodeReport]:
         if self._clients is None:
             return self._fleet.nodes()
@@ -216,9 +227,9 @@ class FleetHandlers:
         nodes = await self._fleet.followers_of_names(self._clients)
         index = self._fleet.index
         if name is None:
-            names = [*(await self._long_work.take(records_by_name(index.present()))).values()]
+            names = [*(await self._long_work.take(records_by_name(index.records()))).values()]
         else:
-            names = [NameRecords(name, index.of_name(name), index.of_file)]
+            names = [NameRecords(name, index.records(name), index.of_file)]
         asked = (node for node in nodes if peer in (None, node.id))
         rows = await self._long_work.take(_readable_rows(names, asked))
         return await send_json(request, await self._long_work.take(encoding_with(rows, "rows")))

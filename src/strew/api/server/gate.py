@@ -31,6 +31,7 @@ from strew.api.server.bodies import body_of as body_of  # for handlers
 from strew.content.digest import parse_artifact_id
 from strew.content.reference import parse_name
 from strew.errors import (
+    CutOffError,
     DatabaseAwayError,
     DeniedError,
     StrewError,
@@ -326,9 +327,8 @@ class Gate:
             response = self._refuse(request, row.op, refusal)
         except StrewError as error:
             refused = refusal_of_error(error)
-            if refused.status >= 500 and not isinstance(
-                error, DatabaseAwayError
-            ):  # that is told once
+            is_logged_once = isinstance(error, DatabaseAwayError | CutOffError)
+            if refused.status >= 500 and not is_logged_once:
                 _log.error("request failed", op=row.op, error=str(error))
             response = self._refuse(request, row.op, refused)
         except (ConnectionError, asyncio.CancelledError, web.HTTPException):

@@ -35,6 +35,7 @@ from strew.api.formats.values import (
     BASE,
     CHANGES,
     DATABASE,
+    DECIDING,
     DEPLOYMENTS,
     DETACHED,
     DIRECT,
@@ -54,6 +55,7 @@ from strew.api.formats.values import (
     CheckReport,
     CheckRequest,
     ContentsReport,
+    Departures,
     EvictionReport,
     EvictionRequest,
     FetchRequest,
@@ -186,6 +188,7 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
         list[FleetNode],
         query=(AWAY, DEPLOYMENTS, RETURNING),
     ),
+    "departures": DescribedOperation("The machines that are gone on purpose.", Departures),
     "members": DescribedOperation(
         "The members by gossip, and the state of gossip and hash table.", MembersReport
     ),
@@ -197,7 +200,7 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "history": DescribedOperation(
         "Who changed a name, its last activations, and where a rollback leads.",
         HistoryReport,
-        query=(HELD, CHANGES),
+        query=(HELD, CHANGES, DECIDING),
     ),
     "save-history": DescribedOperation("Save the history of a name.", Publication, HistoryRequest),
     "targets": DescribedOperation(
@@ -242,6 +245,7 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "announce": DescribedOperation("A node reports its state, and gets peers.", Handout, Announce),
     "telemetry": DescribedOperation("A node reports on its transfers.", TelemetryWanted, Telemetry),
     "readers": DescribedOperation("The read tokens that nodes accept, encrypted.", BYTES),
+    "rows": DescribedOperation("A tracker gives another the rows of its machines.", BYTES, BYTES),
     "gossip": DescribedOperation("One message of a gossip exchange.", BYTES, BYTES),
     "certify": DescribedOperation("Renew the certificate of this connection.", PEM, BYTES),
     "reading": DescribedOperation(

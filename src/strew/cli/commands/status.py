@@ -36,7 +36,7 @@ from strew.cli.views.transfer import (
 )
 from strew.cli.views.volumes import volume_lines
 from strew.client.connection import connected
-from strew.client.fleet.addresses import address_of, name_of
+from strew.client.fleet.addresses import address_of, label_of, name_of
 from strew.client.fleet.sites import Site, limit_lines, sites_of
 from strew.client.fleet.status import FleetStatus, find, fleet_status, reference_in, transfer_status
 from strew.client.output.text import counted, first_few, one_line, travelled
@@ -141,7 +141,7 @@ def _overview(fleet: FleetStatus) -> list[str]:
     lines = release_lines(fleet.releases)
     lines += _fleet([*away, *nodes]) + _versions(heard) + _idle_mirrors(fleet.nodes)
     lines += _not_sharing(fleet.nodes) + _wrong_zones(fleet.nodes)
-    lines += _in_clear(fleet)
+    lines += _missing_trackers(away) + _in_clear(fleet)
     lines += _identities(fleet) + _lifetimes(fleet)
     lines += volume_lines(fleet.pods)
     if sites := sites_of(nodes):
@@ -207,6 +207,16 @@ def _versions(nodes: list[NodeReport]) -> list[str]:
         shown = version or "0.1.0 or unknown"
         parts.append(f"{shown} on {len(machines[version])} ({named}{more})")
     return ["", f"versions: {one_line('; '.join(parts))}"]
+
+
+def _missing_trackers(away: list[NodeReport]) -> list[str]:
+    """Which trackers are away; empty if none is."""
+    lines = [
+        f"tracker {label_of(node)} is away; start it, or run 'strew forget {address_of(node)}'"
+        for node in away
+        if node.is_tracker
+    ]
+    return ["", *lines] if lines else []
 
 
 def _idle_mirrors(nodes: list[NodeReport]) -> list[str]:

@@ -1,32 +1,24 @@
-"""Machines that should have a version too, but are away or were forgotten, and the end of push,
+"""Machines that should have a version too, but are away, and the end of push,
 activate and rollback, which names those that are away."""
 
 from __future__ import annotations
 
-import asyncio
-import math
 import socket
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from strew.api.client.client import NodeClient
-from strew.api.formats.values import NodeReport, SwarmNode
+from strew.api.formats.values import NodeReport
 from strew.client.fleet.addresses import address_of, label_of, name_of
 from strew.client.output.listener import Listener
 from strew.client.output.text import counted, first_few, one_line
-from strew.content.reference import Address
 from strew.discovery.announce.patterns import follower_of, follows
 from strew.errors import PartialError
-from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name
 
 SHOWN_MAX: Final = 5
 """Machines named in the message; `strew status` lists all."""
-
-LOOK_EVERY_S: Final = 2.0
-LOOK_S_PER_NODE: Final = 0.005
-"""Interval between two looks for forgotten machines, while a machine is missing in the reports."""
 
 
 async def away_from(
@@ -48,62 +40,6 @@ async def away_from(
     return sorted(found, key=lambda machine: machine.away_s)
 
 
-class Retirements:
-    """Finds the machines that are forgotten while a command runs.
-
-    No request names them. A machine was forgotten if a process has listed it, has run ever since,
-    and lists it neither as living nor as away. A process that has started since then may only have
-    lost its state, and a new id at the same address is the same machine."""
-
-    def __init__(self) -> None:
-        self.forgotten: set[PeerId] = set()
-        self._listed: dict[PeerId, tuple[Address, float, str]] = {}
-        """Which process has listed each machine last, when, and with which address."""
-        self._looked_s = -math.inf
-
-    def on_listed(self, client: NodeClient, machines: Iterable[NodeReport | SwarmNode]) -> None:
-        """Note the machines that the process has just listed. A forgotten one that is back counts
-        again."""
-        process, now = client.address, asyncio.get_running_loop().time()
-        for machine in machines:
-            self._listed[machine.id] = process, now, address_of(machine)
-            self.forgotten.discard(machine.id)
-
-    async def update(
-        self,
-        client: NodeClient,
-        machines: Collection[NodeReport] | Collection[SwarmNode],
-        *,
-        at_once: bool = False,
-    ) -> None:
-        """Apply a list of machines. If it lacks one that was listed before, ask whether that was
-        forgotten, but not at each call unless `at_once`. Raises UnavailableError."""
-        self.on_listed(client, machines)
-        now = asyncio.get_running_loop().time()
-        absent = self._listed.keys() - {machine.id for machine in machines}
-        interval_s = max(LOOK_EVERY_S, LOOK_S_PER_NODE * len(machines))
-        if absent and (at_once or now - self._looked_s >= interval_s):
-            self._looked_s = now
-            self.forgotten |= await self._forgotten_among(client, absent)
-
-    async def _forgotten_among(self, client: NodeClient, absent: set[PeerId]) -> set[PeerId]:
-        away = [machine for machine in await client.away(returning=True) if machine.id in absent]
-        self.on_listed(client, away)
-        if not (unknown := absent - {machine.id for machine in away}):
-            return set()
-        living = {node.id: node for node in await client.nodes()}  # one may have returned just now
-        answered_s, found = asyncio.get_running_loop().time(), set()
-        own = living.get(PeerId((await client.node()).id)) if unknown - living.keys() else None
-        started_s = answered_s - own.up_s if own and await client.remembers_away() else math.inf
-        taken = set(map(address_of, living.values()))
-        for peer in unknown:
-            process, listed_s, address = self._listed.pop(peer)
-            has_run = process == client.address and started_s <= listed_s
-            if has_run and peer not in living and address not in taken:
-                found.add(peer)
-        return found
-
-
 def finish(
     out: Listener,
     facts: Mapping[str, Any],
@@ -112,11 +48,16 @@ def finish(
     *,
     failure: PartialError | None = None,
     fails_if_away: bool = False,
+    has_reached_none: bool = False,
 ) -> int:
     """End a command that waited for machines: give its result, say why it fails if it does, and
     name the machines that are away. Returns the exit code."""
     out.result(**facts, away=away_facts(away))
-    if failure is None and away and fails_if_away:
+    if failure is None and away and has_reached_none:
+        message = f"{reference} has reached no machine: {away_text(away, reference)}"
+        hint = "they get it when they are back; 'strew forget HOST' removes retired ones"
+        failure, away = PartialError(message, hint=hint), []
+    elif failure is None and away and fails_if_away:
         hint = "start them, or leave out --fail-if-away"
         failure, away = PartialError(away_text(away, reference), hint=hint), []
     if failure is not None:

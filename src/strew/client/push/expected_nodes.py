@@ -2,8 +2,9 @@
 
 Expected are the nodes that followed the name when it was published, also the one that it was pushed
 to, and those that were away then and return, or reconnect to a tracker that has just started; with
---expect, all nodes that follow it. A node that is forgotten is no longer expected, nor is one that
-keeps one version of each file once a later one was published, nor an ephemeral one that has gone.
+--expect, all nodes that follow it. A node that is retired is no longer expected, nor is one that
+keeps one version of each file once a later one was published. An ephemeral node that falls silent
+is excused only if the push activates nothing.
 
 A node has the files when it has reported so since the publication. Its download has failed when it
 reports a failure, or makes no progress for the times in strew.client.fleet.waiting. Slow nodes are
@@ -84,6 +85,8 @@ class ExpectedNodes(Roster[ExpectedNode]):
         self.away: set[PeerId] = set()
         """Followers that were away before the first report. One that returns is no longer named as
         away, so it has to be waited for."""
+        self.retired = 0
+        """Nodes that were taken off the list on purpose."""
         self.replaced = 0
         """Nodes that install a later version instead."""
 
@@ -128,11 +131,12 @@ class ExpectedNodes(Roster[ExpectedNode]):
 
     def _drop_unlisted(self, report: SwarmReport) -> None:
         """Stop waiting for nodes that the report leaves out because they install a later version,
-        or because another expected id has their address."""
+        because another expected id has their address, or because they are ephemeral and excused."""
         listed = {node.id for node in report.nodes}
         addresses = {(node.host, node.port) for node in report.nodes if node.id in self.machines}
         for node in (one.node for one in self.missing if one.node.id not in listed):
-            if (node.host, node.port) in addresses and not report.returning_s:
+            is_excused = node.ephemeral and self.activation is None
+            if (is_excused or (node.host, node.port) in addresses) and not report.returning_s:
                 self._drop(node.id)
             elif report.newer and not self.machines[node.id].seems_done:
                 self._drop(node.id)
@@ -153,10 +157,13 @@ class ExpectedNodes(Roster[ExpectedNode]):
         if self.activation is not None:
             self.activation.machines.pop(peer, None)
 
-    def forget(self, forgotten: Iterable[PeerId]) -> None:
-        """Leave the machines that were forgotten out of all counts."""
-        for peer in forgotten:
-            self._drop(peer)
+    def retire(self, retired: Iterable[PeerId]) -> None:
+        """Leave the retired machines out of all counts, unless their hook has failed."""
+        rows = self.activation.machines if self.activation is not None else {}
+        for peer in retired:
+            if peer in self.machines and not (peer in rows and rows[peer].hook_state == "failed"):
+                self.retired += 1
+                self._drop(peer)
 
     def _update_node(
         self, expected: ExpectedNode, node: SwarmNode, report: SwarmReport, now: float
@@ -209,7 +216,11 @@ class ExpectedNodes(Roster[ExpectedNode]):
         for node in reports:
             if (expected := self.machines.get(node.id)) is None:
                 continue
-            expected.is_mute = node.deployment is None and not node.lease_s
+            expected.is_mute = (
+                node.machine is None
+                and not node.lease_s
+                and (node.is_silent or not node.deployment)
+            )
             has_row = activation.row_of(node) is not None
             is_due = expected.has_all and (has_row or self._is_behind(node, now))
             if is_due and node.id not in activation.machines:
@@ -256,7 +267,8 @@ class ExpectedNodes(Roster[ExpectedNode]):
                 expected.has_files = machine.has_failed
                 expected.seems_done |= machine.is_done  # a later version may take its row
                 expected.why, expected.remedy = machine.why or _state_text(machine, node), ""
-        for peer in [peer for peer, expected in self.machines.items() if _has_gone(expected)]:
+        excused = filter(_has_gone, self.missing) if self.activation is None else ()
+        for peer in [expected.node.id for expected in excused]:
             self._old_ids.add(peer)
             self._drop(peer)
 

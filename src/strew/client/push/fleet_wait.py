@@ -16,8 +16,9 @@ from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport, SwarmSu
 from strew.client.deadlines import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
-from strew.client.fleet.away import Retirements, away_from, finish
+from strew.client.fleet.away import away_from, finish
 from strew.client.fleet.of_name import report_for
+from strew.client.fleet.retirements import Retirements
 from strew.client.fleet.roster import tell_of
 from strew.client.fleet.sites import limit_lines
 from strew.client.fleet.status import limited_sites
@@ -138,7 +139,7 @@ class FleetWait:
         if nodes.total:
             traffic = _traffic(received, self._publication.size_bytes, sent_ratio)
             self._goal.note_summary(_summary(nodes, done_s), traffic)
-        elif not (self._replaced or away):
+        elif not (failure or away):
             self._goal.warn_of_no_followers()
         facts = facts | {
             "nodes_done": nodes.done,
@@ -156,7 +157,15 @@ class FleetWait:
             ],
             "overtaken": self._replaced,
         }
-        return finish(out, facts, away, name, failure=failure, fails_if_away=fails_if_away)
+        return finish(
+            out,
+            facts,
+            away,
+            name,
+            failure=failure,
+            fails_if_away=fails_if_away,
+            has_reached_none=not nodes.done,
+        )
 
     async def _away(self) -> list[NodeReport]:
         """The followers that are away, and not among the expected nodes."""
@@ -297,10 +306,12 @@ class FleetWait:
         report = await self._goal.swarm_report(client, self._artifact)
         report = await report_for(str(self._name), report, client, pointer=self._pointer)
         listed = [node for node in report.nodes if node.follows or node.id in nodes.machines]
-        await self._retirements.update(client, listed)
-        nodes.forget(self._retirements.forgotten)
         self._updated_s = asked_s
         nodes.update(report, asked_s)
+        self._retirements.on_listed(client, listed)
+        answering = [node for node in listed if node.cause not in SILENT]
+        await self._retirements.update(client, answering, at_once=nodes.seems_over(asked_s))
+        nodes.retire(self._retirements.retired)
         return report
 
     async def _update_rows(self, client: NodeClient) -> None:
@@ -332,6 +343,8 @@ class FleetWait:
                 f"{name} {self._replaced}; this one reached {counted(nodes.done, 'machine')}",
                 hint="push again to make this version the current one",
             )
+        if nodes.retired and not nodes.total and nodes.activation is not None:
+            return nodes.activation.error(str(name), "'strew status' lists the machines that run")
         if nodes.is_enough:
             is_overtaken = self._pointer and nodes.activation and nodes.activation.overtaken
             return overtaken_error(str(name)) if is_overtaken else None

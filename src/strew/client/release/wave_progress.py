@@ -27,10 +27,12 @@ from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, Release, is_pointer
 
+NO_ANSWER: Final = "it does not answer; it activates the version when it is back"
+
 
 class Tolerance(NamedTuple):
     """Says how many machines may fail. `spare` machines that never activate the version, such as
-    dead ones, do not count as failed; their number depends on those that were forgotten. Whatever
+    dead ones, do not count as failed; their number depends on those that were retired. Whatever
     is `allowed`, one of the `witnesses` must succeed, if there are any. A machine may be away for
     `away_s`, and with `may_leave` for ever once it is done."""
 
@@ -48,9 +50,11 @@ WAIT_FOR_ALL: Final = Tolerance(ALL)
 @dataclass(slots=True, kw_only=True)
 class WaveMachine(Machine[NodeReport]):
     """A machine that is to activate the version. `busy_s` is when it was last seen downloading or
-    running the hook. `row` is its last one, if that is about this activation."""
+    running the hook, and `answered_s` when it was last listed and not silent. `row` is its last
+    one, if that is about this activation."""
 
     busy_s: float
+    answered_s: float
     row: ReleaseRow | None = None
 
     @property
@@ -79,6 +83,7 @@ class WaveProgress(Roster[WaveMachine]):
         pushed: Publication | None = None,
     ) -> None:
         super().__init__()
+        self._had_machines = False
         for node in nodes:
             self.add(node, -math.inf if node.id in given_up else now)
         self._name = name = name_of(record.reference)
@@ -91,7 +96,8 @@ class WaveProgress(Roster[WaveMachine]):
         self._last_version = max(record.version, withdrawn)
         self._tolerance = tolerance
         self._tag = tag
-        self._forgotten: Collection[PeerId] = ()
+        self._retired: Collection[PeerId] = ()
+        self._stopped: Collection[PeerId] = ()
         self.overtaken = False
         """Whether another version was activated meanwhile."""
         self.is_proven = False
@@ -99,36 +105,52 @@ class WaveProgress(Roster[WaveMachine]):
 
     def add(self, node: NodeReport, now: float) -> None:
         """Wait for one more machine."""
-        self.machines[node.id] = WaveMachine(node, now, StallTimer(now), busy_s=now)
+        self._had_machines = True
+        self.machines[node.id] = WaveMachine(node, now, StallTimer(now), busy_s=now, answered_s=now)
 
-    def forget(self, forgotten: Collection[PeerId]) -> None:
-        """Leave the machines that are forgotten by now out of all counts."""
-        self._forgotten = forgotten
-        for peer in forgotten:
-            self.machines.pop(peer, None)
+    def retire(self, retired: Collection[PeerId], stopped: Collection[PeerId] = ()) -> None:
+        """Apply the Departures. A retired machine is in no count, unless its hook has failed. A
+        stopped one keeps its success."""
+        self._retired, self._stopped = retired, stopped
+        for peer in retired:
+            if peer in self.machines and self.machines[peer].hook_state != "failed":
+                del self.machines[peer]
 
     def update(self, reports: Iterable[NodeReport], swarm: Iterable[SwarmNode], now: float) -> None:
         """Apply the newest reports of all machines, and of their downloads of the version."""
         downloads = {node.id: node for node in swarm}
         reported = {node.id: node for node in reports if node.deployment is not None}
         for peer, node in reported.items():
-            if peer not in self.machines and self._is_meant(node):
+            if peer not in self.machines and not node.is_silent and self._is_meant(node):
                 row = self.row_of(node)
                 if row is not None and row.state != "running":
                     self.add(node, now)
         for machine in self.machines.values():
             peer, why = machine.node.id, ""
-            if peer in reported:
-                why = self._apply(machine, reported[peer], downloads.get(peer), now)
+            report = reported.get(peer)
+            if report is not None:
+                why = self._apply(machine, report, downloads.get(peer), now)
+            is_sure = report is not None and not report.is_silent
+            if is_sure:
+                machine.answered_s = now
             elif machine.row is not None and machine.row.state == "failed":
                 why = machine.row.reason
-            elif machine.is_done and self._tolerance.may_leave:
-                continue
-            elif now - machine.listed_s > self._tolerance.away_s:
-                why = "it does not answer; it activates the version when it is back"
+            elif machine.hook_state == "done" and (
+                self._tolerance.may_leave or peer in self._stopped
+            ):
+                is_sure = True
+            else:
+                why = NO_ANSWER if self._is_lost(machine, now) else ""
             machine.why, machine.has_failed = why, bool(why)
-            machine.is_done = not why and machine.hook_state == "done"
+            machine.is_done = is_sure and not why and machine.hook_state == "done"
             self.is_proven |= machine.is_done
+
+    def _is_lost(self, machine: WaveMachine, now: float) -> bool:
+        """Whether a machine has been away or silent for too long. A silent one may only be busy."""
+        away_s = self._tolerance.away_s
+        return now - machine.listed_s > away_s or now - machine.answered_s > max(
+            away_s, waiting.START_S
+        )
 
     def _is_meant(self, node: NodeReport) -> bool:
         """Whether the activation is for a machine. Released nodes also report NAMEs that they do
@@ -151,7 +173,8 @@ class WaveProgress(Roster[WaveMachine]):
     def restart_timeouts(self, now: float) -> None:
         """Give all machines their time again: the tracker has just started, and may miss some."""
         for machine in self.machines.values():
-            machine.listed_s = machine.busy_s = machine.download.moved_s = now
+            machine.listed_s = machine.answered_s = now
+            machine.busy_s = machine.download.moved_s = now
 
     def _apply(
         self, machine: WaveMachine, node: NodeReport, download: SwarmNode | None, now: float
@@ -183,21 +206,28 @@ class WaveProgress(Roster[WaveMachine]):
 
     @property
     def _lacks_witness(self) -> bool:
-        """Whether none of the witnesses can succeed. If all were forgotten, an earlier success
+        """Whether none of the witnesses can succeed. If all were retired, an earlier success
         stands in for them."""
         witnesses = self._tolerance.witnesses
-        if left := set(witnesses).difference(self._forgotten):
+        if left := set(witnesses).difference(self._retired):
             return left <= {machine.node.id for machine in self.failed}
         return bool(witnesses) and not (self.is_proven or self.awaited)
 
     @property
+    def _has_reached_none(self) -> bool:
+        """Whether the wait has ended without a success, which no tolerance excuses."""
+        if self.awaited or self.done:
+            return False
+        return bool(self.machines) or (self._had_machines and not self.is_proven)
+
+    @property
     def has_failed(self) -> bool:
         """Whether the activation was overtaken, or more machines have failed than are tolerated."""
-        if self.overtaken or self._lacks_witness:
+        if self.overtaken or self._lacks_witness or self._has_reached_none:
             return True
         failed, tolerance = self.failed, self._tolerance
         unreached = sum(machine.row is None for machine in failed)
-        excused = min(unreached, tolerance.spare(self._forgotten))
+        excused = min(unreached, tolerance.spare(self._retired))
         return len(failed) - excused > tolerance.allowed.among(self.total)
 
     @property
@@ -208,9 +238,10 @@ class WaveProgress(Roster[WaveMachine]):
         """Why the activation of this version has failed. `hint` is for failed machines."""
         if self.overtaken:
             return overtaken_error(reference)
-        if self._lacks_witness and not self.failed:
+        if not self.failed:
             return PartialError(
-                f"the machines that were to try {reference} first were forgotten", hint=hint
+                f"the machines that were to try {reference} first were forgotten or have left",
+                hint=hint,
             )
         message = f"{len(self.failed)} of {self.total} machines failed to activate {reference}"
         if self.awaited:

@@ -65,11 +65,12 @@ class NodeRecord:
     deployment: Deployment | None = None
     machine: MachineFacts | None = None
     announced_here: bool = True
-    """False if the last announce went to another tracker with the same database, even if that one
-    has died since."""
+    """False if the last announce went to another tracker, even if that one has died since."""
     stream: str = ""
     """Id of the event stream in its last announce."""
     site_links: SiteLinks | None = None
+    is_silent: bool = False
+    """Whether its event stream has ended, or gossip has missed it, since its last announce."""
 
     @property
     def is_elsewhere(self) -> bool:

@@ -41,7 +41,7 @@ RULES: Final[Mapping[str, Rule]] = {
     "releases": Rule(),
     **dict.fromkeys(("transfers", "uploads", "events", "gossip-nodes", "gossip-names"), Rule()),
     **dict.fromkeys(("metrics", "openapi", "targets", "state", "certify-user"), Rule(cuts=False)),
-    "fleet-key": Rule(cuts=False),
+    **dict.fromkeys(("fleet-key", "departures"), Rule(cuts=False)),
     # one artifact or name
     **dict.fromkeys(("artifact", "manifest", "envelope", "contents", "files"), Rule("id")),
     **dict.fromkeys(("swarm", "board", "report", "gossip-swarm"), Rule("id")),

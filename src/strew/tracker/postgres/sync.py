@@ -32,6 +32,7 @@ from strew.security.audit import AuditLog
 from strew.security.vault import Vault
 from strew.tasks import Work, in_detached_thread, running
 from strew.tracker.postgres.database import CHANNEL, Database, notify
+from strew.tracker.postgres.node_table import NODES, NodeTable
 from strew.tracker.postgres.shared_files import (
     RECORDINGS,
     TOKENS,
@@ -40,8 +41,8 @@ from strew.tracker.postgres.shared_files import (
     SharedVault,
     stored_file,
 )
-from strew.tracker.postgres.shared_nodes import NODES, NodeRow, SharedNodes
 from strew.tracker.postgres.state import NAMES, PostgresState, copy_path
+from strew.tracker.sharing.shared_nodes import NodeRow
 from strew.tracker.state.clock import SteadyClock, follow
 
 GROUP: Final = "group"
@@ -129,7 +130,7 @@ class DatabaseSync:
                         seconds=round(apart_s),
                     )
         self.files = SharedRecordings(folder, database)
-        self.nodes = SharedNodes(database, me, host, clock)
+        self.nodes = NodeTable(database, me, host, clock)
         self._database = database
         self._clock = clock
         self._vault = vault if isinstance(vault, SharedVault) else None

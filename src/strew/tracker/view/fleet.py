@@ -8,16 +8,20 @@ gossip only if it has no lease, or is silent about a publication.
 
 from __future__ import annotations
 
+import asyncio
+import math
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from functools import cache
 from itertools import starmap
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
 from strew.api.client.arriving import Arriving
-from strew.api.client.client import Clients
-from strew.api.client.snapshots import AT_ONCE, snapshot_of, with_snapshots
-from strew.api.formats.values import ArtifactReport, NodeReport, TargetGroup
+from strew.api.client.client import Clients, NodeClient
+from strew.api.client.snapshots import AT_ONCE, WITHIN_S, snapshot_of, with_snapshots
+from strew.api.formats.rows import NameRecords
+from strew.api.formats.values import ArtifactReport, Departures, NodeReport, TargetGroup
 from strew.api.handlers.members import without_forgotten
 from strew.api.handlers.targets import Caller, targeting
 from strew.api.server.loop_turns import LoopTurns
@@ -27,12 +31,14 @@ from strew.content.reference import Address
 from strew.discovery.announce.address import is_behind_nat
 from strew.discovery.announce.naming import newest_version
 from strew.discovery.announce.patterns import follower_of, name_of
+from strew.discovery.announce.protocol import MachineFacts
 from strew.discovery.announce.records import ArtifactFacts, NodeRecord
 from strew.discovery.announce.registry import interval_of_lease
 from strew.discovery.gossip.membership import GONE, MEMBERS_MAX
-from strew.discovery.gossip.protocol import Held, Member
-from strew.errors import NotFoundError
+from strew.discovery.gossip.protocol import Held, Member, MemberState
+from strew.errors import NotFoundError, StrewError
 from strew.limits.bounded import BoundedMap
+from strew.logs import Logger
 from strew.node.participation import REASON_CHARS_MAX
 from strew.protocol.envelope import subject_in
 from strew.protocol.messages import PeerId
@@ -45,6 +51,7 @@ from strew.tasks import together
 from strew.telemetry.progress import Facts
 from strew.telemetry.recording import Recording
 from strew.telemetry.rows import MachineAnnounce
+from strew.telemetry.site_map import SiteLinks
 from strew.telemetry.steps import Steps
 from strew.tracker.fleet_sites import FleetSites
 from strew.tracker.recordings.recordings import Recordings
@@ -71,6 +78,9 @@ LATE_S: Final = 3.0
 """A node has missed an announce if it is this much later than its interval."""
 
 MS_PER_S: Final = 1000.0
+
+
+_log = Logger(__name__)
 
 
 class GossipView(Protocol):
@@ -162,6 +172,9 @@ class FleetView:
         """The node in this process."""
         self.on_departed: Callable[[PeerId], None] = lambda _: None
         """Called with each node of `mark_departed`."""
+        self.reconnected_s = -math.inf
+        self.tracker_client: Callable[[], NodeClient | None] = lambda: None
+        """At a plain node, the tracker to which it announces, while that runs."""
 
     # --- nodes -----------------------------------------------------------------------------------
 
@@ -207,8 +220,14 @@ class FleetView:
         self._departed[peer] = _Departure(incarnation, now + for_s)
         self.on_departed(peer)
 
+    def mark_tracker(self, peer: PeerId) -> None:
+        """Note that a machine is another tracker, so that it is missed when it has gone."""
+        if peer not in self.followers.trackers() and (node := self.node(peer)) is not None:
+            self.update_followers()
+            self.followers.set_tracker(node)
+
     def records(self) -> Iterable[NodeRecord]:
-        """All nodes that announce to this process, or to a tracker on the same database."""
+        """All nodes that announce to this process, or to another tracker."""
         return self._state.nodes()
 
     def nodes(self) -> Iterator[NodeReport]:
@@ -257,18 +276,22 @@ class FleetView:
             await pace.step()
         self.update_followers()
         unheard = [n for n in nodes.values() if n.id not in known and self.is_unheard(n.id)]
+        listed = await self._listed_by_tracker() if unheard else {}
+        answers: list[tuple[NodeReport, SiteLinks | None]]
+        answers = [(listed[node.id], None) for node in unheard if node.id in listed]
+        unheard = [node for node in unheard if node.id not in listed]
         hidden = {n.id for n in unheard if self.gossip is not None and self.gossip.is_hidden(n.id)}
         asked = (node for node in unheard if node.id not in hidden)
-        answers = await with_snapshots(asked, clients, self._silent_s)
+        answers += await with_snapshots(asked, clients, self._silent_s)
         answers += [(node, None) for node in unheard if node.id in hidden]
         for node, _ in answers:
-            nodes[node.id] = node
             if node.deployment is not None:
                 self._deployments[node.id] = msgspec.structs.replace(node.deployment, releases=())
-            if node.deployment is not None or node.machine is not None:  # else it has not answered
+            if node is not nodes[node.id]:  # else it has not answered
                 self.followers.set_deployment(node.id, node.deployment)
             if node.machine is not None:
                 self.followers.set_host_name(node.id, node.machine.name)
+            nodes[node.id] = self.followers.completed(node)
         self.sites.set_members(answers)
         if not (answers and self.sites.is_due(self._clock())):
             return list(nodes.values())
@@ -276,13 +299,30 @@ class FleetView:
             await pace.step()
         return list(map(self._with_site, nodes.values()))
 
+    async def _listed_by_tracker(self) -> dict[PeerId, NodeReport]:
+        """The machines that a plain node need not ask, because its tracker hears them. In a fleet
+        of several sites it needs their links, which no list has."""
+        if (client := self.tracker_client()) is None:
+            return {}
+        try:
+            async with asyncio.timeout(WITHIN_S):
+                nodes = await client.nodes()
+        except (StrewError, TimeoutError) as error:
+            _log.info("the tracker does not list its machines, so each is asked", reason=str(error))
+            return {}
+        return {
+            node.id: msgspec.structs.replace(node, lease_s=0.0)
+            for node in nodes
+            if node.machine is not None and not (node.site or node.is_silent or node.id == self.own)
+        }
+
     def has_unheard(self) -> bool:
         """Whether any living member `is_unheard`."""
         return any(self.is_unheard(member.id) for member in self.members())
 
     def is_unheard(self, peer: PeerId) -> bool:
         """Whether no announce says what a node runs now. One that has missed its announce, and
-        lives by gossip, may have moved to another tracker: its lease here goes on."""
+        lives by gossip, may have lost its way to the trackers: its lease here goes on."""
         record = self._state.node(peer)
         if record is None:
             return True
@@ -291,14 +331,56 @@ class FleetView:
     async def followers_of_names(self, clients: Clients | None) -> list[NodeReport]:
         living = await self.deployments(clients) if clients is not None else self.nodes()
         completed = map(self.followers.completed, living)
-        found = {node.id: node for node in completed if node.follows or node.deployment}
+        found = {n.id: self._with_name(n) for n in completed if n.follows or n.deployment}
         # a machine may have left while others were asked
         found |= {node.id: node for node in self.away(returning=True)}
         return list(found.values())
 
+    def _with_name(self, node: NodeReport) -> NodeReport:
+        if node.machine is not None:
+            return node
+        return msgspec.structs.replace(
+            node, machine=MachineFacts(name=self.followers.host_name(node.id))
+        )
+
     def away(self, *, returning: bool = False) -> list[NodeReport]:
         self.update_followers()  # one that left just now is not in `nodes`
-        return self.followers.away(returning=returning)
+        away = *self.followers.away(returning=returning), *self._lost_in_activations()
+        return list({node.id: node for node in away}.values())
+
+    def _lost_in_activations(self) -> list[NodeReport]:
+        """The ephemeral machines that fell silent before they had succeeded with the version that
+        is still wanted there. That version may be the cause."""
+        if not (vanished := [n for n in self.followers.vanished() if not self._has_left(n.id)]):
+            return []
+        index, now = self.index, self._clock()
+        records_of = cache(lambda name: NameRecords(name, index.records(name)))
+
+        def is_unfinished(node: NodeReport, name: str) -> bool:
+            wanted, row = records_of(name).wanted_on(node), records_of(name).row_of(node)
+            if wanted is None or row is None or row.state == "done":
+                return False
+            return row.state != "pending" or wanted.published_s <= now - node.away_s
+
+        return [
+            node
+            for node in vanished
+            if node.deployment
+            and any(is_unfinished(node, r.name) for r in node.deployment.releases)
+        ]
+
+    def _has_left(self, peer: PeerId) -> bool:
+        """Whether a machine has said goodbye by gossip."""
+        member = self.gossip.member(peer) if self.gossip is not None else None
+        return member is not None and member.state == MemberState.LEFT
+
+    def departures(self) -> Departures:
+        self.update_followers()
+        followers = self.followers
+        stopped = {*followers.goodbyes, *filter(self._has_left, followers.not_announcing())}
+        stopped = {peer for peer in stopped if self._state.node(peer) is None}
+        retired = {*followers.removed, *(peer for peer in stopped if peer in followers.ephemeral)}
+        return Departures(tuple(sorted(stopped - retired)), tuple(sorted(retired)))
 
     def returning_s(self, reference: str) -> float:
         return self.followers.returning_s([reference])
@@ -317,7 +399,8 @@ class FleetView:
         return not self._is_living(member) and (record is None or self._is_late(record))
 
     def _is_late(self, record: NodeRecord) -> bool:
-        return self._clock() > record.heard_s + interval_of_lease(record) + LATE_S
+        due_s = record.heard_s + interval_of_lease(record) + LATE_S
+        return record.announced_here and self._clock() > due_s
 
     # --- artifacts -------------------------------------------------------------------------------
 

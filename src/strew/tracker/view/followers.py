@@ -3,8 +3,9 @@
 Which machines should have a version is answered from here for all commands, the dashboard and the
 metrics. A machine is here while it announces to a tracker or is a living member by gossip. After
 that it is away, until it returns, is evicted or forgotten (strew.protocol.forgotten), or has been
-away for the time of the setting `away-for`. All are saved, so that a restart forgets nobody. An
-ephemeral machine is never away: it is not expected back.
+away for the time of the setting `away-for`. All are saved, so that a restart forgets nobody. Other
+trackers count too, and stay away until they are removed. An ephemeral machine is not expected back.
+If it goes without a goodbye, it is remembered as *vanished* for an hour.
 
 The pods of a machine that is away count for PODS_AWAY_S. A machine that follows no name, or is
 ephemeral, is remembered only for its pods, and no longer than they count.
@@ -17,6 +18,7 @@ waits for them at a node that is no tracker, so there they are away until gossip
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Sequence
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
@@ -25,8 +27,8 @@ import msgspec
 from strew import clocks
 from strew.api.formats.values import NodeReport
 from strew.content.digest import ArtifactId
+from strew.content.reference import Address
 from strew.discovery.announce.patterns import follower_of, follows
-from strew.discovery.announce.protocol import MachineFacts
 from strew.discovery.announce.records import NodeRecord
 from strew.discovery.gossip.protocol import Member
 from strew.limits.bounded import BoundedMap
@@ -37,6 +39,7 @@ from strew.protocol.records import Forgetting
 from strew.protocol.releases import Deployment, Pods, artifacts_of
 from strew.store.system.saved import NeededFile
 from strew.tasks import in_thread
+from strew.tracker.view.known_follower import KnownFollower
 
 FILE: Final = "followers"
 
@@ -76,32 +79,11 @@ between its calls."""
 JUST_USED_MAX: Final = 10_000
 """Versions that count for REPLACED_S or ASKS_AGAIN_S: as many as a tracker has artifacts."""
 
+VANISHED_FOR_S: Final = 3600.0
+"""How long an ephemeral machine is remembered after it has fallen silent."""
+
 FORGET_AFTER_S: Final = 3600.0
 """No machine is forgotten in the first hour of a process: the clock may have been wrong at boot."""
-
-
-class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What is remembered of a machine. `heard_s`: the unix time at which it last showed that it
-    lives; 0 while it is here. `came_s`: when it came here last, if that is known. `layout`: the
-    one that it reported last; empty if it has reported none. Released versions read only that,
-    and not the whole `deployment`. For `incarnation` and `outlived` see `is_forgotten`."""
-
-    host: str
-    port: int
-    follows: tuple[str, ...]
-    zone: str = ""
-    name: str = ""
-    heard_s: float = 0.0
-    came_s: float = 0.0
-    layout: str = ""
-    deployment: Deployment | None = None
-    incarnation: int = 0
-    outlived: int = 0
-
-    @property
-    def volumes(self) -> tuple[Pods, ...]:
-        """The versions that its pods use."""
-        return self.deployment.volumes if self.deployment is not None else ()
 
 
 Saved = dict[PeerId, KnownFollower | tuple[str, ...]]
@@ -147,6 +129,13 @@ class Followers:
         """Members that are known to have left or died, as long as gossip remembers them."""
         self._returning: dict[PeerId, KnownFollower] = {}
         """Machines that were here before this process was started, and may still come back."""
+        self._vanished: BoundedMap[PeerId, KnownFollower] = BoundedMap(AWAY_MAX)
+        self._trackers: set[PeerId] = set()
+        """An index of the machines that are or were known as trackers."""
+        self.goodbyes: BoundedMap[PeerId, float] = BoundedMap(AWAY_MAX)
+        """When machines have said goodbye, unless they have come back."""
+        self.removed: BoundedMap[PeerId, None] = BoundedMap(AWAY_MAX)
+        """The machines that were forgotten or evicted, unless they have come back."""
         self._just_used: BoundedMap[ArtifactId, float] = BoundedMap(JUST_USED_MAX)
         """Until when the versions count that machines have ceased to report."""
         self._changes = 0
@@ -167,6 +156,8 @@ class Followers:
         """Whether this process gets all members from other trackers when it starts."""
         self.on_replaced: Callable[[PeerId], None] = lambda _: None
         """Called with an id that is gone for good: evicted, forgotten, or replaced by another."""
+        self.on_absent: Callable[[PeerId], None] = lambda _: None
+        """Called with each machine that has ceased to be here."""
         self._read()
 
     # --- machines that are here -------------------------------------------------------------------
@@ -175,16 +166,18 @@ class Followers:
         """A node announced."""
         peer, machine = record.peer, record.machine
         is_known = peer.id in self._announcing or any(peer.id in known for known in self._known())
-        self._lost |= record.seen > 0 and not is_known
+        self._lost |= record.announced_here and record.seen > 0 and not is_known
         if peer.id not in self._announcing:
             self._came.add(peer.id)
         self._announcing.add(peer.id)
+        if not 0.0 < self.goodbyes.get(peer.id, 0.0) - record.heard_s < COMES_BACK_S:
+            self.goodbyes.pop(peer.id, None)  # else a database has brought an earlier announce
         if peer.id in self._replaced:  # two machines behind one NAT
             self._replaced.remove(peer.id)
             self._changed()
         name = machine.name if machine is not None else ""
         follower = KnownFollower(peer.host, peer.port, record.follows, peer.zone, name)
-        follower = _with_deployment(follower, record.deployment)
+        follower = follower.reporting(record.deployment, max(0.0, record.heard_s))
         self._set_here(peer.id, follower, has_started=not record.seen)
         self._is_first &= not record.follows
 
@@ -240,19 +233,26 @@ class Followers:
         if follower is None and member is not None and not member.follows:
             follower = KnownFollower(member.host, member.port, (), member.zone)
         if follower is not None:
-            self._set_here(peer, _with_deployment(follower, deployment))
+            self._set_here(peer, follower.reporting(deployment, self._clock()))
 
     def completed(self, node: NodeReport) -> NodeReport:
         """The report of a member that has not answered, with what it answered last."""
         follower = self._here.get(node.id)
-        if follower is None or node.deployment is not None:
+        if follower is None or follower.installed is None or node.deployment is not None:
             return node
-        machine = node.machine or MachineFacts(name=follower.name)
-        return msgspec.structs.replace(node, deployment=_deployment_of(follower), machine=machine)
+        age_s = max(0.0, self._clock() - follower.reported_s) if follower.reported_s else 0.0
+        return msgspec.structs.replace(
+            node, deployment=follower.installed, heard_s=age_s, is_silent=True
+        )
+
+    def has_any(self) -> bool:
+        """Whether any known machine follows a name."""
+        everybody = *self._known(), self._vanished
+        return any(follower.follows for known in everybody for follower in known.values())
 
     def forget(self, machine: str) -> None:
         """Forget an evicted machine, which is given by its id, host name, HOST or HOST:PORT."""
-        for known in self._known():
+        for known in (*self._known(), self._vanished):
             for peer, follower in list(known.items()):
                 address = f"{follower.host}:{follower.port}"
                 if machine in (peer, follower.name, follower.host, address):
@@ -263,8 +263,8 @@ class Followers:
         self.ephemeral = peers
         for peer in [peer for peer in self._away if peer in peers and self._away[peer].follows]:
             follower = self._away[peer]
-            self._remove(peer, self._away)
-            self._remember_pods(peer, follower)
+            self._drop_away(peer)
+            self._depart(peer, follower)
 
     def drop_forgotten(self, names: NameIndex) -> None:
         """Drop the machines that are not here, and were forgotten since they came last."""
@@ -272,7 +272,7 @@ class Followers:
             if (found := names.find(Forgetting, peer)) is not None:
                 self._raise(peer, outlived=found.envelope.version)
         self._came.clear()
-        for known in (self._away, self._returning):
+        for known in (self._away, self._returning, self._vanished):
             for peer, follower in list(known.items()):
                 if is_forgotten(
                     peer, follower.came_s, names, follower.incarnation, follower.outlived
@@ -302,6 +302,7 @@ class Followers:
         self._vacate(peer, known[peer])
         self._drop_away(peer)
         known.pop(peer, None)
+        self.removed[peer] = None
         self._gone.add(peer)
         self._changed()
         self.on_replaced(peer)
@@ -310,21 +311,24 @@ class Followers:
         return self._here, self._away, self._returning
 
     def _set_member(self, member: Member) -> None:
-        known = self._follower(member.id)
-        name, deployment = (known.name, _deployment_of(known)) if known else ("", None)
+        known = self.last_of(member.id) or KnownFollower("", 0, ())
+        if member.incarnation > known.incarnation and member.id not in self._here:
+            self.goodbyes.pop(member.id, None)
         was_here = member.id in self._returning
         self._is_first &= not (member.follows and (was_here or self.joins_others))
-        follower = KnownFollower(member.host, member.port, member.follows, member.zone, name)
-        self._set_here(member.id, _with_deployment(follower, deployment))
+        follower = KnownFollower(member.host, member.port, member.follows, member.zone, known.name)
+        self._set_here(member.id, follower.reporting(known.installed, known.reported_s))
 
     def _set_here(
         self, peer: PeerId, follower: KnownFollower, *, has_started: bool = False
     ) -> None:
         last = self._follower(peer) or follower
-        self._returning.pop(peer, None)
+        for absent in (self._returning, self._vanished, self.removed):
+            absent.pop(peer, None)
+        is_tracker = last.is_tracker or follower.is_tracker
         if last.volumes != follower.volumes:
             self._note_ended(last.volumes, follower.volumes, has_started=has_started)
-        if not (follower.follows or follower.volumes):
+        if not (follower.follows or follower.volumes or is_tracker):
             if peer in self._here:
                 self._vacate(peer, self._here.pop(peer))
                 self._changed()
@@ -333,9 +337,13 @@ class Followers:
         before = self._here.get(peer)
         came_s = before.came_s if before is not None else self._clock()
         follower = msgspec.structs.replace(
-            follower, came_s=came_s, incarnation=last.incarnation, outlived=last.outlived
+            follower,
+            came_s=came_s,
+            incarnation=last.incarnation,
+            outlived=last.outlived,
+            is_tracker=is_tracker,
         )
-        if before is not None and _with_deployment(before, follower.deployment) == follower:
+        if before and before.reporting(follower.deployment, follower.reported_s) == follower:
             self._changes += before.deployment != follower.deployment  # the counts stay valid
             self._here[peer] = follower  # so that an equal deployment is not in memory twice
             return
@@ -375,6 +383,7 @@ class Followers:
             self.on_replaced(peer)
         elif peer in self.ephemeral:
             self.on_replaced(peer)
+            self._vanished[peer] = follower
             self._remember_pods(peer, follower)
         else:
             self._set_away(peer, follower)
@@ -388,6 +397,7 @@ class Followers:
         follower = self._here.pop(peer, None)
         if follower is not None:
             self._depart(peer, msgspec.structs.replace(follower, heard_s=heard_s))
+            self.on_absent(peer)
 
     def _set_away(self, peer: PeerId, follower: KnownFollower) -> None:
         while len(self._away) >= AWAY_MAX:
@@ -446,7 +456,7 @@ class Followers:
                 continue
             if follower.follows and follower.deployment is not None:
                 without = msgspec.structs.replace(follower.deployment, volumes=())
-                self._away[peer] = _with_deployment(follower, without)
+                self._away[peer] = follower.reporting(without, follower.reported_s)
                 self._changes += 1  # the counts stay valid
             else:
                 self._drop_away(peer)
@@ -459,7 +469,17 @@ class Followers:
         now = self._clock()
         self._forget_old()
         absent = self._away | self._returning if returning else self._away
-        return [_report(peer, follower, now) for peer, follower in absent.items() if follower.port]
+        return [known.away_report(peer, now) for peer, known in absent.items() if known.port]
+
+    def vanished(self) -> list[NodeReport]:
+        """The ephemeral machines that have gone without a goodbye, and have no successor at their
+        address."""
+        now = self._clock()
+        return [
+            known.away_report(peer, now)
+            for peer, known in self._vanished.items()
+            if peer not in self.goodbyes and (known.host, known.port) not in self._last_at
+        ]
 
     def away_count(self, references: Sequence[str] | None = None) -> int:
         """How many machines that follow one of these names are away; without names, any."""
@@ -482,12 +502,16 @@ class Followers:
             self._returning.clear()
         if up_s < FORGET_AFTER_S:
             return
-        now = self._clock()
-        while self._away:
-            peer, follower = next(iter(self._away.items()))
-            if now - follower.heard_s < self._away_for_s:
-                break
+        for peer in self._older_than(self._away_for_s, self._away):
             self._drop_away(peer)
+        for peer in self._older_than(VANISHED_FOR_S, self._vanished):
+            del self._vanished[peer]
+
+    def _older_than(self, age_s: float, absent: dict[PeerId, KnownFollower]) -> list[PeerId]:
+        """The first of these machines that have been silent for this long, without trackers."""
+        until_s = self._clock() - age_s
+        old = takewhile(lambda peer: absent[peer].heard_s <= until_s, absent)
+        return [peer for peer in old if not absent[peer].is_tracker]
 
     def returning_s(self, references: Sequence[str]) -> float:
         """For how long followers of these names may still come back; 0 if none is missing."""
@@ -500,6 +524,92 @@ class Followers:
             for reference in references
         )
         return left_s if is_missing or self._is_first or self._lost else 0.0
+
+    # --- other trackers ---------------------------------------------------------------------------
+
+    def set_tracker(self, node: NodeReport) -> None:
+        """Note that a machine which is here is another tracker."""
+        known = self._here.get(node.id)
+        if known is None or not known.is_tracker:
+            name = node.machine.name if node.machine is not None else ""
+            known = known or KnownFollower(node.host, node.port, node.follows, node.zone, name)
+            self._trackers.add(node.id)
+            self._set_here(node.id, msgspec.structs.replace(known, is_tracker=True))
+
+    def trackers(self) -> dict[PeerId, Address]:
+        """The other trackers, here or away."""
+        found = ((peer, self._follower(peer)) for peer in sorted(self._trackers))
+        return {peer: Address(f.host, f.port) for peer, f in found if f and f.is_tracker}
+
+    def trackers_away(self) -> int:
+        """How many trackers are away."""
+        self._forget_old()
+        return sum(peer in self._away for peer in self.trackers())
+
+    def not_announcing(self) -> list[PeerId]:
+        """The machines of which only a last report is known."""
+        everybody = *self._known(), self._vanished
+        return [peer for known in everybody for peer in known if peer not in self._announcing]
+
+    def last_of(self, peer: PeerId) -> KnownFollower | None:
+        """What is remembered of a machine, for another tracker. One that may still return after the
+        start of this process is given as being here."""
+        if (known := self._returning.get(peer)) is not None:
+            return msgspec.structs.replace(known, heard_s=0.0)
+        return self._vanished.get(peer) or self._follower(peer)
+
+    def has_later(self, peer: PeerId, deployment: Deployment | None, at_s: float) -> bool:
+        """Whether a machine has reported something else, or has said goodbye, since that time."""
+        known = self.last_of(peer)
+        if known is None or not at_s < known.reported_s <= self._clock():
+            return False
+        return peer in self.goodbyes or known.deployment != deployment
+
+    def merge(self, peer: PeerId, theirs: KnownFollower | None, *, said_goodbye: bool) -> None:
+        """Take over what another tracker remembers of a machine, as far as that is newer."""
+        own, now = self.last_of(peer), self._clock()
+        if theirs is None or not theirs.port or peer in self.removed:
+            return
+        is_newer = own is None or not theirs.reported_s < own.reported_s <= now
+        if said_goodbye and is_newer:
+            self.goodbyes[peer] = theirs.reported_s
+        if own is None:
+            is_recent = theirs.is_tracker or now - theirs.heard_s < self._away_for_s
+            if theirs.heard_s and is_recent and self._takes_address(theirs):
+                self._depart(peer, theirs)
+        else:
+            if is_newer and theirs.deployment is not None:
+                own = own.reporting(theirs.deployment, theirs.reported_s)
+                own = msgspec.structs.replace(own, follows=theirs.follows, name=theirs.name)
+            heard_s = max(own.heard_s, theirs.heard_s)
+            if peer in self._here:
+                self._set_here(peer, own)
+            elif heard_s:
+                self._returning.pop(peer, None)
+                self._depart(peer, msgspec.structs.replace(own, heard_s=heard_s))
+        if theirs.is_tracker:
+            self._trackers.add(peer)
+
+    def _takes_address(self, absent: KnownFollower) -> bool:
+        """Whether a machine was the last one at its address. An earlier one is dropped then."""
+        address = absent.host, absent.port
+        rival = self._last_at.get(address) or self._addresses.get(address)
+        if rival is None or (known := self._follower(rival)) is None:
+            return True
+        if rival in self._here or known.came_s >= absent.came_s:
+            return False
+        self._returning.pop(rival, None)
+        self._vacate(rival, known)
+        self._drop_away(rival)
+        self.on_replaced(rival)
+        return True
+
+    def sort_absent(self) -> None:
+        """Restore the order in which the machines have left, after calls of `merge`."""
+        for absent in (self._away, self._vanished):
+            ordered = sorted(absent.items(), key=lambda entry: entry[1].heard_s)
+            absent.clear()
+            absent.update(ordered)
 
     # --- the file --------------------------------------------------------------------------------
 
@@ -530,7 +640,7 @@ class Followers:
                     bare = Deployment(
                         layout=deployment.layout, labels=deployment.labels, volumes=follower.volumes
                     )
-                    saved[peer] = follower = _with_deployment(follower, bare)
+                    saved[peer] = follower = follower.reporting(bare, 0.0)
                     if peer in self._away:
                         self._away[peer] = follower
         await in_thread(self._file.save, saved)
@@ -545,39 +655,11 @@ class Followers:
             else:
                 self._returning[peer] = msgspec.structs.replace(known, heard_s=now)
                 self._last_at[known.host, known.port] = peer
+            if isinstance(known, KnownFollower) and known.is_tracker:
+                self._trackers.add(peer)
         self._saved_changes = self._changes
-
-
-def _with_deployment(follower: KnownFollower, deployment: Deployment | None) -> KnownFollower:
-    layout = deployment.layout if deployment is not None else ""
-    return msgspec.structs.replace(follower, layout=layout, deployment=deployment)
-
-
-def _deployment_of(follower: KnownFollower) -> Deployment | None:
-    """What is installed on a follower. Released versions have saved only the layout."""
-    return follower.deployment or (Deployment(layout=follower.layout) if follower.layout else None)
 
 
 def _release_count(deployment: Deployment) -> int:
     lists = deployment.releases, deployment.deleted, deployment.replaced, deployment.failures
     return sum(map(len, lists))
-
-
-def _report(peer: PeerId, follower: KnownFollower, now: float) -> NodeReport:
-    silent_s = max(0.1, now - follower.heard_s)
-    return NodeReport(
-        id=peer,
-        host=follower.host,
-        port=follower.port,
-        zone=follower.zone,
-        follows=follower.follows,
-        holdings=0,
-        complete=0,
-        fetching=0,
-        up_s=0.0,
-        heard_s=silent_s,
-        lease_s=0.0,
-        deployment=_deployment_of(follower),
-        machine=MachineFacts(name=follower.name),
-        away_s=silent_s,
-    )

@@ -82,13 +82,14 @@ def node_report(record: NodeRecord, now: float) -> NodeReport:
         complete=sum(1 for holding in holdings if holding.complete),
         fetching=sum(1 for holding in holdings if holding.state == "fetching"),
         up_s=now - record.since_s,
-        heard_s=0.0 if record.is_elsewhere else now - record.heard_s,
+        heard_s=max(0.0, now - record.heard_s),
         lease_s=0.0 if record.is_elsewhere else max(0.0, record.lease_until_s - now),
         manifest_format=record.manifest_format,
         deployment=record.deployment,
         machine=record.machine,
         trouble=next(iter(troubles.values()), ""),
         troubles=troubles,
+        is_silent=record.is_silent,
     )
 
 

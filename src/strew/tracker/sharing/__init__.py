@@ -1,0 +1,1 @@
+"""What the trackers of a fleet tell each other of their machines."""
