@@ -253,3 +253,17 @@ def test_a_link_in_the_place_of_the_file_is_replaced_and_not_followed(tmp_path: 
     Vault(tmp_path).make("read")
     assert target.read_bytes() == msgspec.json.encode({"version": 1})
     assert not os.path.islink(tmp_path / TOKENS_FILE)
+
+
+def test_only_the_first_request_with_a_successor_is_saved(tmp_path: Path) -> None:
+    vault = Vault(tmp_path)
+    (_, old), (successor, new) = (vault.make("publish", name="ci") for _ in range(2))
+    vault.keep()
+    before = vault.stamp()
+    vault.check(old)
+    vault.grant(successor.id, lambda _: False)
+    assert vault.stamp() == before
+    vault.check(new)
+    assert vault.stamp() != before
+    vault.keep()
+    assert [each.id for each in Vault(tmp_path).records() if each.was_shown] == [successor.id]

@@ -86,6 +86,8 @@ class Vault:
         """The pin of the token in `admin.token`."""
         self.pin = b""
         """The pin of this process's authority for new tokens, if it has an authority."""
+        self._shown: set[str] = set()
+        """The tokens that requests have come with. `keep` records them, so no request waits."""
 
     def records(self) -> list[Record]:
         """All records, oldest first."""
@@ -105,11 +107,26 @@ class Vault:
 
     def check(self, token: str) -> Grant | Fault:
         """Check a bearer token."""
-        return self._tokens.check(token, self._clock())
+        return self._noted(self._tokens.check(token, self._clock()))
 
     def grant(self, token_id: str, proves: Callable[[bytes], bool]) -> Grant | Fault:
         """Check the signer of a request; see Tokens.grant."""
-        return self._tokens.grant(token_id, proves, self._clock())
+        return self._noted(self._tokens.grant(token_id, proves, self._clock()))
+
+    def _noted(self, found: Grant | Fault) -> Grant | Fault:
+        if isinstance(found, Grant):
+            self._shown.add(found.by)
+        return found
+
+    def _newly_shown(self) -> set[str]:
+        return self._shown & self._tokens.unused_successors()
+
+    def _keep_shown(self) -> None:
+        self._shown -= self._shown - {record.id for record in self.records()}
+        if self._newly_shown():
+            with self._changing():
+                for token_id in self._newly_shown():
+                    self._tokens.note_shown(token_id)
 
     def make(
         self,
@@ -173,15 +190,21 @@ class Vault:
             ids = [token_id, *(record.id for record in made)]
             return [self._tokens.revoke(revoked, now) for revoked in ids]
 
-    def use(self, token_id: str, source: str) -> bool:
-        """Count one use of a join token; False if it is not valid."""
+    def use(self, token_id: str, source: str) -> int | None:
+        """Take the next use of a join token, and return its number; None if it is not valid."""
         with self._changing():
             record = self._tokens.record(token_id)
             now = self._clock()
             if record is None or record.role != "join" or record.state(now) != "live":
-                return False
+                return None
             self._tokens.use(token_id, now, source)
-            return True
+            return record.joined + 1
+
+    def raise_uses(self, token_id: str, joined: int) -> None:
+        """Record that a join token has had at least this many uses, unless it has expired."""
+        record, now = self.record(token_id), self._clock()
+        if record is not None and record.joined < joined and record.state(now) != "expired":
+            self.spend(token_id, Spent(joined=joined), now)
 
     def spend(self, token_id: str, spent: Spent, at_s: float) -> list[Record]:
         """Take over what the fleet knows of a token; see Tokens.spend."""
@@ -198,12 +221,13 @@ class Vault:
     def stamp(self) -> object:
         """A value that changes whenever `keep` may have work, as long as nobody else changes the
         files."""
-        return self.records(), self._version()
+        return self.records(), self._version(), self._newly_shown()
 
     def keep(self) -> None:
         """Make `tokens.json` and `admin.token` what they must be now. Raises StrewError."""
         try:
             self.own_admin_token()
+            self._keep_shown()
         finally:
             with self._lock:
                 self._save()

@@ -31,7 +31,10 @@ def token(name: str, age: float, life: float, role: TokenRole = "publish", **mor
 
 def test_a_token_is_announced_unless_its_end_is_meant() -> None:
     announced = [
-        token("ci", 1, 30),
+        token("ci", 1, 30, was_shown=True),
+        token("successor unused", 25, 30),
+        token("successor unused", 1, 30),
+        token("web", 1, 30, "join", joined=1),
         token("ci", 25, 30, "read"),
         token("", 25, 30),
         token("", 1, 30),
@@ -42,11 +45,12 @@ def test_a_token_is_announced_unless_its_end_is_meant() -> None:
     ]
     silent = [
         token("ci", 25, 30),
+        token("web", 25, 30, "join"),
         token("short", 1, 7),
         token("owner", 1, 0),
         token("long ended", 38, 30),
-        token("successor revoked", 1, 30, revoked_s=NOW_S),
-        token("successor short", 0, 1),
+        token("successor revoked", 1, 30, revoked_s=NOW_S, was_shown=True),
+        token("successor short", 0, 1, was_shown=True),
     ]
     found = ending_tokens([*silent, *announced], NOW_S)
     assert len(found) == len(announced) and set(found) == set(announced)

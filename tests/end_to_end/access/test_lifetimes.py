@@ -97,7 +97,9 @@ def test_tokens_and_their_uses_are_announced_and_a_scope_hides_their_names(world
     assert "token secret-image has had 2 of 2 uses" in text_of(first, "status")
     assert [level for level, _ in findings(first, "quota")] == ["warning"]
     assert scraped(first, everything).value("strew_quota_used_ratio", what="uses") == 1
-    first.token("join", "--name=secret-image", "--uses=2", "--for=90d")
+    successor = first.token("join", "--name=secret-image", "--uses=2", "--for=90d")
+    assert scraped(first, everything).fires("StrewQuotaNearlySpent")
+    Host(world, "c", STREW_JOIN_TOKEN=successor).join()
     assert not scraped(first, everything).fires("StrewQuotaNearlySpent")
     skip(world, 23)
 
@@ -116,7 +118,11 @@ def test_tokens_and_their_uses_are_announced_and_a_scope_hides_their_names(world
         for path in ("/metrics", "/api/v1/state"):
             assert "secret-" not in get(path, token, authority)[1]
 
-    first.token("publish", "--name=secret-ci", "--for=90d")
+    successor = first.token("publish", "--name=secret-ci", "--for=90d")
+    assert scraped(first, everything).fires("StrewEndsSoon"), "the job still has the old token"
+    (first.home / "secret-file").write_text("1")
+    first.result("push", "secret-file", "secret-app:1", f"--token={successor}")
+    time.sleep(3)
     assert "token" not in text_of(first, "status")
 
 

@@ -51,7 +51,7 @@ clears its warning later."""
 def ending_tokens(records: Iterable[Record], now_s: float) -> list[Record]:
     """Find the tokens whose end would surprise somebody, also for a week after it. A token is left
     out if it was made to be short, is revoked, or has a successor: a later one with the same name
-    and role that is valid."""
+    and role that is valid and has been used."""
     lasting = [
         record
         for record in records
@@ -63,7 +63,7 @@ def ending_tokens(records: Iterable[Record], now_s: float) -> list[Record]:
     for record in sorted(lasting, key=lambda record: record.made_s, reverse=True):
         if record.expires_s and (record.name, record.role) not in succeeded:
             found.append(record)
-        if record.name and record.state(now_s) == "live":
+        if record.name and record.state(now_s) == "live" and (record.was_shown or record.joined):
             succeeded.add((record.name, record.role))
     return found
 

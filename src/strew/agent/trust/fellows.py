@@ -9,6 +9,9 @@ A tracker gives all that only to a machine that has enrolled with a token for tr
 released versions copied the signing key by hand instead. So a machine also counts if it proves that
 key and has an address of this tracker's --join.
 
+One tracker grants all uses of join tokens, so that two cannot both give away the last one. It is
+the one that has enrolled first, among those that answer.
+
 Trackers on one database share through that, and ask each other nothing.
 """
 
@@ -34,6 +37,7 @@ from strew.agent.trust.custody import Custody
 from strew.agent.trust.issuers import issuers_in
 from strew.api.client.enrolling import copy_from, has_authority, without_certificate
 from strew.api.formats.problem import HttpRefusal
+from strew.api.handlers.joining import USE_TOKEN
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Handler, problem_response, source_of
 from strew.api.server.responses import json_response
@@ -54,6 +58,7 @@ from strew.security.access.joining import COPY_HELD_S, Cursor, FellowRequest
 from strew.security.certificates import copying
 from strew.security.certificates.authority import Applicant, Authority, digest_of
 from strew.security.certificates.issuing import Issuer
+from strew.security.certificates.uses import TokenUse
 from strew.security.trust.keys import SigningKey
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
@@ -77,10 +82,18 @@ a fellow has died."""
 SILENT_S = 2 * COPY_HELD_S
 """A fellow that has not been heard for this long is not waited for."""
 
+GRANT_WITHIN_S = 4.0
+"""A fellow that is asked for a use is passed over after this long without any word from it. With
+twice SETTLE_WITHIN_S, this must stay below the 10 s for which a machine waits."""
+
+GRANTS_AT_ONCE = 8
+"""Open requests for uses, each of which has a connection of its own."""
+
 REQUEST_BYTES_MAX = 8192
 
 _log = Logger(__name__)
 _request_decoder = msgspec.json.Decoder(FellowRequest)
+_use_decoder = msgspec.json.Decoder(TokenUse)
 
 
 @dataclass
@@ -88,6 +101,10 @@ class _Fellow:
     heard_s: float = -math.inf
     has: int = -1
     """The revision of this tracker that the fellow has confirmed."""
+    grants_at: Address | None = None
+    """Where to ask it for the use of a token; None if it runs a released version."""
+    failed_s: float = -math.inf
+    """When such a request has last failed. It is asked again once it has been heard."""
 
 
 class Fellows:
@@ -120,6 +137,11 @@ class Fellows:
         """Set, and replaced, when a fellow asks for the first time since its start or since this
         tracker's."""
         self._errors: dict[Address, StrewError] = {}
+        self._untried: set[Address] = set()
+        """The fellows that have neither sent a whole copy in this run nor failed."""
+        self._caught_up = asyncio.Event()
+        """Set once no fellow is untried. Until then, this tracker may lack uses of tokens."""
+        self._granting = asyncio.Semaphore(GRANTS_AT_ONCE)
         self._establishing = asyncio.Lock()
         self._is_stopped = False
 
@@ -168,8 +190,20 @@ class Fellows:
 
             return handle
 
+        def agreed(handler: Handler) -> Handler:
+            async def handle(request: web.Request) -> web.StreamResponse:
+                request[USE_TOKEN] = self._use_token
+                return await handler(request)
+
+            return handle
+
+        joining = ("join", "enrol") if self._custody.agree is None else ()
         changing = ("token-new", "token-revoke", "evict", "set-state")
-        return {"fellows": self._answer} | {op: settled(others[op]) for op in changing}
+        return {
+            "fellows": self._answer,
+            **{op: settled(others[op]) for op in changing},
+            **{op: agreed(others[op]) for op in joining},
+        }
 
     async def settle(self) -> None:
         """Wait until the fellows that are in touch have all that this tracker has."""
@@ -187,7 +221,10 @@ class Fellows:
         body = await body_of(request, REQUEST_BYTES_MAX)
         asked = decoded(body, _request_decoder, "request of a tracker")
         applicant, source = copying.applicant_of(asked), source_of(request)
-        await self._admit(asked, applicant, source)
+        issuer = await self._admit(asked, applicant, source)
+        if asked.use:
+            copy = await self._grant(issuer, decoded(asked.use, _use_decoder, "use of a token"))
+            return await _response(asked, applicant, issuer, copy)
         cursor = asked.cursor if asked.cursor.run == self._run else Cursor()
         if not cursor.run:
             self._tracker.gate.note(request, "tracker", node=asked.node)
@@ -204,9 +241,7 @@ class Fellows:
             return problem_response(HttpRefusal(503, UnavailableError.code, STOPPING))  # no error
         issuer = await self._admit(asked, applicant, source)  # it may be evicted by now
         self._note_changes()
-        copy = self._copy_after(cursor, issuer)
-        answer = await in_thread(copying.encrypt_copy, asked, applicant, issuer.authority, copy)
-        return json_response(answer)
+        return await _response(asked, applicant, issuer, self._copy_after(cursor, issuer))
 
     async def _admit(self, asked: FellowRequest, applicant: Applicant, source: str) -> Issuer:
         """Check the request of a fellow, and return the issuer to share. Raises DeniedError unless
@@ -252,6 +287,7 @@ class Fellows:
             tuple(self._vault.records()) if cursor.revision != self._revision else (),
             tuple(holder for _, holder in some),
             is_whole,
+            grants_uses=True,
         )
 
     def _note_changes(self) -> None:
@@ -260,6 +296,93 @@ class Fellows:
         if state != self._state:
             self._state, self._revision = state, self._revision + 1
             self._changed = _fired(self._changed)
+
+    # --- uses of join tokens ---------------------------------------------------------------------
+
+    async def _use_token(self, issuer: Issuer, use: TokenUse) -> int | None:
+        """Take a use at the oldest tracker that grants it; see Issuer.use_token. A refusal brings
+        the token's record along. So it holds here too, unless that tracker's clock is wrong."""
+        await self._catch_up()
+        for fellow in self._older_fellows(issuer):
+            async with self._granting:
+                record = self._vault.record(use.token)
+                if record is None or record.state(self._vault.now()) != "live":
+                    break
+                copy = await self._ask_while_heard(fellow, issuer, use)
+            if copy is not None:
+                await self._merge_holders(copy)
+                await self._merge_tokens(copy)
+                if copy.use is not None:
+                    return copy.use
+        number = await in_thread(issuer.use_token, self._vault, use)
+        if number is not None:
+            await self.settle()
+        return number
+
+    async def _catch_up(self) -> None:
+        """After a start, wait for what the fellows have granted in the meantime."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(SETTLE_WITHIN_S):
+                await self._caught_up.wait()
+
+    def _note_tried(self, *addresses: Address) -> None:
+        self._untried.difference_update(addresses)
+        if not self._untried:
+            self._caught_up.set()
+
+    def _older_fellows(self, issuer: Issuer) -> list[_Fellow]:
+        """The fellows that have enrolled before this tracker, the oldest first."""
+
+        def rank(node: str) -> tuple[float, str]:
+            holder = issuer.holders.get_here(node)
+            return holder.at_ms if holder is not None else math.inf, node
+
+        older = sorted((node for node in self._fellows if rank(node) < rank(self._node)), key=rank)
+        return [self._fellows[node] for node in older if not issuer.evictions.has(node)]
+
+    async def _ask_while_heard(
+        self, fellow: _Fellow, issuer: Issuer, use: TokenUse
+    ) -> copying.Copy | None:
+        """Ask a fellow for a use. Returns None if it fails or falls silent. One that is only busy
+        with other machines is waited for."""
+        address, since_s = fellow.grants_at, max(fellow.failed_s, clocks.monotonic_s() - SILENT_S)
+        if address is None or fellow.heard_s <= since_s:
+            return None
+        reason = "it does not answer"
+        async with Tasks() as tasks:
+            asking = tasks.submit(self._ask_for(use, address, issuer))
+            while not asking.done() and fellow.heard_s > since_s:
+                since_s = clocks.monotonic_s()
+                await asyncio.wait({asking}, timeout=GRANT_WITHIN_S)
+            try:
+                if asking.done():
+                    return asking.result()
+            except StrewError as error:
+                reason = error.message
+        fellow.failed_s = clocks.monotonic_s()
+        _log.warning(
+            "counting uses of tokens without a tracker", tracker=str(address), reason=reason
+        )
+        return None
+
+    async def _ask_for(self, use: TokenUse, address: Address, issuer: Issuer) -> copying.Copy:
+        key = self._custody.holding.key()
+        asked = copying.request_copy(self._node, key, Cursor(), self._signing, use)
+        async with without_certificate(address) as client:
+            answer = await client.tracker_secrets(asked)
+        if not copying.is_from(asked, answer, issuer.authority):
+            raise DeniedError("its answer is not signed by this tracker's authority")
+        return copying.open_copy(asked, key, answer)
+
+    async def _grant(self, issuer: Issuer, use: TokenUse) -> copying.Copy:
+        """Answer a fellow's request for a use, with the token and the machine as they are then."""
+        await self._catch_up()
+        number = await in_thread(issuer.use_token, self._vault, use)
+        self._note_changes()
+        record = self._vault.record(use.token)
+        holder = issuer.holders.get_here(use.holder.node) if use.holder is not None else None
+        tokens, holders = (record,) if record else (), (holder,) if holder else ()
+        return copying.Copy(self._node, Cursor(), b"", b"", tokens, holders, use=number)
 
     # --- asking ----------------------------------------------------------------------------------
 
@@ -276,10 +399,12 @@ class Fellows:
                     await self._publish(Issuing(self._node, own))
                 if custody.agree is None:
                     for address in sorted(others - following.keys()):
+                        self._untried.add(address)
                         following[address] = tasks.start(self._follow(address))
                     for address in sorted(following.keys() - others):
                         following.pop(address).cancel()
                         self._errors.pop(address, None)
+                    self._note_tried(*self._untried - others)
                 elif custody.issuer and clocks.monotonic_s() >= agreed_s + AGREE_EVERY_S:
                     agreed_s, known = clocks.monotonic_s(), custody.issuer.authority
                     with contextlib.suppress(DatabaseAwayError):  # the tracker reports that
@@ -305,11 +430,14 @@ class Fellows:
                         )
                         await self._take(address, copy, authority)
                         cursor, failures = copy.cursor, 0
+                        if copy.is_whole:
+                            self._note_tried(address)
                         self._errors.pop(address, None)
             except StrewError as error:
                 if not failures and not isinstance(error, NotFoundError):
                     _log.info("cannot follow a tracker", tracker=str(address), reason=error.message)
                 self._errors[address], failures = error, failures + 1
+                self._note_tried(address)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(RETRY.pause_s(failures, rng)):
                     await called.wait()
@@ -317,7 +445,7 @@ class Fellows:
     async def _take(self, address: Address, copy: copying.Copy, authority: Authority) -> None:
         """Merge a fellow's copy of the authority, the machines and the tokens. Raises StrewError if
         the copy does not count, or cannot be saved."""
-        custody, gate = self._custody, self._tracker.gate
+        custody = self._custody
         own = custody.issuer.authority if custody.issuer is not None else None
         known = own.certificate if own is not None else custody.holding.authority
         assert known is not None
@@ -330,12 +458,21 @@ class Fellows:
             )
         if custody.issuer is not None and custody.issuer.evictions.has(copy.node):
             raise DeniedError(f"tracker {address} was evicted from this fleet")
-        self._fellows.setdefault(copy.node, _Fellow()).heard_s = clocks.monotonic_s()
-        holders = [holder for holder in copy.holders if not holder.has_lapsed]
-        await in_thread(custody.holders.merge, holders)
+        fellow = self._fellows.setdefault(copy.node, _Fellow())
+        fellow.heard_s = clocks.monotonic_s()
+        fellow.grants_at = address if copy.grants_uses else None
+        await self._merge_holders(copy)
         custody.adopt(authority)
         assert custody.issuer is not None
         custody.issuer.has_fellows()
+        await self._merge_tokens(copy)
+
+    async def _merge_holders(self, copy: copying.Copy) -> None:
+        holders = [holder for holder in copy.holders if not holder.has_lapsed]
+        await in_thread(self._custody.holders.merge, holders)
+
+    async def _merge_tokens(self, copy: copying.Copy) -> None:
+        gate = self._tracker.gate
         spent = {token.id: self._spent(token.id) for token in copy.tokens}
         for ended in await in_thread(self._vault.merge, copy.tokens, spent):
             gate.end_streams(ended)
@@ -348,6 +485,13 @@ class Fellows:
 
 class _OtherAuthorityError(DeniedError):
     """Two trackers have each made or replaced the authority."""
+
+
+async def _response(
+    asked: FellowRequest, applicant: Applicant, issuer: Issuer, copy: copying.Copy
+) -> web.Response:
+    answer = await in_thread(copying.encrypt_copy, asked, applicant, issuer.authority, copy)
+    return json_response(answer)
 
 
 def _fired(event: asyncio.Event) -> asyncio.Event:

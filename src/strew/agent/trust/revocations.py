@@ -30,6 +30,7 @@ from strew.protocol.name_index import rank
 from strew.protocol.publication import Admits, Publication
 from strew.protocol.records import Revocation, Signed, Spent
 from strew.security.access.tokens import Record
+from strew.security.certificates.uses import recount
 from strew.security.trust.anchors import KeyId
 from strew.security.trust.policy import Trust
 from strew.security.vault import Vault
@@ -53,7 +54,8 @@ ASK_AGAIN_S = 0.1
 
 COUNTED_EVERY_S = 30.0
 """Shortest interval between two records of a join token that has uses left. Lower: each machine
-that joins causes a record on all others; higher: a restored backup may give more uses back."""
+that joins causes a record on all others; higher: a restored backup lacks more uses until their
+machines are back."""
 
 _log = Logger(__name__)
 
@@ -92,6 +94,8 @@ class Revocations:
         self._member = member
         self._alike: object = None
         """The names' revision, the tokens and the trusted keys, when nothing was left to do."""
+        self._counted: object = None
+        """The serial of the enrolled machines, and the join tokens, at the last count."""
         self._comparing = asyncio.Lock()
         tracker.gate.knows_revocations.clear()
         tracker.gate.spread = self._spread
@@ -186,6 +190,15 @@ class Revocations:
         if self._can_sign():
             await self._evict_unawares()
             await self._evict.keep()
+        await self._count_uses()
+
+    async def _count_uses(self) -> None:
+        """Derive the uses of the join tokens again, if there are new machines or tokens."""
+        issuer = self._issuer()
+        tokens = [token.id for token in self._vault.records() if token.role == "join"]
+        if issuer and tokens and (state := (issuer.holders.serial, tokens)) != self._counted:
+            await in_thread(recount, self._vault, await in_thread(issuer.holders.all))
+            self._counted = state
 
     def _record_of(self, token: Record) -> Signed[Revocation] | None:
         found = self._names.index().find(Revocation, token.id)

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -38,6 +38,8 @@ from strew.security.access.joining import (
     statement_of,
 )
 from strew.security.access.tokens import Record
+from strew.security.certificates.holders import Holder
+from strew.security.certificates.uses import TokenUse
 from strew.security.vault import Vault
 from strew.tasks import in_thread
 
@@ -55,6 +57,11 @@ log, and nothing else, as tokens are not guessed."""
 
 Anchors = Callable[[], tuple[str, ...]]
 """The public keys of publishers that a joining machine is to trust, as text."""
+
+UseToken = Callable[["Issuer", TokenUse], Awaitable[int | None]]
+
+USE_TOKEN: web.RequestKey[UseToken] = web.RequestKey("use_token")
+"""What replaces `Issuer.use_token` at a tracker that must agree with others."""
 
 _ANOTHER = "create another: 'strew token new --role join'"
 
@@ -171,9 +178,7 @@ class JoinHandlers:
             holder = await in_thread(
                 issuer.newcomer, applicant, machine.node, machine.zone, record, maker
             )
-            is_repeated = await in_thread(issuer.holders.get, holder.node) == holder
-            if not is_repeated or record.revoked_s or 0 < record.expires_s <= self._vault.now():
-                await self._use(request, record)  # else only the answer was lost
+            holder = msgspec.structs.replace(holder, use=await self._use(request, record, holder))
         authority = issuer.authority
         certificate = await in_thread(issuer.enrol, holder, applicant, source)
         _require_same(issuer, authority)
@@ -227,15 +232,25 @@ class JoinHandlers:
                 hint="start this node with a join token: 'strew token new --role join'",
             )
 
-    async def _use(self, request: web.Request, record: Record) -> None:
-        """Count a use of a join token. Raises DeniedError, with the reason, if it has ended."""
-        source = source_of(request)
-        if not await in_thread(self._vault.use, record.id, source):
+    async def _use(self, request: web.Request, record: Record, holder: Holder | None = None) -> int:
+        """Take a use of a join token, and return its number. Raises DeniedError, with the reason,
+        if the token has ended."""
+        issuer, source = self._issuer(), source_of(request)
+        use = TokenUse(record.id, record.joined, source, holder)
+        if issuer is None:
+            number = await in_thread(self._vault.use, record.id, source)
+        elif USE_TOKEN in request:
+            number = await request[USE_TOKEN](issuer, use)
+        else:
+            number = await in_thread(issuer.use_token, self._vault, use)
+        if number is None:
             state = (self._vault.record(record.id) or record).state(self._vault.now())
             reason = {"used": "is used up", "revoked": "was revoked"}.get(state, "has expired")
             raise DeniedError(f"join token {record.id} {reason}", hint=_ANOTHER)
-        self._gate.note(request, "join", id=record.id)
-        _log.info("a node joined with a token", source=source, token=record.id)
+        if number > record.joined:  # else the machine has asked again
+            self._gate.note(request, "join", id=record.id)
+            _log.info("a node joined with a token", source=source, token=record.id)
+        return number
 
 
 async def _shares_nothing(_request: web.Request) -> web.StreamResponse:

@@ -159,7 +159,8 @@ class Cursor(msgspec.Struct, frozen=True):
 
 
 class FellowRequest(msgspec.Struct, frozen=True):
-    """Body of POST /api/v1/fellows; see strew.security.certificates.copying."""
+    """Body of POST /api/v1/fellows; see strew.security.certificates.copying. With `use`, a tracker
+    asks for one use of a join token."""
 
     node: NodeId
     request: Pem
@@ -167,6 +168,7 @@ class FellowRequest(msgspec.Struct, frozen=True):
     cursor: Cursor
     signature: Signature
     proof: Signature = b""
+    use: Annotated[bytes, msgspec.Meta(max_length=4096)] = b""
 
 
 class FellowAnswer(msgspec.Struct, frozen=True):

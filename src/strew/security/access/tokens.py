@@ -157,7 +157,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     uses: int = 1
     """How many machines a join token lets in."""
     joined: int = 0
-    """How many machines the token has let in."""
+    """The highest count of its machines so far; see strew.security.certificates.uses."""
     used_s: float = 0.0
     """When the last machine used the token up."""
     used_from: Annotated[str, msgspec.Meta(max_length=64)] = ""
@@ -172,6 +172,9 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether a join token lets in trackers, which get all secrets of the fleet."""
     ephemeral: bool = False
     """Whether a join token lets in instances of an image, which are not expected back."""
+    was_shown: bool = False
+    """Whether a request has come with the token. This is noted only if an earlier token has the
+    same name and role, whose expiry is announced until then."""
 
     @property
     def is_owners(self) -> bool:
@@ -217,6 +220,7 @@ FIELD_VERSIONS: Final[dict[str, int]] = {
     "pinned": 1,
     "owner": 1,
     "gets_key": 1,
+    "was_shown": 1,
 }
 """For each field of Record, the lowest version of the tokens' file whose readers all keep it. A
 release drops the fields that it does not know, and refuses a file of a higher version. strew 0.1.0
@@ -224,7 +228,8 @@ reads version 1, and the builds up to 567ffc8b read version 2.
 
 Every new fleet has `pinned`, `owner` and `gets_key`, and these may be dropped. Without `pinned` a
 token works as before, and only `strew lock` asks to replace it. The next start restores `owner`.
-Without `gets_key` a token allows less, and a push says why."""
+Without `gets_key` a token allows less, and a push says why. The next request restores
+`was_shown`."""
 
 _LATER_FIELDS: Final = tuple(
     (field.name, field.default, FIELD_VERSIONS[field.name])
@@ -445,6 +450,19 @@ class Tokens:
     def own(self, token_id: str, owner: str) -> None:
         """Record which process has a token in its `admin.token`."""
         self._records[token_id] = msgspec.structs.replace(self._records[token_id], owner=owner)
+
+    def unused_successors(self) -> set[str]:
+        """The ids of the unshown tokens that have the name and role of an earlier one."""
+        found, earlier = set[str](), set[tuple[str, str]]()
+        for record in sorted(self.records(), key=lambda record: record.made_s):
+            if record.name and not record.was_shown and (record.name, record.role) in earlier:
+                found.add(record.id)
+            earlier.add((record.name, record.role))
+        return found
+
+    def note_shown(self, token_id: str) -> None:
+        """Record that a request has come with a token."""
+        self._records[token_id] = msgspec.structs.replace(self._records[token_id], was_shown=True)
 
     # --- checking --------------------------------------------------------------------------------
 

@@ -46,6 +46,7 @@ from strew.security.certificates.files import (
 from strew.security.certificates.identity import (
     EPHEMERAL_URI,
     NODE_URI,
+    USE_URI,
     USER_DIGITS,
     USER_URI,
     Certified,
@@ -292,6 +293,8 @@ class Authority:
             uris.append(certified.enrolment.uri)
         if certified.is_ephemeral:
             uris.append(EPHEMERAL_URI)
+        if certified.use:
+            uris.append(f"{USE_URI}{certified.use}")
         if len(uris) > HOSTS_MAX:
             raise UsageError(f"{len(uris)} names in one certificate, at most {HOSTS_MAX}")
         names: list[x509.GeneralName] = list(map(x509.UniformResourceIdentifier, uris))

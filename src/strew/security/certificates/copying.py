@@ -33,6 +33,7 @@ from strew.security.certificates.authority import (
 )
 from strew.security.certificates.holders import Holder
 from strew.security.certificates.parsing import UNREADABLE
+from strew.security.certificates.uses import TokenUse
 from strew.security.trust.anchors import PublicKey
 from strew.security.trust.keys import SigningKey, verifies
 
@@ -54,6 +55,10 @@ class Copy(msgspec.Struct, frozen=True):
     tokens: tuple[Record, ...] = ()
     holders: Annotated[tuple[Holder, ...], msgspec.Meta(max_length=HOLDERS_AT_ONCE)] = ()
     is_whole: bool = True
+    grants_uses: bool = False
+    """Whether the sender answers requests for a use of a token. Released versions do not."""
+    use: int | None = None
+    """The number of the granted use. The answer to such a request has only the one token."""
 
     def __repr__(self) -> str:
         return f"Copy({self.node})"
@@ -63,12 +68,13 @@ _copy_decoder = msgspec.json.Decoder(Copy)
 
 
 def request_copy(
-    node: str, key: bytes, cursor: Cursor, signing: SigningKey | None
+    node: str, key: bytes, cursor: Cursor, signing: SigningKey | None, use: TokenUse | None = None
 ) -> FellowRequest:
     """Make the request of the tracker with this private key in PEM. With the `signing` key of its
     versions, it also proves that it has that."""
     nonce = secrets.token_bytes(NONCE_BYTES)
-    asked = FellowRequest(node, request_of(key).decode(), nonce, cursor, b"")
+    wanted = msgspec.json.encode(use) if use is not None else b""
+    asked = FellowRequest(node, request_of(key).decode(), nonce, cursor, b"", use=wanted)
     signature = _private(key).sign(_statement(asked), ec.ECDSA(hashes.SHA256()))
     proof = signing.sign(_statement(asked)) if signing is not None else b""
     return msgspec.structs.replace(asked, signature=signature, proof=proof)
@@ -124,7 +130,7 @@ def is_from(asked: FellowRequest, answer: FellowAnswer, authority: Authority) ->
 
 def _statement(asked: FellowRequest) -> bytes:
     said = asked.node, asked.request, asked.nonce, asked.cursor
-    return b"strew copy 1\0" + msgspec.json.encode(said)
+    return b"strew copy 1\0" + msgspec.json.encode(said) + asked.use
 
 
 def _cipher(shared: bytes, asked: FellowRequest) -> AESGCM:

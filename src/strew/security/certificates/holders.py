@@ -55,6 +55,12 @@ class Holder(msgspec.Struct, frozen=True, omit_defaults=True):
     """The unix time of its newest certificate; 0 if a released version has issued that."""
     revision: int = 0
     """Counts its changes, so that trackers can tell the newer of two entries."""
+    use: int = 0
+    """Which use of its join token the machine was; see strew.security.certificates.uses."""
+
+    def is_same_enrolment(self, other: "Holder") -> bool:
+        """Whether both entries have the same key, zone and token, and thus need only one use."""
+        return (self.key, self.zone, self.token) == (other.key, other.zone, other.token)
 
     @property
     def ends_s(self) -> float | None:
@@ -207,9 +213,9 @@ def _lines_of(holders: Iterable[Holder]) -> bytes:
 
 def _is_newer(holder: Holder, known: Holder | None) -> bool:
     """Whether an entry is newer than the known one. Of two entries with one revision, all trackers
-    choose the same."""
+    choose the same. A released tracker sends entries back without their `use`."""
 
-    def rank(entry: Holder) -> tuple[int, bool, bytes]:
-        return entry.revision, entry.is_tracker, msgspec.json.encode(entry)
+    def rank(entry: Holder) -> tuple[int, bool, int, bytes]:
+        return entry.revision, entry.is_tracker, entry.use, msgspec.json.encode(entry)
 
     return known is None or rank(holder) > rank(known)

@@ -10,7 +10,8 @@ URIs with `strew:read:` and a percent-encoded pattern limit which names the hold
 (strew.security.access.reading).
 
 A certificate that a tracker has issued by itself also has `strew:zone:` and the percent-encoded
-zone of its machine, `strew:enrolled:` with its `Enrolment`, and perhaps `strew:ephemeral`.
+zone of its machine, `strew:enrolled:` with its `Enrolment`, and perhaps `strew:ephemeral`. If the
+machine came with a join token, `strew:use:` has the number of that use.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ READ_URI = "strew:read:"
 ZONE_URI = "strew:zone:"
 ENROLLED_URI = "strew:enrolled:"
 EPHEMERAL_URI = "strew:ephemeral"
+USE_URI = "strew:use:"
 
 NODE_HOST = "node.strew.internal"
 TRACKER_HOST = "tracker.strew.internal"
@@ -90,6 +92,8 @@ class Certified(msgspec.Struct, frozen=True):
     """The zone of the machine; None if the certificate names none."""
     enrolment: Enrolment | None = None
     is_ephemeral: bool = False
+    use: int = 0
+    """Which use of its join token the machine was; see strew.security.certificates.uses."""
 
     @property
     def is_node(self) -> bool:

@@ -13,6 +13,7 @@ without knowing it (`let_in_unawares`).
 The caller checks the token or the fleet key. All methods may block.
 """
 
+import threading
 from collections.abc import Iterable
 
 from cryptography import x509
@@ -45,6 +46,8 @@ from strew.security.certificates.identity import (
     is_due,
 )
 from strew.security.certificates.parsing import UNREADABLE, certified_by
+from strew.security.certificates.uses import TokenUse, recount
+from strew.security.vault import Vault
 
 _AGAIN = "a new join token lets it in again: strew token new --role join"
 
@@ -61,6 +64,7 @@ class Issuer:
         """The enrolled machines that have shown a certificate of an unknown authority."""
         self._let_in: dict[str, set[str]] | None = {}
         """The machines of this run, by the credential that has let them in."""
+        self._using = threading.Lock()
 
     @property
     def pem(self) -> bytes:
@@ -110,13 +114,35 @@ class Issuer:
             node = digits_of(b"key", key)
             known = self.holders.get(node)
         self._refuse_evicted(node)
-        if known is not None and (known.key, known.zone, known.token) == (key, zone, token.id):
-            return known
         has = (known.has or known.token) if known is not None else ""
         holder = Holder(
             node, key, zone, _now_ms(), token.id, has, token_name=token.name, token_maker=maker
         )
+        if known is not None and known.is_same_enrolment(holder):
+            return known
         return replace(holder, is_tracker=token.tracker, is_ephemeral=token.ephemeral)
+
+    def use_token(self, vault: Vault, use: TokenUse) -> int | None:
+        """Give a machine the next use of its token, and list it. Returns the number of that use, or
+        None if the token has ended. A machine that asks again, as after a lost answer, keeps its
+        number. Raises StrewError."""
+        with self._using:
+            record, holder = vault.record(use.token), use.holder
+            if record is None or record.revoked_s or 0 < record.expires_s <= vault.now():
+                return None
+            known = self.holders.get(holder.node) if holder is not None else None
+            if holder is not None and known is not None and known.is_same_enrolment(holder):
+                return known.use
+            vault.raise_uses(use.token, use.joined)
+            recount(vault, CertificateHolders.all(self.holders))  # no scan of a database
+            number = vault.use(use.token, use.source)
+            if number is not None and holder is not None:
+                now_s = max(holder.at_ms, _now_ms()) // 1000
+                if self.holders.claim(
+                    replace(holder, use=number, source=use.source, renewed_s=now_s)
+                ):
+                    self._note_let_in(holder, known)
+            return number
 
     def member(self, applicant: Applicant, node: str, zone: str, has: str) -> Holder:
         """What a node with the fleet key would be enrolled as. Raises DeniedError if its id was
@@ -132,9 +158,12 @@ class Issuer:
         key holds its id."""
         known = self.holders.get(holder.node)
         certificate = self._issue(holder, applicant, source)
+        self._note_let_in(holder, known)
+        return certificate
+
+    def _note_let_in(self, holder: Holder, known: Holder | None) -> None:
         if self._let_in is not None and (known is None or known.token != holder.token):
             self._let_in.setdefault(holder.token, set()).add(holder.node)
-        return certificate
 
     def renew(self, current: bytes, request: bytes, source: str) -> tuple[str, bytes]:
         """The node id and the certificate that follows `current`, for a request signed by the same
@@ -175,6 +204,7 @@ class Issuer:
         holder = replace(
             Holder(node, key, zone, enrolment.at_ms, enrolment.token),
             is_ephemeral=certified.is_ephemeral,
+            use=certified.use,
             renewed_s=int(certificate.not_valid_before_utc.timestamp()),
         )
         if known is not None and known.key == key:  # it may have enrolled again since
@@ -217,7 +247,9 @@ class Issuer:
         renewed_s = max(holder.renewed_s, _now_ms() // 1000)  # the clock may be behind
         self._claim(replace(holder, renewed_s=renewed_s), applicant, source)
         enrolment = Enrolment(holder.at_ms, holder.node, holder.token)
-        certified = Certified(holder.node, (), holder.zone, enrolment, holder.is_ephemeral)
+        certified = Certified(
+            holder.node, (), holder.zone, enrolment, holder.is_ephemeral, holder.use
+        )
         hosts = (NODE_HOST, *LOOPBACK_HOSTS, source)
         return self.authority.certify(certified, applicant.public, hosts, clocks.utc_now())
 

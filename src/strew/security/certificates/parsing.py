@@ -14,6 +14,7 @@ from strew.security.certificates.identity import (
     NODE_DIGITS,
     NODE_URI,
     READ_URI,
+    USE_URI,
     USER_DIGITS,
     USER_URI,
     ZONE_URI,
@@ -38,6 +39,7 @@ these classes have no common base but Exception."""
 
 _HEX = frozenset("0123456789abcdef")
 _ENROLLED = re.compile(ENROLLED_URI + r"([0-9]{1,16}):([0-9a-f]{16,32}):([0-9a-f]{16}|)")
+_USE = re.compile(USE_URI + r"([0-9]{1,9})")
 
 
 def certified_by(certificate: x509.Certificate) -> Certified:
@@ -57,7 +59,8 @@ def certified_by(certificate: x509.Certificate) -> Certified:
             )
         zones = (unquote(uri.removeprefix(ZONE_URI)) for uri in uris if uri.startswith(ZONE_URI))
         zone = next(zones, None)
-        return Certified(digits, reads, zone, _enrolment_in(uris), EPHEMERAL_URI in uris)
+        use = next((int(match[1]) for match in map(_USE.fullmatch, uris) if match), 0)
+        return Certified(digits, reads, zone, _enrolment_in(uris), EPHEMERAL_URI in uris, use)
     if not list(certificate.subject):
         raise DeniedError(
             "the certificate has no identity: no strew URI and an empty subject",
