@@ -61,6 +61,20 @@ def test_the_first_page_names_each_failure_with_its_machine(fleet: Fleet, look: 
     assert re.fullmatch(rf"api .*:{fleet.machines['web-3'].port} ✕ away 8 7 .*s ago", away)
 
 
+def test_a_machine_that_is_away_takes_one_row_for_all_its_names(fleet: Fleet, look: Look) -> None:
+    """The tracker's answer, as if that machine followed six more names."""
+    reports = fleet.api.json("releases")
+    [api] = [report for report in reports if report["name"] == "api"]
+    for name, state in {"web": "pending", **dict.fromkeys("abcde", "done")}.items():
+        row = api["troubles"][0] | {"name": name, "state": state}
+        reports.append(api | {"name": name, "troubles": [row]})
+    look.page.route(re.compile(r"/api/v1/releases$"), lambda route: route.fulfill(json=reports))
+    look.has("also behind on web; up to date on a, b, c and 2 more")
+    assert [row.split()[0] for row in look.rows("troubles")] == ["site", "api"]
+    look.picture("away-once")
+    look.page.unroute_all(behavior="ignoreErrors")
+
+
 def test_each_name_says_how_far_it_is_and_who_changed_it(look: Look) -> None:
     rows = {row.split()[0]: row for row in look.rows("releases")}
     assert list(rows)[::3] == ["site", "config"], "the failed one first, the healthy one last"

@@ -11,7 +11,7 @@ web1 (10.0.0.1:7301)  app   failed  1.3   1.3     its hook exited with code 1: n
 from collections.abc import Iterable, Sequence
 
 from strew.api.formats.releases import FAILED_MAX, ReleaseReport
-from strew.api.formats.rows import ReleaseRow
+from strew.api.formats.rows import ReleaseRow, urgency
 from strew.cli.terminal.tables import table
 from strew.cli.views.history import change_text
 from strew.client.output.text import counted, first_few, one_line, short_id
@@ -21,6 +21,9 @@ from strew.settings.quantity import format_duration
 
 NAMED_MAX = 10
 """Stopped rollouts that are named below the table."""
+
+OTHERS_NAMED_MAX = 3
+"""Further NAMEs in the row of a machine that is away."""
 
 
 def release_lines(releases: Iterable[ReleaseReport]) -> list[str]:
@@ -90,8 +93,23 @@ def _change(release: ReleaseReport) -> str:
     return f"{release.changed} {change_text(change)}"
 
 
+def _folded(rows: Sequence[ReleaseRow]) -> list[tuple[ReleaseRow, list[ReleaseRow]]]:
+    """The rows to show, each with the others that it stands for. A machine that is away gets only
+    its most urgent row, but no failure is hidden."""
+    away: dict[str, list[ReleaseRow]] = {}
+    for row in sorted((row for row in rows if row.is_away), key=urgency):
+        away.setdefault(row.id, []).append(row)
+    shown = []
+    for row in rows:
+        if row.is_away and row is away[row.id][0]:
+            shown.append((row, [other for other in away[row.id][1:] if other.state != "failed"]))
+        elif not row.is_away or row.state == "failed":
+            shown.append((row, []))
+    return shown
+
+
 def _machines(releases: Sequence[ReleaseReport]) -> list[str]:
-    troubles = [row for release in releases for row in release.troubles]
+    troubles = _folded([row for release in releases for row in release.troubles])
     rows = [
         (
             _label(row),
@@ -100,12 +118,12 @@ def _machines(releases: Sequence[ReleaseReport]) -> list[str]:
             _version(row.active_tag, row.active),
             _version(row.wanted_tag, row.wanted),
         )
-        for row in troubles
+        for row, _ in troubles
     ]
     lines = table(
         [("MACHINE", "NAME", "STATE", "RUNS", "WANTED"), *rows],
         cuts=("MACHINE", "NAME", "RUNS", "WANTED"),
-        notes=list(map(_why, troubles)),
+        notes=[_why(row, others) for row, others in troubles],
     )
     return lines + [
         f"and {counted(more, 'more machine')} of {release.name}"
@@ -114,9 +132,13 @@ def _machines(releases: Sequence[ReleaseReport]) -> list[str]:
     ]
 
 
-def _why(row: ReleaseRow) -> str:
+def _why(row: ReleaseRow, others: Sequence[ReleaseRow]) -> str:
     silence = f"silent for {format_duration(max(0.0, row.heard_s))}" if row.is_away else ""
-    return "; ".join(filter(None, (silence, row.reason)))
+    parts = [silence, row.reason]
+    for words, is_done in (("also behind on", False), ("up to date on", True)):
+        if names := [other.name for other in others if (other.state == "done") == is_done]:
+            parts.append(f"{words} {first_few(names, OTHERS_NAMED_MAX)}")
+    return "; ".join(filter(None, parts))
 
 
 def earlier_failure_lines(failures: Sequence[tuple[ReleaseRow, Release]]) -> list[str]:

@@ -45,6 +45,31 @@ export function rankOf(row) {
   return row.is_away || row.reason ? 1 : 2;
 }
 
+// Rows, the most urgent first. A machine that is away gets one, with its `others`, but no failure is hidden.
+export function foldAway(rows) {
+  const othersOf = new Map();
+  const shown = [];
+  for (const row of [...rows].sort((a, b) => rankOf(a) - rankOf(b))) {
+    if (row.is_away && !othersOf.has(row.id)) {
+      othersOf.set(row.id, []);
+      shown.push({ ...row, others: othersOf.get(row.id) });
+    } else if (row.is_away && row.state !== "failed") othersOf.get(row.id).push(row);
+    else shown.push(row);
+  }
+  return shown;
+}
+
+const OTHERS_NAMED = 3;
+
+function reasonIn({ reason, others = [] }) {
+  const listed = (words, isDone) => {
+    const names = others.filter((row) => (row.state === "done") === isDone).map((row) => row.name);
+    const more = names.length > OTHERS_NAMED ? ` and ${format.count(names.length - OTHERS_NAMED)} more` : "";
+    return names.length > 0 && `${words} ${names.sort().slice(0, OTHERS_NAMED).join(", ")}${more}`;
+  };
+  return [reason, listed("also behind on", false), listed("up to date on", true)].filter(Boolean).join("; ");
+}
+
 // The machine of a row, as MachineName takes it.
 export function machineIn({ id, address, host_name: name }) {
   const [, host = "", port] = /^\[?(.*?)\]?:(\d+)$/.exec(address) ?? [];
@@ -87,7 +112,7 @@ export function Rows({ rows, label, empty, hasMachines = true }) {
       ["State", (row) => html`<${State} state=${stateOfRow(row)} />`],
       ["Active", (row) => html`<strong class="name">${activeIn(row)}</strong>`, "named"],
       ["Wanted", wantedIn, "named"],
-      ["Reason", (row) => row.reason, "text"],
+      ["Reason", reasonIn, "text"],
       ["Last heard", heard, "number"],
     ]}
   />`;

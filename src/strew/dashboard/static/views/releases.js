@@ -6,7 +6,7 @@ import { Copy, strew } from "../parts/copy.js";
 import * as format from "../parts/format.js";
 import { html, useMemo } from "../parts/html.js";
 import { Bar, Filter, Panel, State, STATES, Table, Trouble, Waiting } from "../parts/pieces.js";
-import { rankOf, ReleaseName, Rows, urgentFirst, waveCalled } from "../parts/release.js";
+import { foldAway, ReleaseName, Rows, urgentFirst, waveCalled } from "../parts/release.js";
 import { author } from "./changes.js";
 import { History } from "./history.js";
 import { Matrix } from "./matrix.js";
@@ -58,15 +58,18 @@ function Summary({ releases }) {
 function Troubles({ releases, isWhole }) {
   const troubled = releases.filter((release) => release.troubles.length);
   if (!troubled.length) return null;
-  const rows = troubled
-    .flatMap(({ troubles }) => troubles.slice(0, isWhole ? TROUBLES_SHOWN : TROUBLES_OF_NAME))
-    .sort((a, b) => rankOf(a) - rankOf(b))
-    .slice(0, TROUBLES_SHOWN);
-  const total = troubled.reduce((sum, release) => sum + release.trouble_count, 0);
+  const all = foldAway(troubled.flatMap(({ troubles }) => troubles));
+  const ofName = new Map();
+  const hasRoom = ({ name }) => ofName.set(name, (ofName.get(name) ?? 0) + 1).get(name) <= TROUBLES_OF_NAME;
+  const rows = all.filter((row) => isWhole || hasRoom(row)).slice(0, TROUBLES_SHOWN);
+  // The rows that the API has left out may be of the same machines for each name.
+  const cut = troubled.filter((release) => release.trouble_count > release.troubles.length);
+  const total = cut.reduce((most, release) => Math.max(most, release.trouble_count), all.length);
+  const totalText = `${cut.length && troubled.length > 1 ? "at least " : ""}${format.count(total)}`;
   const where = isWhole ? "the table of machines lists" : "the page of each name lists";
   return html`<${Panel} title="Needs attention" note="failures first">
     <${Rows} label="troubles" rows=${rows} />
-    ${rows.length < total && html`<p class="more">${format.count(rows.length)} of ${format.count(total)} shown: ${where} more</p>`}
+    ${(rows.length < total || cut.length > 0) && html`<p class="more">${format.count(rows.length)} of ${totalText} shown: ${where} more</p>`}
   <//>`;
 }
 
