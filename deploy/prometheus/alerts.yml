@@ -23,6 +23,16 @@ groups:
           summary: "{{ $labels.instance }} misses machines that follow names: {{ $value }}; start them, or run 'strew forget HOST'"
           remedy: /usr/share/doc/strew/docs/monitoring.md#strewmachinesaway
 
+      # The other trackers report this, also when Prometheus no longer scrapes the missing one.
+      - alert: StrewTrackerAway
+        expr: strew_tracker_trackers_away > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} misses other trackers: {{ $value }}; start them, or run 'strew forget HOST' or 'strew evict HOST'"
+          remedy: /usr/share/doc/strew/docs/monitoring.md#strewtrackeraway
+
       - alert: StrewCommandFailed
         expr: strew_commands_failed > 0
         for: 1m

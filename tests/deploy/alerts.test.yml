@@ -102,6 +102,26 @@ tests:
               summary: "serve misses machines that follow names: 2; start them, or run 'strew forget HOST'"
               remedy: /usr/share/doc/strew/docs/monitoring.md#strewmachinesaway
 
+  - name: a tracker that restarts, and later stays away until it is forgotten
+    interval: 1m
+    input_series:
+      - series: 'strew_tracker_trackers_away{job="strew", instance="serve"}'
+        values: 0x5 1x5 0x5 1x90 0x5
+    alert_rule_test:
+      - eval_time: 24m
+        alertname: StrewTrackerAway
+        exp_alerts: []
+      - eval_time: 100m
+        alertname: StrewTrackerAway
+        exp_alerts:
+          - exp_labels: {severity: warning, job: strew, instance: serve}
+            exp_annotations:
+              summary: "serve misses other trackers: 1; start them, or run 'strew forget HOST' or 'strew evict HOST'"
+              remedy: /usr/share/doc/strew/docs/monitoring.md#strewtrackeraway
+      - eval_time: 110m
+        alertname: StrewTrackerAway
+        exp_alerts: []
+
   - name: a release whose command fails on one of two machines
     interval: 15s
     input_series:

@@ -37,6 +37,7 @@ CLEARS_MIN = 16
 ONSETS: dict[str, dict[str, tuple[float, float, float, float]]] = {
     "StrewProcessDown": {"up": (1, 0, 0, 0)},
     "StrewMachinesAway": {"strew_tracker_nodes_away": (0, 0, 1, 0)},
+    "StrewTrackerAway": {"strew_tracker_trackers_away": (0, 0, 1, 0)},
     "StrewCommandFailed": {"strew_commands_failed": (0, 0, 1, 0)},
     "StrewRolloutStopped": {'strew_rollout_stopped{name="app"}': (0, 0, 1, 0)},
     "StrewTransferStalled": {

@@ -62,6 +62,7 @@ _SAMPLES = {
 INSTANCES = {
     "StrewProcessDown": "n1",
     "StrewMachinesAway": "serve",
+    "StrewTrackerAway": "serve",
     "StrewCommandFailed": "failing",
     "StrewRolloutStopped": "serve",
     "StrewTransferStalled": "stuck",
@@ -114,6 +115,7 @@ def harmed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harmed]:
     fleet = Fleet(folder)
     make_old_tokens(folder / "home/.local/share/strew/serve")
     with fleet:
+        lose_a_tracker(fleet)
         disk = SmallDisk(folder / "small", SIZE_BYTES // 2)
         fleet.node("small", "--follow", "other:*", wrapped=disk.wrapped)
         fleet.node("failing", "--follow", "other:*", "--run", "false")
@@ -131,6 +133,19 @@ def harmed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harmed]:
             caller.port = fleet.machines["n3"].port
             with Liars([caller]):
                 yield Harmed(fleet, prometheus)
+
+
+def lose_a_tracker(fleet: Fleet) -> None:
+    """Let a second tracker join, and stop it."""
+    token = fleet.result("token", "new", "--role=join", "--tracker")["token"]
+    where = ("--listen=127.0.0.1:0", "--data=second", f"--join={fleet.at}")
+    second = fleet.start("serve", *where, f"--join-token={token}")
+    port = second.event("listening")["port"]
+    until(
+        lambda: any(it["port"] == port and it["is_tracker"] for it in fleet.api.json("nodes")),
+        "the second tracker to be listed",
+    )
+    second.stop()
 
 
 def make_old_tokens(data: Path) -> None:

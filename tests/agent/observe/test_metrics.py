@@ -119,6 +119,7 @@ TABLE = {
     "strew_tracker_volume_pods": Family("gauge", PODS, tracker_only=True),
     "strew_tracker_nodes": Family("gauge", tracker_only=True),
     "strew_tracker_nodes_missing": Family("gauge", tracker_only=True),
+    "strew_tracker_trackers_away": Family("gauge", tracker_only=True),
     "strew_tracker_nodes_away": Family("gauge", tracker_only=True),
     "strew_tracker_origin_copies": Family("gauge", tracker_only=True),
     "strew_tracker_database_up": Family("gauge", tracker_only=True),

@@ -302,6 +302,7 @@ class Issuer:
         """Remove the ephemeral machines that are no members any more."""
         lapsed = {holder.node for holder in self.holders.all() if holder.has_lapsed}
         self.holders.drop(lapsed)
+        self.strayed -= lapsed
         for nodes in list((self._let_in or {}).values()):
             nodes -= lapsed
 
