@@ -14,8 +14,9 @@ from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.protocol.records import Unknown
 from strew.protocol.releases import Deployment, Release, ReleaseState
+from strew.protocol.tags import SavedTags
 
-HISTORY = "strew.history"
+HISTORY, TAGS = "strew.history", "strew.history.9"
 
 
 def artifact(number: int) -> ArtifactId:
@@ -45,7 +46,7 @@ class Names:
             name="app.bin",
         )
 
-    def withdraw(self, tag: str, record: SavedHistory | None = None) -> None:
+    def withdraw(self, tag: str, record: SavedHistory | SavedTags | None = None) -> None:
         present = record or self.records.get(tag) or Unknown(f"app:{tag}")
         self.records[tag] = withdrawal_of(present, self._version, 0.0, self._version + 1)
         self._version += 1
@@ -57,10 +58,24 @@ class Names:
         self.save()
         self.give(tag, number)
 
-    def history(self, *stored: int) -> History:
+    def save_with_tags(self, next_tag: str = "") -> None:
+        history, kept = self.history(), self.index().tags("app").to_keep()
+        if next_tag:
+            kept = kept.with_next(self.records[next_tag].artifact, next_tag, self._version)
+        self.withdraw(TAGS, SavedTags("app", history.marks() + kept.marks, kept.after))
+        self.save(history)
+
+    def activate(self, tag: str, pointer: str = "current") -> None:
+        self.save_with_tags(tag)
+        self.give(pointer, number_in(self.records[tag].artifact))
+
+    def index(self) -> NameIndex:
         names = NameIndex()
         names.load(self.records.values())
-        return history_of(names, "app", map(artifact, stored))
+        return names
+
+    def history(self, *stored: int) -> History:
+        return history_of(self.index(), "app", map(artifact, stored))
 
 
 def numbers(history: History) -> list[int]:

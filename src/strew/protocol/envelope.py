@@ -14,6 +14,7 @@ from __future__ import annotations
 import base64
 import re
 import struct
+from collections.abc import Collection
 from functools import lru_cache
 from typing import Final
 
@@ -27,7 +28,7 @@ from strew.protocol.history import (
     Result,
     SavedHistory,
 )
-from strew.protocol.publication import TAKEN_BACK_S, Publication, is_withdrawn
+from strew.protocol.publication import COUNT_MAX, TAKEN_BACK_S, Publication, is_withdrawn
 from strew.protocol.records import (
     ID_DIGITS,
     Action,
@@ -46,6 +47,7 @@ from strew.protocol.records import (
     Unknown,
     Withdrawal,
 )
+from strew.protocol.tags import KEY_BYTES, Mark, MarkKind, SavedTags, Tags
 
 NOTHING: Final = ArtifactId("blake3:" + "0" * 64)
 """The artifact of all records but withdrawals."""
@@ -62,6 +64,7 @@ _OWN_NAMES: Final = tuple(f"{name}:" for name in (*RECORD_NAMES, _FORGOTTEN_NAME
 
 _REFERENCES: Final[dict[type, str]] = {
     SavedHistory: "{}:strew.history",
+    SavedTags: "{}:strew.history.9",  # released versions reserve ten pages, and use eight
     Page: "{}:strew.history.",
     Revocation: REVOKED_NAME + ":{}",
     Eviction: EVICTED_NAME + ":{}",
@@ -94,6 +97,19 @@ HISTORY_PATTERN: Final = rf"^h([0-3])[.]((?:[A-Za-z0-9_-]{{24}}){{0,{ACTIVATIONS
 
 _HISTORY: Final = re.compile(HISTORY_PATTERN)
 
+TAGS_FORMAT: Final = "t1."
+
+TAGS_PATTERN: Final = r"^t1[.][A-Za-z0-9_-]{11,251}\Z"
+"""Saved tags: `after` and the marks, in base64 without padding."""
+
+_AFTER: Final = struct.Struct(">Q")
+
+_MARK: Final = struct.Struct(f">{KEY_BYTES}s{KEY_BYTES}sI")
+"""A mark: the files, the moment, and the tag above four bits with the kind and two flags."""
+
+_KINDS: Final[tuple[MarkKind, ...]] = ("activation", "pointer", "next")
+_KIND_MASK, _EXACT, _ABORTED, _FLAG_BITS = 3, 4, 8, 4
+
 _PAGE_FORMAT: Final = "c1"
 _ACTIONS: Final[dict[str, Action]] = {
     "p": "published",
@@ -105,10 +121,11 @@ _LETTERS: Final = {action: letter for letter, action in _ACTIONS.items()}
 
 _CHANGE: Final = re.compile(
     rf"([pabr]),([0-9]{{1,11}}),([0-9a-f]{{{ID_DIGITS}}}),([\w.-]{{0,128}}),"
-    r"([0-9a-f]{16}|),([\w.@-]{0,32}),([\w.:%-]{0,45})",
+    r"([0-9a-f]{16}|),([\w.@-]{0,32}),([\w.:%-]{0,45})(?: =([\w.-]{1,128}))?",
     re.ASCII,
 )
-"""Action, unix seconds, artifact, tag, token, its name, and source. The longest one fits a page."""
+"""Action, unix seconds, artifact, tag, token, its name, and source. The longest one fits a page.
+The version may follow as a word of its own, which released versions skip."""
 
 
 def reference_for(kind: type, subject: str = "") -> str:
@@ -161,6 +178,13 @@ def decode(publication: Publication) -> FleetRecord | None:
     return record
 
 
+def tags_among(name: str, records: Collection[Publication]) -> Tags:
+    """The tags of a NAME, from all its publications."""
+    reference = reference_for(SavedTags, name)
+    saved = next((decode(record) for record in records if record.reference == reference), None)
+    return Tags(name, filter(is_name, records), saved if isinstance(saved, SavedTags) else None)
+
+
 @lru_cache(DECODED_MAX)
 def _last_decoded(_reference: str) -> list[tuple[Publication, FleetRecord]]:
     """The place for one record of this reference, so that no record stays which was replaced."""
@@ -190,6 +214,8 @@ def _decoded(envelope: Publication) -> FleetRecord:
     if found := _HISTORY_REFERENCE.fullmatch(reference):
         if found[2] is None and (saved := _HISTORY.match(text)):
             return SavedHistory(found[1], _history_in(saved))
+        if reference == reference_for(SavedTags, found[1]) and (tags := _tags_in(found[1], text)):
+            return tags
         if found[2] is not None and (changes := _changes_in(text)):
             return Page(found[1], int(found[2]), changes)
     return Unknown(reference, text)
@@ -211,15 +237,39 @@ def _history_in(found: re.Match[str]) -> History:
     return History(activations=entries, staging=bool(flags & _STAGING), trial=bool(flags & _TRIAL))
 
 
+def _tags_in(name: str, text: str) -> SavedTags | None:
+    if not re.match(TAGS_PATTERN, text):
+        return None
+    try:
+        raw = base64.urlsafe_b64decode(text.removeprefix(TAGS_FORMAT) + "==")
+        fields = _MARK.iter_unpack(raw[_AFTER.size :])
+    except (ValueError, struct.error):
+        return None
+    marks = tuple(
+        Mark(
+            kind=_KINDS[rest & _KIND_MASK],
+            files=int.from_bytes(files),
+            moment=int.from_bytes(moment),
+            tag=rest >> _FLAG_BITS,
+            is_exact=bool(rest & _EXACT),
+            aborted=bool(rest & _ABORTED),
+        )
+        for files, moment, rest in fields
+        if rest & _KIND_MASK < len(_KINDS)
+    )
+    return SavedTags(name, marks, min(_AFTER.unpack_from(raw)[0], COUNT_MAX))
+
+
 def _changes_in(text: str) -> tuple[NameChange, ...]:
     """Parse the readable changes of a page; none if the page has another format."""
-    start, *texts = text.split(" ")
+    start, *texts = re.split(" (?!=)", text)
     return tuple(
         NameChange(
             action=_ACTIONS[found[1]],
             at_s=int(found[2]),
             artifact=ARTIFACT_ID_PREFIX + found[3],
             tag=found[4],
+            version=found[8] or "",
             by=Author(token=found[5], token_name=found[6], source=found[7]),
         )
         for found in map(_CHANGE.fullmatch, texts)
@@ -268,6 +318,8 @@ def _encoded(record: FleetRecord) -> tuple[str, str]:
             return reference, f"replaced by {by.tag} {by.version}" if by is not None else ""
         case SavedHistory(name, history):
             return reference_for(SavedHistory, name), _history_text(history)
+        case SavedTags(name):
+            return reference_for(SavedTags, name), _tags_text(record)
         case Page(name, number, changes):
             text = " ".join((_PAGE_FORMAT, *map(_change_text, changes)))
             return f"{reference_for(Page, name)}{number}", text
@@ -304,7 +356,24 @@ def _history_text(history: History) -> str:
     return f"h{flags}.{base64.urlsafe_b64encode(raw).decode()}"
 
 
+def _tags_text(tags: SavedTags) -> str:
+    raw = _AFTER.pack(tags.after) + b"".join(
+        _MARK.pack(
+            mark.files.to_bytes(KEY_BYTES),
+            mark.moment.to_bytes(KEY_BYTES),
+            mark.tag << _FLAG_BITS
+            | _KINDS.index(mark.kind)
+            | _EXACT * mark.is_exact
+            | _ABORTED * mark.aborted,
+        )
+        for mark in tags.marks
+    )
+    return TAGS_FORMAT + base64.urlsafe_b64encode(raw).decode().rstrip("=")
+
+
 def _change_text(change: NameChange) -> str:
     by, digits = change.by, change.artifact.removeprefix(ARTIFACT_ID_PREFIX)
     fields = (_LETTERS[change.action], str(change.at_s), digits, change.tag)
-    return ",".join((*fields, by.token, by.token_name, by.source[:45]))
+    text = ",".join((*fields, by.token, by.token_name, by.source[:45]))
+    longer = f"{text} ={change.version}"
+    return longer if change.version and len(f"{_PAGE_FORMAT} {longer}") <= TEXT_CHARS_MAX else text

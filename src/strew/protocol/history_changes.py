@@ -8,13 +8,20 @@ A change that no page has is taken from the record that it left, with the key th
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from strew.content.digest import ARTIFACT_ID_PREFIX
-from strew.protocol.envelope import TEXT_CHARS_MAX, decode, is_name, reference_for, text_of
+from strew.protocol.envelope import (
+    TEXT_CHARS_MAX,
+    decode,
+    is_name,
+    reference_for,
+    tags_among,
+    text_of,
+)
 from strew.protocol.history import History
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Publication, is_withdrawn
@@ -23,6 +30,7 @@ from strew.protocol.records import Action as Action
 from strew.protocol.records import Author as Author
 from strew.protocol.records import NameChange as NameChange
 from strew.protocol.releases import CURRENT, is_active_name, is_pointer, is_previous
+from strew.protocol.tags import tag_in
 
 PAGES: Final = 8
 """The number of pages of changes for each NAME. A page holds three changes with short tags. Higher:
@@ -45,7 +53,16 @@ def change_by(record: Publication, names: NameIndex) -> NameChange | None:
         current = names.get(f"{name}:{CURRENT}")
         if current is not None and current.artifact == record.artifact:
             return None
+    if is_active_name(record.reference) and not is_withdrawn(record):
+        return with_version(_change_of(record), names.tags(name).meaning(record).tag, names, name)
     return _change_of(record)
+
+
+def with_version(change: NameChange, tag: str, names: NameIndex, name: str) -> NameChange:
+    """Add the tag that was activated or left, if the files of the change have another one too."""
+    alike = (r for r in names.of_name(name) if _short(r.artifact) == change.artifact)
+    is_needed = any(not is_pointer(r.reference) and tag_in(r) != tag for r in alike)
+    return replace(change, version=tag) if is_needed else change
 
 
 def rollback_in(new: History, old: History | None, now_s: float) -> NameChange | None:
@@ -84,10 +101,15 @@ def changes_of(records: Iterable[Publication]) -> list[NameChange]:
     ordered = sorted(records, key=rank)
     pages = (page for page in map(decode, ordered) if isinstance(page, Page))
     written = [change for page in pages for change in page.changes]
-    known = {replace(change, by=Author()) for change in written}
+    known = {replace(change, version="", by=Author()) for change in written}
     named = list(filter(is_name, ordered))
+    tags = tags_among(ordered[0].reference.rpartition(":")[0] if ordered else "", ordered)
     others = [
-        replace(change, by=Author(key=record.signatures[0].key if record.signatures else ""))
+        replace(
+            change,
+            version=tags.meaning(record).tag,
+            by=Author(key=record.signatures[0].key if record.signatures else ""),
+        )
         for record in named
         if not is_pointer(record.reference)
         or (is_active_name(record.reference) and not is_withdrawn(record))
@@ -95,6 +117,22 @@ def changes_of(records: Iterable[Publication]) -> list[NameChange]:
     ]
     changes = sorted([*written, *others], key=lambda change: change.at_s)
     return list(_with_versions(changes, named))[-SHOWN_MAX:]
+
+
+def former_tag(changes: Sequence[NameChange], artifact: str) -> str:
+    """The tag with which an artifact was published last; empty if these changes do not tell."""
+    own = (c for c in reversed(changes) if c.artifact == _short(artifact))
+    return next((change.tag for change in own if change.action == "published"), "")
+
+
+def author_text(by: Author) -> str:
+    """Who has made a change, for people."""
+    if not by.source:
+        return f"signing key {by.key}" if by.key else "unknown"
+    if not by.token:
+        return f"{by.token_name or 'fleet key'} from {by.source}"
+    token = f"{by.token_name} (token {by.token})" if by.token_name else f"token {by.token}"
+    return f"{token} from {by.source}"
 
 
 def has_made(change: NameChange, record: Publication) -> bool:
@@ -113,7 +151,7 @@ def _change_of(record: Publication) -> NameChange:
 
 
 def _with_versions(changes: list[NameChange], named: list[Publication]) -> Iterator[NameChange]:
-    """Add the tag with which each artifact was published last before the change, or else has."""
+    """Where a change has no version, add the tag with which its artifact was published last."""
     tags = {
         _short(record.artifact): record.reference.rpartition(":")[2]
         for record in reversed(named)
@@ -123,7 +161,8 @@ def _with_versions(changes: list[NameChange], named: list[Publication]) -> Itera
         if change.action == "published":
             tags[change.artifact] = change.tag
         is_own = change.action in ("published", "removed")
-        yield replace(change, version=change.tag if is_own else tags.get(change.artifact, ""))
+        version = change.version or tags.get(change.artifact, "")
+        yield replace(change, version=change.tag if is_own else version)
 
 
 def _short(artifact: str) -> str:

@@ -18,6 +18,7 @@ from strew.protocol.envelope import decode, is_name, reference_for
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.publication import rank as rank
 from strew.protocol.records import R, Signed
+from strew.protocol.tags import SavedTags, Tags
 
 JOURNAL_SPARE: Final = 1024
 """The journal has as many changes as there are names, and this many more. Lower: a reader that
@@ -285,6 +286,11 @@ class NameIndex:
         """All tags of a NAME, withdrawn ones included."""
         with self._lock:
             return [entry[3] for entry in self._by_name.get(name, ())]
+
+    def tags(self, name: str) -> Tags:
+        """Which tags the pointers and activations of a NAME mean."""
+        saved = self.find(SavedTags, name)
+        return Tags(name, self.of_name(name), saved.record if saved is not None else None)
 
     def newest(self, limit: int) -> list[ArtifactId]:
         """The artifacts that got a name last, the newest first."""

@@ -14,6 +14,7 @@ from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.protocol.history import SavedHistory
 from strew.protocol.publication import Publication
+from strew.protocol.tags import SavedTags
 
 ID_DIGITS: Final = 12
 """The digits of an artifact's id in a record: as many as commands show. Nothing is decided by
@@ -57,7 +58,7 @@ class Author(msgspec.Struct, frozen=True, kw_only=True):
 class NameChange(msgspec.Struct, frozen=True, kw_only=True):
     """At `at_s`, in unix time, the name with this `tag` was changed. An activation has the tag of
     its pointer, and a rollback none. `artifact` is the beginning of an id, for a rollback that of
-    the version that was left. `version` is the tag that the artifact had, if that is known."""
+    the version that was left. `version` is the tag of the version, if that is known."""
 
     action: Action
     at_s: int
@@ -138,6 +139,7 @@ class Unknown(msgspec.Struct, frozen=True):
 FleetRecord = (
     Withdrawal
     | SavedHistory
+    | SavedTags
     | Page
     | Revocation
     | Eviction

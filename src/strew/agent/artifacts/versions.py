@@ -332,13 +332,14 @@ class Versions:
         here = {version.artifact for version in self._by_name.get(name, ())}
         history = history_of(names, name, here)
         earlier, active = history.earlier(), history.active
+        is_rebuilt = active is not None and any(e.tag == active.tag for e in earlier[:1])
         has_proved = (
             active is not None
             and active.artifact in self._good.get(name, ())
             and active.result != "failed"
             and not history.trial
         )
-        spare = [history.last_good()]
+        spare = [history.last_good(), history.before_tag() if is_rebuilt else None]
         if is_activated and not has_proved:
             spare += earlier[1:2]
             if history.trial or active is None or active.result != "failed":

@@ -73,8 +73,6 @@ class Activator:
         """By NAME, the record that decides."""
         self._done: dict[str, Publication] = {}
         """By NAME, the record whose version is linked and reported."""
-        self._versions: dict[str, Name] = {}
-        """The reported names of the versions in `_done`."""
         self._tags: dict[tuple[str, ArtifactId], str] = {}
         """By NAME and linked version, the tag under which it was installed."""
         self._earlier: dict[str, list[Floor]] | None = None
@@ -122,12 +120,6 @@ class Activator:
                 found = active_versions(names.pointers(name), self._wave, self._number)
                 self._active.pop(name, None)
                 self._active |= found
-        renamed = (
-            self._done.keys() & {*map(name_of, changed)} if changed is not None else self._done
-        )
-        for name in list(renamed):
-            if self._version(name, self._done[name]) != self._versions[name]:
-                del self._done[name]  # to report its new name
         due = [name for name, record in self._active.items() if self._done.get(name) != record]
         if with_links:
             due += await in_thread(self._moved, self._done.copy())
@@ -200,7 +192,7 @@ class Activator:
             if not self._is_followed(record):
                 return  # the settings have changed meanwhile
             self._done[name] = record
-            version = self._versions[name] = self._version(name, record)
+            version = self._version(name, record)
             self._hooks.installed(name, version, record, path, urgent=True)
 
     def _is_followed(self, record: Publication) -> bool:
@@ -236,13 +228,10 @@ class Activator:
         return found
 
     def _version(self, name: str, record: Publication) -> Name:
-        """The name of the version that a record says is active. If it has none, because its tag was
-        moved or is not known yet, the one under which it was installed."""
-        version = self._names.version_of(record) if self._names is not None else None
+        """The name under which the files of a record were installed. It stands in for the tag that
+        was activated, if that is not known."""
         tag = self._tags.get((name, record.artifact))
-        if version is None and tag:
-            return Name(name, tag)
-        return parse_name((version or record).reference)
+        return Name(name, tag) if tag else parse_name(record.reference)
 
     def _installed_tag(self, name: str, path: Path, artifact: ArtifactId) -> str:
         """The tag under which a version of a NAME was installed. Equal files may be in the folder

@@ -13,8 +13,9 @@ from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follows, name_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
-from strew.protocol.releases import CURRENT, is_active_name, version_in
+from strew.protocol.releases import CURRENT, is_active_name, is_pointer, version_in
 from strew.protocol.successors import has_successor, unheard_successors
+from strew.protocol.tags import Meaning, tag_in
 
 
 def all_tags(patterns: Iterable[str]) -> tuple[str, ...]:
@@ -88,10 +89,17 @@ class FollowedNames:
             if is_active_name(r.reference) and self.has_name(name_of(r.reference))
         ]
 
-    def version_of(self, record: Publication) -> Publication | None:
-        """The version of its own NAME that a record refers to. A node that only follows a pointer
-        needs it for the tag."""
-        return version_in(name_of(record.reference), self._index.of_artifact(record.artifact))
+    def meaning(self, record: Publication, replaced: Publication | None = None) -> Meaning:
+        """As Tags.meaning. The follower of a series keeps its own tag for the files if the fleet
+        activates them under a tag that it does not follow."""
+        if not is_pointer(record.reference):  # the other names need not be read
+            return Meaning(tag_in(record), is_exact=True)
+        name = name_of(record.reference)
+        meant = self._index.tags(name).meaning(record, replaced)
+        if self.has(record.reference) or self.has(f"{name}:{meant.tag}"):
+            return meant
+        own = version_in(name, self.alike(record))
+        return Meaning(tag_in(own) if own else "", is_in_doubt=meant.is_in_doubt)
 
     def awaits_successor(self, artifact: ArtifactId) -> bool:
         """Whether a followed name that is not known yet has replaced a withdrawn artifact."""

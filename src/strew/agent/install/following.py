@@ -101,6 +101,9 @@ class Follower:
         self._versions = versions
         self.early = EarlyDownloads(patterns, places, driver, artifacts, names, trusting)
         hooks.on_success = versions.succeeded
+        hooks.meaning = lambda record, replaced: self._followed().meaning(record, replaced)
+        self._tags_revision: int | None = None
+        """The revision of the names when the hooks last looked at their tags."""
         self._due = asyncio.Event()
         self._checking = asyncio.Lock()
         self._wanted = Wanted(places)
@@ -241,11 +244,10 @@ class Follower:
         if replaced is not None and replaced != publication.artifact:
             self._swarms.withdraw_report(replaced)  # the report of its hook or edited files
         names = self._followed()
-        version = names.version_of(publication) or publication
         pushed = [record for record in names.alike(publication) if not is_pointer(record.reference)]
         return self._hooks.installed(
             publication.name,
-            parse_name(version.reference),
+            parse_name(publication.reference),
             publication,
             path,
             pushed=pushed[-1] if pushed else publication,
@@ -330,12 +332,19 @@ class Follower:
                 await self._activator.update(self._followed(), self._wanted, with_links=with_files)
             else:
                 self._hooks.keep_only(self._wanted.by_place.keys())
+            self._update_tags()
             self._hooks.correct_reports()
             self._late.keep_only(self._open)
             missing = [record for record in missing if not self._waits_for_late(record)]
             due = [publication for publication in missing if self._is_due(publication, now)]
             if due := self._next_to_begin(due, now):
                 await self._begin(due)
+
+    def _update_tags(self) -> None:
+        names = self._followed()
+        changed, self._tags_revision = names.changed_since(self._tags_revision), names.revision
+        if changed != []:
+            self._hooks.update_tags(changed)
 
     async def _read_names(self) -> None:
         """Find out what belongs in the folder now, and cancel downloads of anything else."""

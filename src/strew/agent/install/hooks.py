@@ -13,6 +13,9 @@ versions replace, is in one of these states:
               by a signal or the timeout, cannot be run, or  again, or another one is in place:
               was cut short STARTS_MAX times                 waiting
 
+A version is a tag, so another tag with the same files has a hook of its own. A hook waits while its
+tag is in doubt (strew.protocol.tags).
+
 The last hook that ended is saved for each place. So a restart continues in the same state, and a
 hook that was running then runs again; if the version before is back by then, its hook runs.
 Nothing else runs a failed hook again. Starts are counted on disk, because a hook that
@@ -34,6 +37,7 @@ from typing import IO, NamedTuple
 
 import msgspec
 
+from strew import clocks
 from strew.agent.driver import Driver
 from strew.agent.install.installer import REPORT_WITHIN_S
 from strew.agent.observe.metrics import AgentMetrics
@@ -56,8 +60,10 @@ from strew.protocol.releases import (
     Pods,
     Release,
     ReleaseState,
+    is_pointer,
     reworded,
 )
+from strew.protocol.tags import Meaning
 from strew.settings.hook import SHELL, Hook, hook_for
 from strew.settings.settings import Settings
 from strew.store.system.saved import NeededFile, SavedFile
@@ -86,6 +92,10 @@ STOP_WITHIN_S = 5.0
 
 STOP_CHECK_S = 0.05
 
+TAG_WITHIN_S = 3.0
+"""How long a hook waits for the records that say which tag a pointer means. Lower: it may run with
+an earlier tag of the files, and then again; higher: rollbacks by released commands take longer."""
+
 _POINTS_ELSEWHERE = re.compile(r"\s*(?:see|try|run|for more|hint:)\s", re.IGNORECASE)
 """Lines with which programs end after the cause, such as systemctl's "See system logs"."""
 
@@ -96,7 +106,8 @@ class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
     """The last hook that ended at a place. `problem` is empty if it succeeded, `line` is the
     gist of its output. `version`, `published_s` and `name` are those of the record for which it
     ran; empty if an earlier release saved this. `is_outdated`: the hook of another version has
-    begun since. `previous` is the other version that ran its hook there last."""
+    begun since. `previous` is the other version that ran its hook there last. `tag` is the
+    one that the hook got, from the record with the version `tagged`; earlier releases save none."""
 
     artifact: ArtifactText
     problem: str = ""
@@ -106,15 +117,21 @@ class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
     is_outdated: bool = False
     name: str = ""
     previous: str = ""
+    tag: str = ""
+    tagged: int = 0
 
-    def is_over(self, record: Publication) -> bool:
-        """Whether no hook has to run for this record: it succeeded for the artifact, or failed
+    def is_over(self, installed: Installed) -> bool:
+        """Whether no hook has to run for a version: it succeeded for these files, or failed
         and nobody has pushed or activated that again since. A tracker that only renews signatures
         keeps the time of publication. A later name of the same file has a hook of its own."""
+        record = installed.pushed
         if self.artifact != record.artifact or self.is_outdated:
             return False
         if self.name not in ("", name_of(record.reference)):
             return not self.problem and record.published_s <= self.published_s
+        is_other_tag = installed.meant.is_exact and self.tag not in ("", installed.name.tag)
+        if is_other_tag and installed.record.version >= self.tagged:
+            return False
         is_again = record.version > self.version and record.published_s != self.published_s
         return not (self.problem and self.version and is_again)
 
@@ -130,13 +147,16 @@ class Started(msgspec.Struct, frozen=True):
 class Installed(NamedTuple):
     """A version in its place. `name` is that of the version, `record` the newest that puts it
     there, `pushed` the one for which the hook runs. `notes` are the store's messages about it:
-    the store may have replaced the version by the time its hook ends."""
+    the store may have replaced the version by the time its hook ends. `replaced` is the pointer
+    that had the same files there before `record`."""
 
     name: Name
     record: Publication
     path: Path
     pushed: Publication
     notes: tuple[str, ...] = ()
+    meant: Meaning = Meaning("")
+    replaced: Publication | None = None
 
     @property
     def artifact(self) -> ArtifactId:
@@ -166,6 +186,10 @@ class Hooks:
         self._notes = notes
         self.on_success: Callable[[str, ArtifactId], None] = lambda name, artifact: None
         """Called with NAME and version when a hook succeeded, or none is set."""
+        self.meaning: Callable[[Publication, Publication | None], Meaning] = lambda *_: Meaning("")
+        """Finds the tag that a record means, as Tags.meaning."""
+        self._due_changed = asyncio.Event()
+        self._started_unix_s = clocks.unix_s()
         self._failures_file = SavedFile(path and path.with_name(FAILURES_FILE), list[Release])
         self._saved_failures = tuple(self._failures_file.load() or ())[-REPLACED_MAX:]
         self.deployment = Deployment(
@@ -199,7 +223,7 @@ class Hooks:
         if settings.run == self._hooks:
             return
         self._hooks = settings.run
-        for place, (name, record, path, pushed, _) in list(self._installed.items()):
+        for place, (name, record, path, pushed, *_) in list(self._installed.items()):
             if self._releases[place].state == "failed" and not hook_for(settings.run, str(name)):
                 self._tell(record, "seeding", "")
             self.installed(place, name, record, path, pushed=pushed, urgent=True)
@@ -220,12 +244,21 @@ class Hooks:
         urgent: bool = False,
     ) -> bool:
         """Run the hook for a version that is in place, unless a hook has ended for it already.
-        `pushed`: see Installed; by default it is `record`.
+        `pushed`: see Installed; by default it is `record`. The tag of `name` counts only if the
+        names do not tell which one was activated.
 
         Returns whether this reports the state of the artifact to the fleet. If not, `urgent` says
         whether to report at once that it is installed."""
-        installed = Installed(name, record, path, pushed or record, self._notes(record.artifact))
+        earlier = self._installed.get(place)
+        replaced = _replaced_by(record, earlier)
+        meant, notes = self.meaning(record, replaced), self._notes(record.artifact)
+        name = Name(name.name, meant.tag or name.tag)
+        installed = Installed(name, record, path, pushed or record, notes, meant, replaced)
         self._installed[place] = installed
+        is_news = earlier is not None and earlier.record.published_s != record.published_s
+        if earlier is not None and is_news and record.published_s > self._started_unix_s:
+            self._adopt_tag(place, earlier)
+        self._due_changed.set()
         if not hook_for(self._hooks, str(name)):
             before = self._releases.get(place)
             failed = before if before is not None and before.state == "failed" else None
@@ -237,8 +270,11 @@ class Hooks:
         due, ended = self._due.get(place), self._ended.get(place)
         if due is not None and due.artifact == installed.artifact:
             self._due[place] = installed
+            if due.name != name:
+                self._report(place, installed, "running")
             return True
-        if due is None and ended is not None and ended.is_over(installed.pushed):
+        may_be_due = is_news and meant.is_in_doubt
+        if due is None and ended is not None and ended.is_over(installed) and not may_be_due:
             if not (ended.version and ended.name):
                 self._ended[place] = _for_record(ended, installed.pushed)
             state: ReleaseState = "failed" if ended.problem else "done"
@@ -260,6 +296,24 @@ class Hooks:
             self._running.add(place)
             self._driver.spawn(self._run(place))
         return True
+
+    def _adopt_tag(self, place: str, installed: Installed) -> None:
+        """Count a hook that an earlier release has run for the tag that was in place until now."""
+        ended = self._ended.get(place)
+        if ended is not None and not ended.tag and ended.artifact == installed.artifact:
+            self._ended[place] = _with_tag(ended, installed)
+
+    def update_tags(self, changed: Collection[str] | None) -> None:
+        """Apply what the records with these references, or all, say of the installed tags."""
+        names = None if changed is None else set(map(name_of, changed))
+        for place, installed in list(self._installed.items()):
+            name, record, path, pushed, _, before, replaced = installed
+            if (names is not None and name.name not in names) or self._releases[place].is_refused:
+                continue
+            meant = self.meaning(record, replaced)
+            # the mark of a pointer may be gone before its successor arrives
+            if meant != before and (before.is_in_doubt or not before.tag or not meant.is_in_doubt):
+                self.installed(place, name, record, path, pushed=pushed, urgent=True)
 
     def pushed(self, place: str, record: Publication) -> None:
         """Handle a name that was published. If its version is in place already and its hook has
@@ -300,11 +354,12 @@ class Hooks:
                 continue
             if place in self._due:
                 self._tell(installed.record, "fetching", HOOK_RUNS)
-            elif ended is not None and ended.problem and ended.is_over(installed.pushed):
+            elif ended is not None and ended.problem and ended.is_over(installed):
                 self._tell(installed.record, "failed", _failure_text(ended))
 
     def refused(self, place: str, name: Name, record: Publication, reason: str) -> None:
         """Report that a version cannot be put into its place."""
+        name = Name(name.name, self.meaning(record, None).tag or name.tag)
         release = _release(Installed(name, record, Path(), record), "failed", reason)
         self._report_release(place, msgspec.structs.replace(release, is_refused=True), urgent=True)
 
@@ -314,10 +369,14 @@ class Hooks:
         try:
             while (waiting := self._due.get(place)) is not None:
                 async with self._locks.setdefault(waiting.name.name, asyncio.Lock()):
+                    await self._until_tag_is_known(place)
                     due = self._due.get(place)
                     if due is None:
                         break  # its name was withdrawn meanwhile
                     self._withdrawn.discard(place)
+                    if (ended := self._ended.get(place)) is not None and ended.is_over(due):
+                        self._finish(place, self._due.pop(place), ended)
+                        break
                     ended = await self._count_start(place, due) or await self._execute(place, due)
                 if place not in self._withdrawn:
                     self._ended[place] = ended
@@ -327,20 +386,29 @@ class Hooks:
                 await in_thread(self._save_end)
                 self._metrics.hook_ended("failed" if ended.problem else "done")
                 now = self._due.get(place)
-                if now is not None and place not in self._withdrawn and ended.is_over(now.pushed):
+                if now is not None and place not in self._withdrawn and ended.is_over(now):
                     del self._due[place]
                     self._finish(place, now, ended)
                 elif now is not None and now.artifact != due.artifact:
                     self._report_replaced(due, ended)
                     self._report_kept(due)
+                elif now is not None and now.name.tag != due.name.tag:
+                    self._report_replaced(due, ended)
         finally:
             self._running.discard(place)
             self._withdrawn.discard(place)
 
+    async def _until_tag_is_known(self, place: str) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(TAG_WITHIN_S):
+                while (due := self._due.get(place)) is not None and due.meant.is_in_doubt:
+                    self._due_changed.clear()
+                    await self._due_changed.wait()
+
     async def _count_start(self, place: str, installed: Installed) -> Ended | None:
         """Save that a hook starts. Returns its failure instead if it was cut short too often."""
         started, times = self._started.get(place), 0
-        if started is not None and started.result.is_over(installed.pushed):
+        if started is not None and started.result.is_over(installed):
             times = started.times
             if times >= STARTS_MAX:
                 problem = started.result.problem
@@ -351,7 +419,7 @@ class Hooks:
             "restart its own node"
         )
         result = Ended(installed.artifact, problem, previous=self._previous(place, installed))
-        result = _for_record(result, installed.pushed)
+        result = _with_tag(_for_record(result, installed.pushed), installed)
         self._started[place] = Started(result, times + 1)
         await in_thread(self._starts_file.save, self._started)
         return None
@@ -503,9 +571,10 @@ class Hooks:
         hook is ended too."""
         hook = hook_for(self._hooks, str(installed.name))
         before, previous = self._ended.get(place), self._previous(place, installed)
-        if before is not None and before.artifact != installed.artifact:
+        is_same = before is not None and before.artifact == installed.artifact
+        if before is not None and not (is_same and before.tag in ("", installed.name.tag)):
             outdated = msgspec.structs.replace(
-                before, is_outdated=True, previous=installed.artifact
+                before, is_outdated=True, previous=previous if is_same else installed.artifact
             )
             self._ended[place] = outdated
             await in_thread(self._file.save, self._ended)
@@ -545,7 +614,7 @@ class Hooks:
             _log.warning("command failed", **fields, reason=problem)
         else:
             _log.info("command ended", **fields)
-        return _for_record(ended, installed.pushed)
+        return _with_tag(_for_record(ended, installed.pushed), installed)
 
     async def _wait(self, process: asyncio.subprocess.Process) -> str:
         """Wait for a hook, and return its problem, if it has one. After a timeout or a
@@ -593,6 +662,20 @@ def _for_record(ended: Ended, record: Publication) -> Ended:
     return msgspec.structs.replace(
         ended, version=record.version, published_s=record.published_s, name=name
     )
+
+
+def _with_tag(ended: Ended, installed: Installed) -> Ended:
+    return msgspec.structs.replace(ended, tag=installed.name.tag, tagged=installed.record.version)
+
+
+def _replaced_by(record: Publication, earlier: Installed | None) -> Publication | None:
+    """Installed.replaced for a record that follows what was installed `earlier`."""
+    if earlier is None or earlier.artifact != record.artifact:
+        return None
+    before = earlier.record
+    if (before.reference, before.published_s) == (record.reference, record.published_s):
+        return earlier.replaced
+    return before if is_pointer(before.reference) else None
 
 
 def _failure_text(ended: Ended) -> str:

@@ -132,11 +132,11 @@ def waves_of(records: NameRecords, groups: Iterable[AlikeRows]) -> tuple[Release
     installs an activated version under its own tag counts for the pointer to that version."""
     pointers = sorted(records.pointers, key=lambda record: _rank(record.reference))
     counted: dict[str, list[AlikeRows]] = {record.reference: [] for record in pointers}
-    by_artifact: dict[str, str] = {record.artifact: record.reference for record in pointers}
+    by_build = {records.build_of(record): record.reference for record in pointers}
     for group in groups:
         reference = group.row.reference
         if reference not in counted:
-            reference = by_artifact.get(group.row.wanted, reference)
+            reference = by_build.get((group.row.wanted, group.row.wanted_tag), reference)
         counted.setdefault(reference, []).append(group)
     others = [
         record
@@ -157,7 +157,8 @@ def is_stopped(records: NameRecords, groups: Sequence[AlikeRows]) -> bool:
     waves = {
         record.reference
         for record in records.pointers
-        if current is None or (rank(record) > rank(current) and record.artifact != current.artifact)
+        if current is None
+        or (rank(record) > rank(current) and records.build_of(record) != records.build_of(current))
     }
     return bool(waves) and not any(
         row.reference in waves and row.state != "done" and not row.is_trouble for row, _ in groups

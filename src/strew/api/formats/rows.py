@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from fnmatch import fnmatchcase
+from functools import cached_property
 from itertools import chain, islice, takewhile
 from statistics import median_low
 from typing import Final, Literal, NamedTuple
@@ -19,6 +20,7 @@ import msgspec
 from strew.api.formats.values import NodeReport
 from strew.content.reference import Address
 from strew.discovery.announce.patterns import follows, name_of
+from strew.protocol.envelope import tags_among
 from strew.protocol.name_index import rank
 from strew.protocol.prefetches import DELETED
 from strew.protocol.publication import PeerText, Publication, ReferenceText, is_withdrawn
@@ -36,6 +38,7 @@ from strew.protocol.releases import (
     number_of,
     reworded,
 )
+from strew.protocol.tags import Tags, tag_in
 from strew.telemetry.steps import ROWS, Steps
 
 RowState = Literal["done", "running", "failed", "pending"]
@@ -137,24 +140,36 @@ class NameRecords:
         records: Iterable[Publication],
         of_file: Callable[[str], list[Publication]] = lambda _: [],
     ) -> None:
-        """`records` may include other NAMEs, and withdrawn names."""
+        """`records` may include other NAMEs. The withdrawn ones say which tags pointers mean."""
         self.name = name
         self._of_file = of_file
-        own = (r for r in records if name_of(r.reference) == name and not is_withdrawn(r))
+        self._all = [record for record in records if name_of(record.reference) == name]
+        own = (record for record in self._all if not is_withdrawn(record))
         self.records = sorted((r for r in own if r.name), key=rank, reverse=True)
         """The records of this NAME, the newest first. Container images have no file name, and are
         not installed."""
         self.pointers = [r for r in self.records if is_active_name(r.reference)]
-        self._tags = {r.artifact: _tag_of(r) for r in self.records if not is_pointer(r.reference)}
+        self._meant: dict[str, str] = {}
+        """The tag that each pointer means, by its reference."""
         self._flat: dict[tuple[str, ...], Publication | None] = {}
         self._followed: dict[tuple[str, ...], list[Publication]] = {}
         """What is wanted with the layout `flat`, and the pointers that count, by patterns."""
 
+    @cached_property
+    def _tags(self) -> Tags:
+        return tags_among(self.name, self._all)
+
     def tag_of(self, record: Publication) -> str:
-        """The tag of the version that a record names; for a pointer the oldest one, or none."""
-        if is_pointer(record.reference):
-            return self._tags.get(record.artifact, "")
-        return _tag_of(record)
+        """The tag of the version that a record names; empty if it is not known."""
+        if not is_pointer(record.reference):
+            return tag_in(record)
+        if record.reference not in self._meant:
+            self._meant[record.reference] = self._tags.meaning(record).tag
+        return self._meant[record.reference]
+
+    def build_of(self, record: Publication) -> tuple[str, str]:
+        """The artifact and the tag that a record names."""
+        return record.artifact, self.tag_of(record)
 
     def wanted_on(self, node: NodeReport) -> Publication | None:
         """The record that decides what is active on a machine; None if none does."""
@@ -203,8 +218,11 @@ class NameRecords:
         if release is None and machine.leaves_out(record):
             return None
         state, reason = machine.state_of(record, release)
-        wanted_tag = self.tag_of(record)
+        wanted_tag = self._wanted_tag(node, record)
         active = release if release is not None and not release.is_refused else None
+        active_tag = self._active_tag(active, record, wanted_tag)
+        if state != "pending" and active_tag and wanted_tag not in ("", active_tag):
+            state, reason = "pending", ""
         return ReleaseRow(
             name=self.name,
             id=node.id,
@@ -216,7 +234,7 @@ class NameRecords:
             wanted=record.artifact,
             wanted_tag=wanted_tag,
             active=active.artifact if active is not None else "",
-            active_tag=self._active_tag(active, record, wanted_tag),
+            active_tag=active_tag,
             hook=active.state if active is not None else "",
             state=state,
             reason=reason,
@@ -231,16 +249,24 @@ class NameRecords:
             ),
         )
 
+    def _wanted_tag(self, node: NodeReport, record: Publication) -> str:
+        """The tag that is wanted on a machine. The follower of a series may have its own."""
+        tag = self.tag_of(record)
+        if follows(node.follows, record.reference):
+            return tag
+        alike = tag, *self._tags.of_artifact(record.artifact)
+        return next((own for own in alike if follows(node.follows, f"{self.name}:{own}")), tag)
+
     def _active_tag(self, release: Release | None, wanted: Publication, wanted_tag: str) -> str:
-        """The tag that a row shows for the active version. Equal contents under two tags are one
-        version, so they have one tag in a row."""
+        """The tag of the active version. A machine that has acted on the wanted record has its tag,
+        although a released node reports the oldest one with these files."""
         if release is None:
             return ""
-        if release.artifact == wanted.artifact and wanted_tag:
+        has_tag = not is_pointer(f"{self.name}:{release.tag}")
+        is_behind = has_tag and release.version < wanted.version
+        if release.artifact == wanted.artifact and wanted_tag and not is_behind:
             return wanted_tag
-        if is_pointer(f"{self.name}:{release.tag}"):
-            return self._tags.get(release.artifact, "")
-        return release.tag
+        return release.tag if has_tag else next(iter(self._tags.of_artifact(release.artifact)), "")
 
 
 class _Machine:
@@ -312,18 +338,21 @@ def troubles_of(downloads: Iterable[tuple[str, str, str]]) -> dict[str, str]:
 def records_by_name(names: Iterable[Publication]) -> Steps[dict[str, NameRecords]]:
     """The records of each NAME of which something can be installed."""
     by_name: dict[str, list[Publication]] = {}
+    withdrawn: dict[str, list[Publication]] = {}
     by_file: dict[str, list[Publication]] = {}
     for number, record in enumerate(sorted(names, key=rank)):
         if number % ROWS == 0:
             yield
-        if record.name and not is_withdrawn(record):
+        if is_withdrawn(record):
+            withdrawn.setdefault(name_of(record.reference), []).append(record)
+        elif record.name:
             by_name.setdefault(name_of(record.reference), []).append(record)
             by_file.setdefault(record.name, []).append(record)
     found: dict[str, NameRecords] = {}
     for number, (name, records) in enumerate(by_name.items()):
         if number % ROWS == 0:
             yield
-        found[name] = NameRecords(name, records, by_file.__getitem__)
+        found[name] = NameRecords(name, records + withdrawn.get(name, []), by_file.__getitem__)
     return found
 
 
@@ -438,7 +467,3 @@ def _last_followed(records: Iterable[Publication], patterns: tuple[str, ...]) ->
                 return record
             previous = previous or record
     return previous
-
-
-def _tag_of(record: Publication) -> str:
-    return record.reference.rpartition(":")[2]

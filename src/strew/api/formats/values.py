@@ -12,7 +12,7 @@ from strew.api.formats.lifetimes import LifetimesReport
 from strew.content.digest import ArtifactId
 from strew.content.listing import Kind
 from strew.discovery.announce.protocol import MachineFacts
-from strew.protocol.envelope import HISTORY_PATTERN
+from strew.protocol.envelope import HISTORY_PATTERN, TAGS_PATTERN
 from strew.protocol.history import History
 from strew.protocol.history_changes import NameChange
 from strew.protocol.packing import PackMode
@@ -31,6 +31,7 @@ from strew.protocol.publication import (
     Signatures,
 )
 from strew.protocol.releases import Deployment
+from strew.protocol.tags import SavedTags
 from strew.security.access.tokens import TokenName, TokenRole
 from strew.telemetry.protocol import SwarmTelemetry
 from strew.telemetry.site_map import SiteLinks
@@ -243,6 +244,19 @@ class PublishRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     so that all times of the transfer count from its beginning."""
 
 
+class TagReport(msgspec.Struct, frozen=True, kw_only=True):
+    """Which versions the pointers of a NAME mean."""
+
+    pointers: dict[str, str]
+    """The tag of the version, by the tag of the pointer."""
+    evident: Publication | None
+    """The version that a new pointer can mean without a mark."""
+    to_keep: SavedTags
+    """The marks to save beside those of the activations."""
+    record: Publication | None
+    """The signed record in which the marks were saved last."""
+
+
 class HistoryReport(msgspec.Struct, frozen=True, kw_only=True):
     """The history of a NAME as it is now."""
 
@@ -262,12 +276,15 @@ class HistoryReport(msgspec.Struct, frozen=True, kw_only=True):
     is_behind: bool = False
     """Whether the process has just started, and none of the NAME's machines has returned, or one
     runs a version that came after all that the process knows, or has yet to say what it runs."""
+    tags: TagReport | None = None
+    """An earlier release saves no tags."""
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Body of PUT /api/v1/histories/{name}. `draft` and `record` as in PublishRequest."""
 
-    text: Annotated[str, msgspec.Meta(pattern=HISTORY_PATTERN, max_length=255)]
+    text: Annotated[str, msgspec.Meta(pattern=f"{HISTORY_PATTERN}|{TAGS_PATTERN}", max_length=255)]
+    """The text of the history, or of the record with its tags."""
     after: Count
     """The version of the record that this one replaces; 0 if there is none."""
     draft: bool = False

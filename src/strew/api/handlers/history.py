@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -18,6 +19,7 @@ from strew.api.formats.values import (
     HistoryRequest,
     NodeReport,
     PublishRequest,
+    TagReport,
 )
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Gate, Handler, limit_of_caller, reference_of
@@ -26,13 +28,22 @@ from strew.discovery.announce.patterns import follows, name_of
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import DeniedError, InputChangedError, StrewError, UnavailableError, UsageError
 from strew.logs import Logger
-from strew.protocol.envelope import decode, is_name, reference_for
+from strew.protocol.envelope import TAGS_FORMAT, decode, is_name, reference_for
 from strew.protocol.history import SavedHistory, history_of, state_of
-from strew.protocol.history_changes import NameChange, change_by, changes_of, page_with, rollback_in
+from strew.protocol.history_changes import (
+    NameChange,
+    change_by,
+    changes_of,
+    former_tag,
+    page_with,
+    rollback_in,
+    with_version,
+)
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.protocol.records import Page, Unknown
 from strew.protocol.releases import CURRENT, Deployment, is_active_name
+from strew.protocol.tags import SavedTags, tag_in
 
 if TYPE_CHECKING:
     from strew.api.client.client import Clients
@@ -56,15 +67,22 @@ def history_report(
     name: str, names: NameIndex, nodes: Iterable[NodeReport], stored: Collection[str]
 ) -> HistoryReport:
     """The history of a NAME, with the results that `nodes` report."""
-    history = history_of(names, name, stored)
+    changes, tags = tuple(changes_of(names.records(name))), names.tags(name)
+    history = history_of(names, name, stored, partial(former_tag, changes))
     history = history.with_results(name, (node.deployment for node in nodes))
     way = history.next_rollback()
     return HistoryReport(
         history=history,
         rollback=way.artifact if way is not None else "",
         record=names.get(reference_for(SavedHistory, name)),
-        changes=tuple(changes_of(names.records(name))),
+        changes=changes,
         state=state_of(names.of_name(name)),
+        tags=TagReport(
+            pointers={tag_in(pointer): tags.meaning(pointer).tag for pointer in tags.pointers()},
+            evident=tags.evident(),
+            to_keep=tags.to_keep(),
+            record=names.get(reference_for(SavedTags, name)),
+        ),
     )
 
 
@@ -119,7 +137,7 @@ class HistoryHandlers:
             nodes = await self._fleet.deployments(self._clients)
         elif activations:
             nodes = self._fleet.nodes()
-        if HELD in request.query and any(e.removed and not e.tag for e in activations):
+        if HELD in request.query and any(entry.is_unnamed for entry in activations):
             stored = [report.artifact for report in await self._fleet.artifacts() if report.held]
         report = history_report(name, self._gate.names(), nodes, stored)
         if not is_brief:
@@ -163,6 +181,8 @@ class HistoryHandlers:
         reference = reference_of(request)
         body = await body_of(request, CONTROL_BODY_BYTES_MAX)
         asked = decoded(body, _decoder, "history")
+        if asked.text.startswith(TAGS_FORMAT):
+            reference = reference_for(SavedTags, name_of(reference))
         record = asked.record
         if record is not None and (
             is_name(record) or (record.reference, record.name) != (reference, asked.text)
@@ -193,7 +213,11 @@ class HistoryHandlers:
             saved = await self._publisher.withdraw(as_given, note, draft=asked.draft)
         if isinstance(new := decode(saved), SavedHistory) and not asked.draft:
             before = old.record.history if old is not None else None
-            await self._note(request, new.name, rollback_in(new.history, before, saved.published_s))
+            if change := rollback_in(new.history, before, saved.published_s):
+                names = self._gate.names()
+                left = history_of(names, new.name).left
+                change = with_version(change, left.tag if left else "", names, new.name)
+                await self._note(request, new.name, change)
         return json_response(saved)
 
     async def note_record(self, request: web.Request, record: Publication) -> None:

@@ -68,6 +68,9 @@ async def activate(
             "If a wave fails, activate the earlier version again. The exit code is still 8.",
         ),
     ] = False,
+    force: Annotated[
+        bool, flag("--force", "Activate it although 'strew rollback' has aborted its rollout.")
+    ] = False,
     fail_if_away: Annotated[bool, AWAY_FLAG] = False,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
     client: ClientFlags = ClientFlags(),
@@ -84,6 +87,7 @@ async def activate(
         pause_s=read_flag("--pause", pause, parse_duration, 0.0),
         fail_if_away=fail_if_away,
         rollback_on_failure=rollback_on_failure,
+        force=force,
     )
     settings = configuration("client", file, client, signing).settings
     async with interruptible(), deadline(deadline_in(within)) as limit:

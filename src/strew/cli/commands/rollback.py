@@ -25,11 +25,11 @@ from strew.protocol.releases import is_pointer
 app = command_app(
     "rollback",
     "Leave a version, and activate the one that was active before it, on all machines.\n\n"
-    "'strew rollback app:3' leaves 3, however often it runs. Versions that have failed, were "
-    "removed or were rolled back are skipped. A rollout in waves that has not reached all machines "
-    "is undone. Without a tag, it leaves the active version, or continues a rollback that has not "
-    "succeeded; after one that has, it returns to the newer version. 'strew show NAME --history' "
-    "says where it leads.",
+    "'strew rollback app:3' leaves every build of 3, however often it runs. Versions that have "
+    "failed, were removed or were rolled back are skipped. A rollout in waves that has not reached "
+    "all machines is undone. Without a tag, it leaves the active build, or continues a rollback "
+    "that has not succeeded; after one that has, it returns to the newer version. 'strew show NAME "
+    "--history' says where it leads.",
 )
 
 

@@ -138,7 +138,7 @@ async def _show_history(settings: Settings, wanted: Reference, out: Output) -> N
         raise UsageError("an artifact has no history", hint="strew show NAME --history")
     name = (wanted.name if isinstance(wanted, Link) else wanted).name
     async with connected(settings, wanted) as tracker:
-        history, _, problem = await read_history(tracker, name)
+        history, _, problem, _ = await read_history(tracker, name)
         changes = await read_changes(tracker, name)
     if problem:
         out.warn(f"only the active version and the one before are known: {problem}")

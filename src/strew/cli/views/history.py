@@ -10,7 +10,7 @@ from strew.api.formats.releases import wave_called
 from strew.cli.terminal.tables import table
 from strew.client.output.text import one_line, short_id
 from strew.protocol.history import Activation, History
-from strew.protocol.history_changes import Author, NameChange
+from strew.protocol.history_changes import NameChange, author_text
 from strew.protocol.releases import CURRENT
 from strew.settings.quantity import format_duration
 
@@ -38,6 +38,7 @@ def _remarks(entry: Activation, history: History) -> list[str]:
         "active": entry is history.active or entry is history.activations[-1],
         "some waves only": entry.partial,
         "rolled back": entry.rolled_back,
+        "aborted": entry.rolled_back and entry.aborted,
         "the next rollback continues this one": entry is history.left and history.is_rolling_back,
         "removed": entry.removed,
         "rollback leads here": entry is way,
@@ -53,7 +54,7 @@ def change_lines(name: str, changes: Sequence[NameChange]) -> list[str]:
             _utc(change.at_s),
             _action(change),
             f"{name}:{change.version}" if change.version else short_id(change.artifact),
-            one_line(_author(change.by)),
+            one_line(author_text(change.by)),
         )
         for change in reversed(changes)
     ]
@@ -62,7 +63,7 @@ def change_lines(name: str, changes: Sequence[NameChange]) -> list[str]:
 
 def change_text(change: NameChange) -> str:
     """When and by whom a change was made."""
-    return f"{_utc(change.at_s)} UTC by {one_line(_author(change.by))}"
+    return f"{_utc(change.at_s)} UTC by {one_line(author_text(change.by))}"
 
 
 def _utc(at_s: int) -> str:
@@ -73,15 +74,6 @@ def _action(change: NameChange) -> str:
     if change.action == "activated" and change.tag != CURRENT:
         return f"activated on {wave_called(change.tag)}"
     return change.action
-
-
-def _author(by: Author) -> str:
-    if not by.source:
-        return f"signing key {by.key}" if by.key else "unknown"
-    if not by.token:
-        return f"{by.token_name or 'fleet key'} from {by.source}"
-    token = f"{by.token_name} (token {by.token})" if by.token_name else f"token {by.token}"
-    return f"{token} from {by.source}"
 
 
 def change_facts(name: str, change: NameChange) -> dict[str, Any]:

@@ -12,11 +12,14 @@ from strew.client.naming import publish
 from strew.client.push.destination import PushDestination
 from strew.client.push.notice import UploadNotice
 from strew.client.push.tracker_steps import Delivered, PushStep
+from strew.client.release.aborted import aborted_in, refuse_if_aborted, warn_if_rolled_back
 from strew.client.release.history import save_history, save_result
 from strew.client.release.rollout import PushActivation, activate_pushed
 from strew.client.release.wave_progress import WAIT_FOR_ALL, WaveProgress
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
+from strew.errors import DeniedError
+from strew.protocol.history import History
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, is_active_name
 from strew.settings.settings import Settings
@@ -55,20 +58,32 @@ class PushGoal(PushStep):
 
 
 class ActivationGoal(PushGoal):
-    """The machines install the version and run it."""
+    """The machines install the version and run it. A push that `waits` for that fails if it may
+    not activate the version."""
 
-    def __init__(self, destination: PushDestination, settings: Settings) -> None:
+    def __init__(self, destination: PushDestination, settings: Settings, *, waits: bool) -> None:
         super().__init__(destination)
         self._settings = settings
+        self._waits = waits
         self._is_due = True
         """Whether the version is still to be activated."""
 
     async def before_name(
         self, tracker: NodeClient, delivered: Delivered, notice: UploadNotice
     ) -> None:
-        """Save the history, with the result of the version that is active now."""
-        to, change = self._to, partial(replace, staging=False, trial=False)
+        """Save the history, with the result of the version that is active now. Raises
+        ConfigurationError if a rollout of this version was aborted."""
+        to, history = self._to, History()
+
+        def change(now: History) -> History:
+            nonlocal history
+            history = now
+            is_refused = aborted_in(now, to.name, delivered.artifact) is not None
+            return now if is_refused else replace(now, staging=False, trial=False)
+
         await save_history(tracker, to.name.name, change, to.signatory, to.out)
+        await refuse_if_aborted(tracker, history, to.name, delivered.artifact)
+        warn_if_rolled_back(history, to.name, delivered.artifact, to.out)
 
     async def after_name(
         self, tracker: NodeClient, artifact: ArtifactId, checked: CheckReport
@@ -76,9 +91,16 @@ class ActivationGoal(PushGoal):
         """Activate the version, once."""
         to = self._to
         if self._is_due and checked.may_activate:
-            self.activation = await activate_pushed(
-                tracker, self._settings, to.name, artifact, to.out
-            )
+            try:
+                self.activation = await activate_pushed(
+                    tracker, self._settings, to.name, artifact, to.out
+                )
+            except DeniedError as error:
+                problem = f"{to.name} is published, but not activated"
+                if self._waits:
+                    hint = f"use a token or key for '{to.name.name}:*', or push with --stage"
+                    raise DeniedError(f"{problem}: {error.message}", hint=hint) from None
+                to.out.warn(f"{problem}: {error}")
             if self.activation is not None:  # the wait may go on at another tracker
                 self.activation.rollout.pointing.client = to.tracker
         self._is_due = False

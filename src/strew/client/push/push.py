@@ -73,7 +73,11 @@ async def _push_files(request: Push, settings: Settings, out: Listener, limit: D
         AsyncExitStack() as stack,
     ):
         to = PushDestination(tracker, name, signatory, out, outage_policy)
-        goal = await _staging_goal(to) if request.stage else ActivationGoal(to, settings)
+        goal = (
+            await _staging_goal(to)
+            if request.stage
+            else ActivationGoal(to, settings, waits=request.waits)
+        )
         source, namesakes = await _open_source(request, settings, to, limit, stack)
         ending = _ending(request, to, goal, limit)
         priority = PriorityRequest(request.background, settings.pack)

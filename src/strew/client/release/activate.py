@@ -20,8 +20,8 @@ from strew.client.fleet.patience import for_restart
 from strew.client.fleet.roster import listed, tell_of
 from strew.client.output.listener import Listener
 from strew.client.output.text import counted
+from strew.client.release.aborted import refuse_if_aborted, warn_if_rolled_back
 from strew.client.release.history import CHANGED_PAUSE_S, version_text
-from strew.client.release.pointers import in_force
 from strew.client.release.readiness import Readiness, Wave
 from strew.client.release.rollback import roll_back
 from strew.client.release.rollback_choice import Rollback
@@ -39,7 +39,7 @@ from strew.discovery.announce.rate_limit import ANNOUNCE_EVERY_S
 from strew.errors import InputChangedError, NotFoundError, PartialError, UsageError
 from strew.protocol.history import History
 from strew.protocol.publication import Publication, named_s
-from strew.protocol.releases import CURRENT, is_pointer
+from strew.protocol.releases import CURRENT, Release, is_pointer
 from strew.settings.quantity import format_duration
 from strew.settings.settings import Settings
 
@@ -65,6 +65,7 @@ class Activate:
     pause_s: float
     fail_if_away: bool
     rollback_on_failure: bool = False
+    force: bool = False
 
     def __post_init__(self) -> None:
         if is_pointer(str(self.name)):
@@ -78,7 +79,8 @@ async def run_activate(
     request: Activate, settings: Settings, out: Listener, limit: Deadline
 ) -> int:
     """Activate, wait until each machine has done so, and give `out` the result. Returns the exit
-    code. Raises PartialError if the rollout cannot begin, or stops."""
+    code. Raises PartialError if the rollout cannot begin, or stops, and ConfigurationError if it
+    was aborted before."""
     began_s = asyncio.get_running_loop().time()
     async with connected(settings, waits=for_restart(out)) as process:
         published = await _published(process, request.name)
@@ -124,7 +126,7 @@ class _Waves:
         self._settings = settings
         self._out = out
         self._limit = limit
-        self._rollout = Rollout(process, settings, request.name.name, self._artifact)
+        self._rollout = Rollout(process, settings, self._name.name, self._artifact, self._name.tag)
         self._before = History()
         """The history before the first wave."""
 
@@ -165,24 +167,34 @@ class _Waves:
         facts |= {"waves": reports, "complete": waves[-1].tag == CURRENT}
         return finish(out, facts, away, str(name), fails_if_away=request.fail_if_away)
 
+    @property
+    def _build(self) -> tuple[ArtifactId, str]:
+        return self._rollout.pointing.build
+
     def _count(self, nodes: Iterable[NodeReport]) -> int:
         """The number of these machines, without those that were forgotten meanwhile."""
         return sum(node.id not in self._rollout.forgotten for node in nodes)
 
     def _left(self) -> str:
         """The version that this rollout replaces; empty if there is none."""
-        if self._before.is_released(self._artifact):
+        if self._before.is_released(*self._build):
             return ""
         everywhere = (entry for entry in reversed(self._before.activations) if not entry.partial)
-        left = next((entry for entry in everywhere if not entry.is_of(self._artifact)), None)
+        left = next((entry for entry in everywhere if not entry.is_of(*self._build)), None)
         return version_text(self._name.name, left) if left is not None else ""
 
     def _note_left_behind(self, present: Readiness, waves: list[Wave]) -> None:
         """Say how many machines the waves have not reached."""
         name = self._name
+        active = self._before.active
+        is_active = active is not None and active.is_of(*self._build)
+
+        def has_it(release: Release) -> bool:
+            return release.artifact == self._artifact and (is_active or release.tag == name.tag)
+
         left = sum(
             not any(is_in_wave(node, wave.tag) for wave in waves)
-            and all(release.artifact != self._artifact for release in releases_of(node, name.name))
+            and not any(map(has_it, releases_of(node, name.name)))
             for node in present.nodes
         )
         if left:
@@ -215,6 +227,7 @@ class _Waves:
         elif any(not n.lease_s or n.heard_s < REPORTED_WITHIN_S for n in readiness.lacking):
             readiness = await self._heard_again(readiness, began_s)
         if (refusal := self._refusal(readiness)) is not None:
+            await self._refuse_if_aborted()  # else the exit code would invite another attempt
             raise refusal
         if readiness.lacking:
             self._out.warn(
@@ -258,7 +271,7 @@ class _Waves:
         lacking = f"{len(readiness.lacking)} of {readiness.total} machines"
         if len(readiness.downloading) < len(readiness.lacking):
             self._out.note(f"{lacking} download {name} again")
-            await self._rollout.pointing.publish(name.tag)
+            await self._publish_again()
         else:
             self._out.note(f"waiting for {lacking} that still download {name}")
         self._limit.reached = lambda: Reached(
@@ -275,6 +288,16 @@ class _Waves:
             readiness = await self._readiness()
         return readiness
 
+    async def _publish_again(self) -> None:
+        """Publish the version's own tag again. Machines with the layout flat then install it."""
+        await self._refuse_if_aborted()
+        await self._rollout.pointing.publish(self._name.tag)
+
+    async def _refuse_if_aborted(self, history: History | None = None) -> None:
+        if not self._request.force:
+            history = history or (await self._rollout.pointing.state()).history
+            await refuse_if_aborted(self._process, history, self._name, self._artifact)
+
     # --- one wave --------------------------------------------------------------------------------
 
     async def _begin(self, wave: Wave, earlier: Wave | None, present: Readiness) -> _Begun | None:
@@ -287,15 +310,17 @@ class _Waves:
             state = await pointing.state(out)
             known, before = await pointing.pointers(), state.history
             if earlier is None:
+                await self._refuse_if_aborted(before)
                 self._before = before
-            elif in_force(known, earlier.tag, artifact) is None:
+            elif pointing.in_force(known, earlier.tag, state) is None:
                 return None
             try:
                 record = await pointing.activate(wave.tag, state, known, out, again=failed > 0)
                 break
             except InputChangedError:
                 await asyncio.sleep(CHANGED_PAUSE_S)
-        is_trial = not self._before.is_released(artifact)
+        warn_if_rolled_back(before, self._name, artifact, out)
+        is_trial = not self._before.is_released(*self._build)
         if is_trial or before.active is not before.last:
             await pointing.save_activation(replace(before, trial=is_trial), out)
         return _Begun(record, before, done)
@@ -308,8 +333,8 @@ class _Waves:
         flat = (node for node in members if not keeps_versions(node))
         if not hook_results(flat, name.name, self._artifact)[0]:
             return
-        if in_force(await pointing.pointers(), CURRENT, self._artifact) is None:
-            await pointing.publish(name.tag)
+        if not await pointing.is_in_force(CURRENT):
+            await self._publish_again()
 
     async def _follow(
         self,
@@ -334,9 +359,7 @@ class _Waves:
             if following is None:
                 return progress, present
             was_done = not rollout.pointing.has_published(record) and done >= progress.done
-            if was_done and in_force(
-                await rollout.pointing.pointers(), following.tag, self._artifact
-            ):
+            if was_done and await rollout.pointing.is_in_force(following.tag):
                 has_paused = False  # an earlier run has gone on to the next wave
             else:
                 has_paused = await self._pause(wave, record, before if was_done else History())
@@ -350,7 +373,7 @@ class _Waves:
 
     async def _is_overtaken(self, wave: Wave) -> bool:
         """Whether somebody has rolled the wave back, or has activated another version."""
-        return in_force(await self._rollout.pointing.pointers(), wave.tag, self._artifact) is None
+        return not await self._rollout.pointing.is_in_force(wave.tag)
 
     async def _pause(self, wave: Wave, record: Publication, history: History) -> bool:
         """Wait after a wave has succeeded, and return whether there was a pause. Its beginning is
@@ -358,7 +381,7 @@ class _Waves:
         that has begun by `history` continues by the wall clock."""
         left_s, now_s = self._request.pause_s, clocks.unix_s()
         last = history.last
-        if last and last.is_of(self._artifact) and last.activated_s > record.published_s:
+        if last and last.is_of(*self._build) and last.activated_s > record.published_s:
             left_s -= max(0.0, now_s - last.activated_s)
         elif left_s > 0:
             began_s = int(max(now_s, record.published_s)) + 1
@@ -386,16 +409,17 @@ class _Waves:
             message = f"stopped at wave {wave.rule.text}: {message}"
             if (others := total - progress.total) > 0:
                 message += f"; it has not reached {counted(others, 'other machine')}"
+        undo = name.name if self._left() == str(name) else name  # a tag leaves all its builds
         if not self._request.rollback_on_failure:
             await self._rollout.pointing.save_result(out)
-            hint += f", or undo it: strew rollback {name}"
-        elif self._before.is_released(self._artifact):
+            hint += f", or undo it: strew rollback {undo}"
+        elif self._before.is_released(*self._build):
             message += f"; not rolled back: {name} was active on all machines before this command"
             hint += f", or leave it: strew rollback {name}"
         else:
             message += await self._undo(progress, facts)
             if facts.get("rollback", {}).get("failed"):
-                hint = f"'strew rollback {name}' tries the failed machines again; then {hint}"
+                hint = f"'strew rollback {undo}' tries the failed machines again; then {hint}"
         out.result(**facts)
         return PartialError(message, hint=hint)
 
@@ -404,7 +428,7 @@ class _Waves:
         message."""
         name, out = self._name, self._out
         out.note(f"{name} has failed: rolling back")
-        request = Rollback(name.name, self._artifact, str(name), failed=failed)
+        request = Rollback(name.name, *self._build, str(name), failed=failed)
         try:
             back = await roll_back(self._process, self._settings, request, out, self._limit)
         except NotFoundError as refusal:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from strew import clocks
 from strew.api.client.client import NodeClient
-from strew.api.formats.values import HistoryReport, HistoryRequest
+from strew.api.formats.values import HistoryReport, HistoryRequest, TagReport
 from strew.client.naming import until_accepted
 from strew.client.output.listener import Listener
 from strew.client.release.pointers import pointers_in
@@ -22,7 +22,9 @@ from strew.protocol.envelope import envelope_of, text_of
 from strew.protocol.history import Activation, History, SavedHistory, history_of
 from strew.protocol.history_changes import NameChange
 from strew.protocol.name_index import NameIndex
+from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT
+from strew.protocol.tags import SavedTags
 from strew.settings.quantity import format_duration
 
 if TYPE_CHECKING:
@@ -39,11 +41,12 @@ CHANGED_PAUSE_S: Final = 0.05
 class NameState(NamedTuple):
     """The history of a NAME as a command has read it. `number` is what a change that follows from
     it `replaces`. Without one, the process checks nothing. `problem` says why only the pointers of
-    the NAME are known, if that is so."""
+    the NAME are known, if that is so. Without `tags`, versions are told apart by their files."""
 
     history: History
     number: int | None = None
     problem: str = ""
+    tags: TagReport | None = None
 
 
 def returning_text(returning_s: float) -> str:
@@ -53,7 +56,7 @@ def returning_text(returning_s: float) -> str:
 
 
 def version_text(name: str, entry: Activation) -> str:
-    """A version for messages: NAME:TAG, or its id if its tag was moved."""
+    """A version for messages: NAME:TAG, or its id if its tag is not known."""
     return f"{name}:{entry.tag}" if entry.tag else entry.artifact
 
 
@@ -65,7 +68,7 @@ async def read_history(client: NodeClient, name: str, out: Listener | None = Non
             report = await client.history(name, held=True)
         else:
             report = await _caught_up(client, name, out, with_all=True)
-        return NameState(report.history, report.state)
+        return NameState(report.history, report.state, tags=report.tags)
     except NotFoundError:
         problem = f"{client.address} is an earlier release, which keeps no history"
     except DeniedError as error:
@@ -111,18 +114,28 @@ async def read_changes(client: NodeClient, name: str) -> tuple[NameChange, ...]:
 
 
 async def save_history(
-    client: NodeClient, name: str, change: Change, signatory: Signatory | None, out: Listener
+    client: NodeClient,
+    name: str,
+    change: Change,
+    signatory: Signatory | None,
+    out: Listener,
+    next_build: tuple[str, str] | None = None,
 ) -> None:
     """Save the history of a NAME as it is now, with a change, which is made again if another
-    command has saved it meanwhile. A process of an earlier release saves nothing. Raises
+    command has saved it meanwhile. `next_build` is the artifact and the tag that the next pointer
+    will mean. A process of an earlier release saves nothing, or no tags. Raises
     UnavailableError."""
 
     async def attempt() -> None:
         report = await _caught_up(client, name, out)
-        new = SavedHistory(name, change(report.history))
-        old = report.record.name if report.record else text_of(SavedHistory(name, History()))
-        if text_of(new) != old:
-            await _save(client, new, report, signatory)
+        history = change(report.history)
+        if report.tags is not None:  # first, so that no activation is saved without its tag
+            kept = report.tags.to_keep
+            if next_build is not None:
+                kept = kept.with_next(*next_build, after=report.state or 0)
+            tags = SavedTags(name, (*history.marks(), *kept.marks), kept.after)
+            await _save(client, tags, report.tags.record, signatory)
+        await _save(client, SavedHistory(name, history), report.record, signatory)
 
     try:
         await until_accepted(attempt, out)
@@ -133,13 +146,18 @@ async def save_history(
 
 
 async def save_result(
-    client: NodeClient, name: str, signatory: Signatory | None, out: Listener, arrived: str = ""
+    client: NodeClient,
+    name: str,
+    signatory: Signatory | None,
+    out: Listener,
+    arrived: str = "",
+    tag: str = "",
 ) -> None:
-    """Save how the last activation has ended. `arrived` is its artifact if it has succeeded. The
-    command has its result by then, so an outage is only a warning."""
+    """Save how the last activation has ended. `arrived` and `tag` are its build if it has
+    succeeded. The command has its result by then, so an outage is only a warning."""
 
     def change(now: History) -> History:
-        if arrived and not (now.last is not None and now.last.is_of(arrived)):
+        if arrived and not (now.last is not None and now.last.is_of(arrived, tag)):
             return now  # another rollout has begun
         return replace(now.arrived(arrived) if arrived else now, trial=False)
 
@@ -150,17 +168,25 @@ async def save_result(
 
 
 async def _save(
-    client: NodeClient, new: SavedHistory, read: HistoryReport, signatory: Signatory | None
+    client: NodeClient,
+    new: SavedHistory | SavedTags,
+    old: Publication | None,
+    signatory: Signatory | None,
 ) -> None:
-    """Have the process sign the record, or sign it here. Only its version is taken from a draft."""
-    name, after = new.name, read.record.version if read.record is not None else 0
+    """Replace the `old` record if the new one differs. Have the process sign it, or sign it here.
+    Only its version is taken from a draft."""
+    name, after = new.name, old.version if old is not None else 0
+    empty = SavedHistory(name, History()), SavedTags(name)
+    is_saved = (text_of(new) == old.name) if old is not None else (new in empty)
+    if is_saved:
+        return
     request = HistoryRequest(text_of(new), after)
     if signatory is not None:
         draft, now_s = (
             await client.save_history(name, replace(request, draft=True)),
             clocks.unix_s(),
         )
-        version = version_to_sign(draft, read.record, signatory, now_s)
+        version = version_to_sign(draft, old, signatory, now_s)
         signed = signatory.sign_withdrawal(envelope_of(new, version, now_s))
         request = replace(request, record=signed)
     await client.save_history(name, request)

@@ -4,7 +4,7 @@ A pointer is a name that says which version of a NAME is active (strew.protocol.
 module does no I/O and reads no clock.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, PREVIOUS, is_pointer
@@ -28,16 +28,14 @@ def waves_in(known: Pointers) -> list[Publication]:
     return [record for tag, record in known.items() if tag not in (CURRENT, PREVIOUS)]
 
 
-def in_force(known: Pointers, tag: str, artifact: str) -> Publication | None:
+def in_force(
+    known: Pointers, tag: str, artifact: str, others: Collection[str] = ()
+) -> Publication | None:
     """The pointer by which a version is active on the wave of this tag: that of all machines, or
-    the wave's own. None if there is none, or if another version was activated after it."""
-    rivals = (
-        record.version
-        for other, record in known.items()
-        if other != PREVIOUS and record.artifact != artifact
-    )
+    the wave's own. None if there is none, or if another version was activated after it. The
+    pointers `others` mean another version, whatever their files are."""
+    own = {t: r for t, r in known.items() if r.artifact == artifact and t not in others}
+    rivals = (r.version for other, r in known.items() if other != PREVIOUS and other not in own)
     last_rival = max(rivals, default=0)
-    for record in map(known.get, (CURRENT, tag)):
-        if record is not None and record.artifact == artifact and record.version > last_rival:
-            return record
-    return None
+    found = filter(None, map(own.get, (CURRENT, tag)))
+    return next((record for record in found if record.version > last_rival), None)

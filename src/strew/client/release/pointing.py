@@ -14,6 +14,7 @@ from strew.client.fleet import waiting
 from strew.client.naming import keep_published, own_signatory, publish, withdraw
 from strew.client.output.listener import Listener
 from strew.client.release.history import (
+    Change,
     NameState,
     read_history,
     save_history,
@@ -27,12 +28,13 @@ from strew.errors import NotFoundError, UnavailableError
 from strew.protocol.history import Activation, History
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, PREVIOUS
+from strew.protocol.tags import tag_in
 from strew.settings.settings import Settings
 
 
 class Pointing:
-    """Points the names of a NAME to one version. `on_previous` is called when `previous` was
-    published."""
+    """Points the names of a NAME to one version, which has the tag `version`. `on_previous` is
+    called when `previous` was published."""
 
     def __init__(
         self,
@@ -41,6 +43,7 @@ class Pointing:
         name: str,
         artifact: ArtifactId,
         on_previous: Callable[[Listener], None],
+        version: str = "",
     ) -> None:
         self.client = client
         self._settings = settings
@@ -50,6 +53,14 @@ class Pointing:
         self._named: dict[str, tuple[Publication, Address]] = {}
         """What was published here by tag, and at which tracker."""
         self._on_previous = on_previous
+        self._version = version
+        self._saves_tags = True
+        """Whether the process saved tags when the history was last read."""
+
+    @property
+    def build(self) -> tuple[ArtifactId, str]:
+        """The artifact and the tag by which the history knows the version."""
+        return self._artifact, self._version if self._saves_tags else ""
 
     async def pointers(self) -> Pointers:
         """The names that say what is active. Raises UnavailableError if the tracker stays away."""
@@ -92,17 +103,54 @@ class Pointing:
                 await keep_published(self.client, record, raw, self._signatory)
                 self._named[tag] = record, self.client.address
 
-    async def state(self, out: Listener) -> NameState:
-        """The history as it is now. Raises UnavailableError if the tracker stays away."""
-        return await waiting.retrying(lambda: read_history(self.client, self._name, out))
+    async def state(self, out: Listener | None = None) -> NameState:
+        """The history as it is now; for `out` see `read_history`. Raises UnavailableError if the
+        tracker stays away."""
+        state = await waiting.retrying(lambda: read_history(self.client, self._name, out))
+        self._saves_tags = state.tags is not None
+        return state
 
-    async def save_leaving(self, artifact: str, out: Listener, *, failed: bool) -> None:
-        """Save that a rollback begins to leave an artifact."""
+    def in_force(self, known: Pointers, tag: str, state: NameState) -> Publication | None:
+        """The pointer by which the version is active on the wave of a tag, if there is one."""
+        meant = state.tags.pointers if state.tags is not None and self._version else {}
+        others = [t for t in self._foreign(known) if meant.get(t, "") not in ("", self._version)]
+        return in_force(known, tag, self._artifact, others)
+
+    async def is_in_force(self, tag: str) -> bool:
+        """Whether the version is active on the wave of a tag now."""
+        known = await self.pointers()
+        state = await self.state() if self._foreign(known) else NameState(History())
+        return self.in_force(known, tag, state) is not None
+
+    def _foreign(self, known: Pointers) -> list[str]:
+        """The tags of the pointers to these files that other commands have published."""
+        alike = (t for t, r in known.items() if r.artifact == self._artifact and t != PREVIOUS)
+        return [tag for tag in alike if not self.has_published(known[tag])]
+
+    async def _mark(self, tag: str, known: Pointers, state: NameState, out: Listener) -> None:
+        """Save which version the next pointer with this tag means, unless that is evident."""
+        if state.tags is None or not self._version:
+            return
+        evident, before = state.tags.evident, known.get(tag)
+        is_evident = evident is not None and (evident.artifact, tag_in(evident)) == self.build
+        if not is_evident or (before is not None and before.artifact == self._artifact):
+            await self._save_with_mark(lambda now: now, out)
+
+    async def _save_with_mark(self, change: Change, out: Listener) -> None:
+        build = self.build if self._version else None
+        await save_history(self.client, self._name, change, self._signatory, out, build)
+
+    async def roll_back(
+        self, left: Activation, known: Pointers, state: NameState, out: Listener, *, failed: bool
+    ) -> Publication:
+        """Like `make_current`, for a rollback. For `failed` see History.leaving."""
 
         def change(now: History) -> History:
-            return now.leaving(artifact, failed=failed)
+            return now.leaving(*left.build, failed=failed)
 
-        await save_history(self.client, self._name, change, self._signatory, out)
+        if state.number is not None:
+            await self._save_with_mark(change, out)
+        return await self._point_all(known, out, state._replace(history=change(state.history)))
 
     async def save_activation(self, before: History, out: Listener) -> None:
         """Save the history as it was `before` the version was activated, with that activation.
@@ -112,9 +160,11 @@ class Pointing:
 
         def change(now: History) -> History:
             last = now.last
-            if last is None or not last.is_of(self._artifact) or last.leaving:
+            if last is None or not last.is_of(*self.build) or last.leaving:
                 return now  # another command has overtaken this one
-            return before.activating(self._artifact, last.activated_s, partial=last.partial)
+            return before.activating(
+                self._artifact, last.activated_s, last.tag, partial=last.partial
+            )
 
         await save_history(self.client, self._name, change, self._signatory, out)
 
@@ -124,7 +174,7 @@ class Pointing:
 
         def change(now: History) -> History:
             last = now.last
-            if last is None or not (last.partial and last.is_of(self._artifact)):
+            if last is None or not (last.partial and last.is_of(*self.build)):
                 return now
             dated = replace(last, activated_s=at_s)
             return replace(now, activations=(*now.activations[:-1], dated))
@@ -135,7 +185,7 @@ class Pointing:
     async def save_result(self, out: Listener, *, has_succeeded: bool = False) -> None:
         """As strew.client.release.history.save_result."""
         arrived = self._artifact if has_succeeded else ""
-        await save_result(self.client, self._name, self._signatory, out, arrived)
+        await save_result(self.client, self._name, self._signatory, out, arrived, self.build[1])
 
     async def activate(
         self, tag: str, state: NameState, known: Pointers, out: Listener, *, again: bool
@@ -145,15 +195,17 @@ class Pointing:
 
         `known` are the pointers, read after the `state`. Raises InputChangedError if that has been
         replaced since."""
-        record = in_force(known, tag, self._artifact)
+        record = self.in_force(known, tag, state)
         if record is not None and record is known.get(CURRENT):
             if again:
+                await self._mark(CURRENT, known, state, out)
                 record = await self.publish(CURRENT, replaces=state.number)
             await self.withdraw_waves(known)  # an earlier run may have ended before this
             return record
         if tag == CURRENT:
             return await self.make_current(known, out, state)
         if record is None or again:
+            await self._mark(tag, known, state, out)
             return await self.publish(tag, replaces=state.number)
         return record
 
@@ -163,9 +215,12 @@ class Pointing:
         """Activate the version on all machines. `known` are the pointers until now. Without the
         `state` that the caller has decided by, the version replaces whatever is active."""
         if state is None:
-            read = await waiting.retrying(lambda: read_history(self.client, self._name))
-            state = read._replace(number=None)
-        way = state.history.activating(self._artifact, 0).rollback_target()
+            state = (await self.state())._replace(number=None)
+        await self._mark(CURRENT, known, state, out)
+        return await self._point_all(known, out, state)
+
+    async def _point_all(self, known: Pointers, out: Listener, state: NameState) -> Publication:
+        way = state.history.activating(self._artifact, 0, self.build[1]).rollback_target()
         # first: machines with one version of each file install what is published last
         await self._point_back(known, way, state.number, out)
         named = await self.publish(CURRENT, replaces=state.number)

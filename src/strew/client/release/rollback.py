@@ -40,9 +40,8 @@ from strew.errors import (
 )
 from strew.protocol.history import Activation, History
 from strew.protocol.messages import PeerId
-from strew.protocol.name_index import rank
 from strew.protocol.publication import Publication
-from strew.protocol.releases import CURRENT, is_pointer, version_in
+from strew.protocol.releases import CURRENT, is_pointer
 from strew.settings.settings import Settings
 
 _PUSH_FOR_THEM = (
@@ -63,7 +62,7 @@ class RolledBack(NamedTuple):
 
     @property
     def version(self) -> str:
-        """The name of the version; its id if its tag was moved or removed."""
+        """The name of the version; its id if its tag is not known."""
         return self.artifact if is_pointer(self.reference) else self.reference
 
     @property
@@ -78,7 +77,7 @@ class RolledBack(NamedTuple):
             return overtaken_error(self.reference)
         if not progress.failed:
             return None
-        again = f"strew rollback {_repeatable(self.left, name_of(self.reference))}"
+        again = f"strew rollback {_repeatable(self.left, self.version, name_of(self.reference))}"
         return progress.error(self.version, f"'{again}' tries them again")
 
     def facts(self) -> dict[str, Any]:
@@ -87,9 +86,9 @@ class RolledBack(NamedTuple):
         return facts | self.progress.facts()
 
 
-def _repeatable(left: str, name: str) -> str:
-    """The argument with which `strew rollback` continues to leave a version."""
-    return left if left.startswith(f"{name}:") else name
+def _repeatable(left: str, target: str, name: str) -> str:
+    """The argument with which `strew rollback` continues to leave a version for a target."""
+    return left if left.startswith(f"{name}:") and left != target else name
 
 
 async def run_rollback(
@@ -107,8 +106,7 @@ async def run_rollback(
     async with connected(settings, waits=for_restart(out)) as process:
         request = Rollback(name, further=further)
         if tag:
-            version = Name(name, tag)
-            request = Rollback(name, await _artifact_of(process, version, out), str(version))
+            request = await _request_to_leave(process, Name(name, tag), out)
         back = await roll_back(process, settings, request, out, limit)
         if back is None:
             return await _left_already(process, request, out)
@@ -124,17 +122,25 @@ async def _state(process: NodeClient, name: str, out: Listener) -> NameState:
     return await waiting.retrying(lambda: read_history(process, name, out))
 
 
-async def _artifact_of(process: NodeClient, version: Name, out: Listener) -> str:
-    """What a version names, or named until it was removed. Raises NotFoundError."""
+async def _request_to_leave(process: NodeClient, version: Name, out: Listener) -> Rollback:
+    """The request to leave a tag. An activation whose tag was not saved may be of any tag that had
+    its files by then. Raises NotFoundError if the version is unknown."""
     history = (await _state(process, version.name, out)).history
+    by_tag = Rollback(version.name, tag=version.tag, version=str(version))
     try:
-        return (await waiting.retrying(lambda: process.resolve(version))).artifact
+        record = await waiting.retrying(lambda: process.resolve(version))
     except NotFoundError as unknown:
-        for entry in reversed(history.activations):
-            if entry.tag == version.tag:
-                return entry.artifact
+        if history.last_of("", version.tag) is not None:
+            return by_tag
         hint = f"'strew show {version.name} --history' lists the versions that were active"
         raise NotFoundError(unknown.message, hint=hint) from None
+    for entry in reversed(history.activations):
+        if entry.tag == version.tag:
+            break
+        had_files = entry.is_of(record.artifact) and int(record.published_s) <= entry.activated_s
+        if had_files and not entry.is_exact:
+            return Rollback(version.name, *entry.build, str(version))
+    return by_tag
 
 
 async def _left_already(process: NodeClient, request: Rollback, out: Listener) -> int:
@@ -164,8 +170,12 @@ async def roll_back(
         state = await _state(process, name, out)
         if (choice := choose_rollback(request, state, choice)) is None:
             return None
+        if request.failed is not None and choice.target.tag == choice.left.tag:
+            limit.hint = f"the failed rollout is not undone yet: strew rollback {name}"
         names = await waiting.retrying(process.names)
-        rollout = Rollout(process, settings, name, ArtifactId(choice.target.artifact))
+        rollout = Rollout(
+            process, settings, name, ArtifactId(choice.target.artifact), choice.target.tag
+        )
         rollout.include_series(names)
         limit.reached = rollout.reached
         nodes = {node.id: node for node in await rollout.machines()}
@@ -177,12 +187,13 @@ async def roll_back(
             await asyncio.sleep(CHANGED_PAUSE_S)
     left = request.version or version_text(name, choice.left)
     _tell_of_choice(name, left, choice, out)
-    again = f"'strew rollback {_repeatable(left, name)}' waits for it"
+    target = version_text(name, choice.target)
+    again = f"'strew rollback {_repeatable(left, target, name)}' waits for it"
     limit.hint = (
         f"the rollback goes on{', so do not activate again' * bool(request.failed)}; {again}"
     )
     if not choice.has_begun:
-        before = state.history.leaving(choice.left.artifact, failed=request.failed is not None)
+        before = state.history.leaving(*choice.left.build, failed=request.failed is not None)
         await rollout.pointing.save_activation(replace(before, trial=False), out)
     nodes |= {node.id: node for node in await rollout.machines()}
     last = max((pointer.version for pointer in pointers_in(names, name).values()), default=0)
@@ -192,16 +203,19 @@ async def roll_back(
     )
     tell_of(progress.failed, out.warn, "failed")
     rollout.warn_of_unknown(out)
-    named = sorted((other for other in names if other.artifact == record.artifact), key=rank)
-    reference = (version_in(name, named) or record).reference
+    reference = f"{name}:{choice.target.tag or CURRENT}"
     return RolledBack(reference, record.artifact, progress, set(nodes), left, rollout.pointing)
 
 
 def _tell_of_choice(name: str, left: str, choice: RollbackChoice, out: Listener) -> None:
     """Say so if the command does something else than to go one step back."""
     target = version_text(name, choice.target)
+    if not choice.has_begun and choice.target.is_of(choice.left.artifact):
+        out.warn(f"{target} has the same files as {left}; 'strew rollback {target}' goes further")
+    elif not (choice.has_begun or choice.returns) and target == left:
+        out.warn(f"going to an earlier build of {left}; 'strew rollback {left}' leaves all of them")
     if choice.returns:
-        undo = _repeatable(target, name)
+        undo = _repeatable(target, left, name)
         out.warn(
             f"returning to {target}, which was rolled back: a second 'strew rollback {name}' "
             f"undoes the first ('strew rollback {undo}' leaves it again)"
@@ -229,7 +243,7 @@ async def _point(
     known, has_failed = pointers_in(names, name), request.failed is not None
     if choice.has_begun:
         return await pointing.activate(CURRENT, state, known, out, again=again)
-    current = known.get(CURRENT) if choice.left.partial else None
+    current = known.get(CURRENT) if choice.target is history.active else None
     try:
         await _require_files(process, name, choice.target)
     except NotFoundError as lack:
@@ -248,10 +262,7 @@ async def _point(
             n for n in running if any(choice.left.is_of(r.artifact) for r in releases_of(n, name))
         ]
         _warn_of_staying(rollout, name, tried, out)
-    if state.number is not None:
-        await pointing.save_leaving(choice.left.artifact, out, failed=has_failed)
-    leaving = history.leaving(choice.left.artifact, failed=has_failed)
-    return await pointing.make_current(known, out, state._replace(history=leaving))
+    return await pointing.roll_back(choice.left, known, state, out, failed=has_failed)
 
 
 async def _require_files(process: NodeClient, name: str, choice: Activation) -> None:

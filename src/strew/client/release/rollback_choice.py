@@ -14,12 +14,13 @@ from strew.protocol.history import Activation, History
 
 @dataclass(frozen=True, slots=True)
 class Rollback:
-    """A request to leave the `artifact` that the user has called `version`. Without one, the
-    history says what to leave; for `further` see History.earlier. An activation that has `failed`
-    is undone."""
+    """A request to leave what the user has called `version`: every build of a `tag`, or only that
+    with this `artifact`. Without a version, the history says what to leave; for `further` see
+    History.earlier. An activation that has `failed` is undone."""
 
     name: str
     artifact: str = ""
+    tag: str = ""
     version: str = ""
     further: bool = False
     failed: WaveProgress | None = None
@@ -50,21 +51,27 @@ def choose_rollback(
     if last is None or (request.further and state.problem):
         # the pointers do not say which version a rollback has left
         raise _no_target_error(name, history, state.problem)
-    if chosen is not None and last.is_of(chosen.target.artifact) and not last.partial:
+    if chosen is not None and last.is_of(*chosen.target.build) and not last.partial:
         return RollbackChoice(chosen.left, last, has_begun=True)
-    if request.artifact and not last.is_of(request.artifact):
-        own = next((e for e in reversed(history.activations) if e.is_of(request.artifact)), None)
+    if request.version and (own := history.last_of(request.artifact, request.tag)) is not last:
         if own is None or not (own.rolled_back or (own is left and own.leaving)):
             raise _not_active(name, request.version, last)
         return RollbackChoice(own, last, has_begun=True) if own is left else None
-    if chosen is not None and not last.is_of(chosen.left.artifact):
+    if chosen is not None and not last.is_of(*chosen.left.build):
         raise _not_active(name, version_text(name, chosen.left), last)
-    if not request.artifact and left is not None and history.is_rolling_back:
+    if not request.version and left is not None and history.is_rolling_back:
         return RollbackChoice(left, last, has_begun=True)
     if request.failed is not None:
         target = history.before_rollout()
+    elif request.version:
+        target = history.before_tag()
+        if target is None and history.rollback_target(further=True) is not None:
+            raise NotFoundError(
+                f"nothing was changed: only earlier builds of {request.version} are left",
+                hint=f"'strew rollback {name} --further' goes to the last of them",
+            )
     else:
-        target = history.rollback_target(further=request.further or bool(request.artifact))
+        target = history.rollback_target(further=request.further)
     if target is None:
         raise _no_target_error(name, history, state.problem)
     return RollbackChoice(last, target)
@@ -84,7 +91,7 @@ def _no_target_error(name: str, history: History, problem: str) -> NotFoundError
     message, hint = f"no earlier version of {name} is known", "choose one: strew activate NAME:TAG"
     if problem:
         message += f": {problem}"
-    elif len({entry.artifact for entry in history.activations}) > 1:
+    elif len({entry.build for entry in history.activations}) > 1:
         message += " that has not failed, been removed or been rolled back"
         hint = f"'strew show {name} --history' lists them; {hint}"
     return NotFoundError(message, hint=hint)

@@ -49,9 +49,9 @@ class Rollout:
     """Publishes the names that activate one version of a NAME, and waits for the machines."""
 
     def __init__(
-        self, client: NodeClient, settings: Settings, name: str, artifact: ArtifactId
+        self, client: NodeClient, settings: Settings, name: str, artifact: ArtifactId, tag: str = ""
     ) -> None:
-        self.pointing = Pointing(client, settings, name, artifact, self._warn_of_previous)
+        self.pointing = Pointing(client, settings, name, artifact, self._warn_of_previous, tag)
         self._name = name
         self._artifact = artifact
         self._progress: WaveProgress | None = None
@@ -229,10 +229,11 @@ async def activate_pushed(
 ) -> PushActivation | None:
     """Activate a version that was just published, for machines that keep versions side by side or
     follow only the pointer. None if there are none, and no earlier version was activated either:
-    other machines install it without that."""
+    other machines install it without that. Raises DeniedError if the token or key is limited to
+    other names."""
     if is_pointer(str(name)):
         return None
-    rollout = Rollout(client, settings, name.name, artifact)
+    rollout = Rollout(client, settings, name.name, artifact, name.tag)
     gets_name = follower_of([str(name)])
     nodes = [n for n in await rollout.machines() if keeps_versions(n) or not gets_name(n.follows)]
     if not nodes:
@@ -240,11 +241,7 @@ async def activate_pushed(
             await client.resolve(Name(name.name, CURRENT))
         except (NotFoundError, DeniedError):
             return None
-    try:
-        record = await rollout.pointing.make_current(await rollout.pointing.pointers(), out)
-    except DeniedError as error:  # the token or key is limited to some names
-        out.warn(f"{name} is published, but not activated: {error}")
-        return None
+    record = await rollout.pointing.make_current(await rollout.pointing.pointers(), out)
     return PushActivation(rollout, record, nodes)
 
 
