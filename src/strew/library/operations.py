@@ -263,6 +263,7 @@ def activate(
     quorum: str | int = "100%",
     max_failed: str | int = 0,
     rollback_on_failure: bool = False,
+    force: bool = False,
     fail_if_away: bool = False,
     timeout: float | None = None,
     **options: Unpack[Options],
@@ -277,6 +278,7 @@ def activate(
         quorum: The share or number of machines that must have the version on disk.
         max_failed: The share or number of machines of a wave that may fail.
         rollback_on_failure: Whether to activate the earlier version again if a wave fails.
+        force: Whether to activate the version although a rollback has aborted its rollout.
         fail_if_away: Whether to fail if a machine that follows the name is away.
         timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
         **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
@@ -288,6 +290,7 @@ def activate(
         PartialError: Too few machines have the version, or a wave failed, even if it was rolled
             back.
         NotFoundError: The version is not published.
+        ConfigurationError: A rollback has aborted its rollout, and `force` is not set.
 
     Example:
         >>> staged = strew.push("build", "app:2.0", stage=True, wait=True)
@@ -303,6 +306,7 @@ def activate(
         pause_s=parse_duration(pause if isinstance(pause, str) else f"{pause:f}"),
         fail_if_away=fail_if_away,
         rollback_on_failure=rollback_on_failure,
+        force=force,
     )
 
     async def work(out: Reporter, limit: Deadline) -> Activated:

@@ -173,3 +173,24 @@ async def test_a_hook_that_ends_while_its_version_is_replaced_leaves_no_trace(
             await until(lambda: releases() == [("2", "done")])
         assert [line for line in logs if line["log_level"] == "error"] == []
         assert not node.driver.node.snapshot(node.driver.now())["inactive"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pattern", ["app:*", "other:*"])
+async def test_a_failure_counts_only_while_its_name_has_a_hook(
+    tmp_path: Path, pattern: str
+) -> None:
+    data, into = tmp_path / "node", tmp_path / "into"
+    async with member(tmp_path / "origin") as origin:
+        async with member(data, origin, **running(into, "false")):
+            publish(origin, write(tmp_path / "1/app", b"1"), "app:1")
+            await until(lambda: ended_text(data))
+        async with member(data, origin, into=into, run=(Hook(pattern, "false"),)) as node:
+            registry = node.metrics.registry
+            await until(
+                lambda: any(
+                    family.name == "strew_active_version_info" and family.samples
+                    for family in registry.collect()
+                )
+            )
+            assert registry.get_sample_value("strew_commands_failed") == (pattern == "app:*")

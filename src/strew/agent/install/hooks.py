@@ -488,8 +488,12 @@ class Hooks:
         return (_release(installed, "done") for installed in self._installed.values())
 
     def _count_failed(self) -> int:
-        """For how many places the last hook failed."""
-        return sum(bool(ended.problem) for ended in self._ended.values()) if self._hooks else 0
+        """At how many places the last hook has failed. Only installed names with a hook count."""
+        return sum(
+            bool(self._ended[place].problem and hook_for(self._hooks, str(installed.name)))
+            for place, installed in self._installed.items()
+            if place in self._ended
+        )
 
     def _finish(self, place: str, installed: Installed, ended: Ended) -> None:
         """Report the result of a hook."""

@@ -51,8 +51,9 @@ if TYPE_CHECKING:
     from strew.api.handlers.names import Publisher
 
 CATCHES_UP_S: Final = 50.0
-"""Time after its start in which a process gets from the machines what its data folder lacks: they
-return within 30 s. Later, a version that only a machine knows is one that this process refuses."""
+"""Time after its start, or after it was cut off, in which a process gets from the machines what its
+data folder lacks: they return within 30 s. Later, a version that only a machine knows is one that
+this process refuses."""
 
 REPORTS_WITHIN_S: Final = 5.0
 """The time that a node has after its start to report its releases. A node that has just started
@@ -163,7 +164,7 @@ class HistoryHandlers:
     def _is_behind(self, name: str) -> bool:
         """Whether this process may lack later changes of a NAME; see HistoryReport.is_behind. A
         data folder does not tell whether it is a backup."""
-        if clocks.monotonic_s() - self._started_s >= CATCHES_UP_S:
+        if clocks.monotonic_s() - max(self._started_s, self._fleet.reconnected_s) >= CATCHES_UP_S:
             return False
         fleet, current = self._fleet, f"{name}:{CURRENT}"
         records = self._gate.names().of_name(name)

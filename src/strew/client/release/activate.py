@@ -162,18 +162,29 @@ class _Waves:
         self._rollout.warn_of_unknown(out)
         self._note_left_behind(present, waves)
         known = {node.id for node in readiness.nodes}
-        away = await away_from(self._process, f"{name.name}:{CURRENT}", known)
-        await pointing.save_result(out, has_succeeded=not (away and request.fail_if_away))
+        has_reached_none = not any(report["active"] for report in reports)
+        away = await away_from(
+            self._process, f"{name.name}:{CURRENT}", known, returning=has_reached_none
+        )
+        has_failed = bool(away) and (request.fail_if_away or has_reached_none)
+        await pointing.save_result(out, has_succeeded=not has_failed)
         facts |= {"waves": reports, "complete": waves[-1].tag == CURRENT}
-        return finish(out, facts, away, str(name), fails_if_away=request.fail_if_away)
+        return finish(
+            out,
+            facts,
+            away,
+            str(name),
+            fails_if_away=request.fail_if_away,
+            has_reached_none=has_reached_none,
+        )
 
     @property
     def _build(self) -> tuple[ArtifactId, str]:
         return self._rollout.pointing.build
 
     def _count(self, nodes: Iterable[NodeReport]) -> int:
-        """The number of these machines, without those that were forgotten meanwhile."""
-        return sum(node.id not in self._rollout.forgotten for node in nodes)
+        """The number of these machines, without those that were retired meanwhile."""
+        return sum(node.id not in self._rollout.retired for node in nodes)
 
     def _left(self) -> str:
         """The version that this rollout replaces; empty if there is none."""

@@ -91,7 +91,7 @@ async def _caught_up(
     or had their time. The process ends both waits within a minute of its start."""
     has_told = False
     while True:
-        report = await client.history(name, held=with_all)
+        report = await client.history(name, held=with_all, deciding=True)
         returning_s, active = report.returning_s if with_all else 0.0, report.history.active
         if with_all and report.state is None and active is not None and not active.removed:
             with contextlib.suppress(NotFoundError):  # an earlier release says it only here

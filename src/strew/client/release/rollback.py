@@ -75,7 +75,7 @@ class RolledBack(NamedTuple):
         progress = self.progress
         if progress.overtaken:
             return overtaken_error(self.reference)
-        if not progress.failed:
+        if not (progress.failed or progress.has_failed):
             return None
         again = f"strew rollback {_repeatable(self.left, self.version, name_of(self.reference))}"
         return progress.error(self.version, f"'{again}' tries them again")
@@ -110,12 +110,23 @@ async def run_rollback(
         back = await roll_back(process, settings, request, out, limit)
         if back is None:
             return await _left_already(process, request, out)
-        away = await away_from(process, f"{name}:{CURRENT}", back.awaited)
+        has_reached_none = not back.progress.done
+        away = await away_from(
+            process, f"{name}:{CURRENT}", back.awaited, returning=has_reached_none
+        )
         facts, reference, failure = back.facts(), back.reference, back.failure()
-        if failure is None and not (away and fails_if_away):
+        if failure is None and not (away and (fails_if_away or has_reached_none)):
             await back.pointing.save_result(out, has_succeeded=True)
         out.line(back.summary)
-        return finish(out, facts, away, reference, failure=failure, fails_if_away=fails_if_away)
+        return finish(
+            out,
+            facts,
+            away,
+            reference,
+            failure=failure,
+            fails_if_away=fails_if_away,
+            has_reached_none=has_reached_none,
+        )
 
 
 async def _state(process: NodeClient, name: str, out: Listener) -> NameState:

@@ -17,7 +17,8 @@ from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
 from strew.client.deadlines import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import label_of
-from strew.client.fleet.away import Retirements, away_from
+from strew.client.fleet.away import away_from
+from strew.client.fleet.retirements import Retirements
 from strew.client.fleet.roster import NAMED_MAX, listed
 from strew.client.output.listener import Listener
 from strew.client.output.text import first_few
@@ -67,9 +68,9 @@ class Rollout:
         return self.pointing.client
 
     @property
-    def forgotten(self) -> Collection[PeerId]:
-        """The machines that the waits have found to be forgotten. They are in no count."""
-        return self._retirements.forgotten
+    def retired(self) -> Collection[PeerId]:
+        """The machines that the waits have found to be retired. They are in no count."""
+        return self._retirements.retired
 
     def include_series(self, names: Iterable[Publication]) -> None:
         """Include the machines that follow the version by one of these names, as with app:1.*."""
@@ -162,9 +163,10 @@ class Rollout:
             is_slow = now() - began_s >= waiting.QUIET_S and any(node.fetching for node in reports)
             needs_downloads = is_slow and any(machine.row is None for machine in progress.awaited)
             progress.update(reports, await self._downloads() if needs_downloads else (), now())
-            look = partial(self._retirements.update, self.client, reports, at_once=progress.is_over)
+            heard = [node for node in reports if node.follows and not node.is_silent]
+            look = partial(self._retirements.update, self.client, heard, at_once=progress.is_over)
             await waiting.retrying(look, waiting.FAILOVER)
-            progress.forget(self.forgotten)
+            progress.retire(self.retired, self._retirements.stopped)
             if progress.given_up and progress.is_over and await self._is_returning():
                 progress.restart_timeouts(now())
             elif progress.is_over:
