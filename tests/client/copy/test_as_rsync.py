@@ -264,3 +264,19 @@ def test_through_the_login(tmp_path: Path, bytecode: Path, seed: int) -> None:
 @pytest.mark.parametrize("seed", seeds("0-1"))
 def test_through_nodes(tmp_path: Path, bytecode: Path, seed: int) -> None:
     Trial(tmp_path, bytecode, seed, "--pack", "always").play()
+
+
+@pytest.mark.guard("lost data")
+@pytest.mark.parametrize(("mode", "pack"), [(0, "auto"), (0o444, "auto"), (0, "always")])
+def test_nothing_is_deleted_while_a_folder_cannot_be_read(
+    tmp_path: Path, bytecode: Path, mode: int, pack: str
+) -> None:
+    trial = Trial(tmp_path, bytecode, 0, "--pack", pack)
+    trial.run("mkdir", "-p", "source/m/private", "host/m/z").check_returncode()
+    trial.run("touch", "source/m/private/f", "source/m/new", "host/m/z/f").check_returncode()
+    (trial.source / "m/private").chmod(mode)
+    done = trial.strew(["--delete"])
+    assert done.returncode == 7 and "--delete was skipped" in done.stderr
+    assert {"m/z/f", "m/new"} <= picture(trial.host).keys()
+    assert trial.strew(["--delete", "--exclude=private"]).returncode == 0
+    assert "m/z" not in picture(trial.host)

@@ -103,13 +103,33 @@ def test_a_source_that_changes_is_never_written_to(hosts, monkeypatch, step, see
 def test_delete_leaves_the_old_version_of_a_file_that_is_left_out(hosts, monkeypatch, pack):
     assert hosts.cp("m", "a:").code == 0
     (hosts.folder / "m/new").write_text("new")
+    (hosts.folder / "m/w.bin").replace(hosts.folder / "m/sub/notes")
     read, notes = SourceInUse.read, hosts.folder / "m/sub/notes"
     monkeypatch.setattr(SourceInUse, "read", lambda *given: os.truncate(notes, 1) or read(*given))
     words = "cp", "m", "a:", "--delete", "--pack", pack, *hosts.flags
     done = call(*words, env=hosts.env, cwd=hosts.folder)
     assert done.code == InputChangedError.exit_code and "except 'sub/notes'" in done.err
     copied = contents(hosts.folder / "hosts/a/m")
-    assert (copied["sub/notes"], copied["new"]) == (b"text", b"new")
+    assert (copied["sub/notes"], copied["new"]) == (b"text", b"new") and "w.bin" in copied
+
+
+@pytest.mark.slow
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("pack", ["auto", "always"])
+def test_a_file_that_is_rotated_while_it_is_sent_is_named(hosts, monkeypatch, pack):
+    acquire, path, rotated = Files.acquire, hosts.folder / "m/w.bin", hosts.folder / "w.1"
+
+    def rotating(files, manifest, index):
+        opened = acquire(files, manifest, index)
+        if manifest.entries[index].path == "w.bin" and not rotated.exists():
+            path.rename(rotated)
+            path.write_text("new")
+        return opened
+
+    monkeypatch.setattr(snapshots, "FILE_BYTES_MAX", 0)
+    monkeypatch.setattr(Files, "acquire", rotating)
+    done = call("cp", "m", "a:", "--pack", pack, *hosts.flags, env=hosts.env, cwd=hosts.folder)
+    assert done.code == InputChangedError.exit_code and "'w.bin'" in done.err
 
 
 @pytest.mark.parametrize("is_reopened", [False, True])

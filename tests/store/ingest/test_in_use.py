@@ -16,12 +16,14 @@ from strew.store.ingest.scanning import (
     CHANGED,
     PLAIN,
     REMOVED,
+    RESERVED,
     SPECIAL,
     KeptAttributes,
     ScannedInput,
     scan,
 )
 from tests.store.merges import write
+from tests.support.users import OTHER, ROOT_ONLY, as_user, entered_by_all
 
 FILES = {"a": b"first", "run/log": b"line\n", "z": random.Random(0).randbytes(300_000)}
 
@@ -94,6 +96,23 @@ def test_a_change_after_the_reading_is_found_before_it_is_sent(folder):
         assert set(source.left_out) == {"a", "twin"} and set(sent(source)) == {"run/log", "z"}
 
 
+@ROOT_ONLY
+def test_an_archive_goes_on_without_a_file_that_becomes_unreadable(tmp_path):
+    os.chown(top := entered_by_all(tmp_path / "open"), OTHER, OTHER)
+
+    def copy():
+        with listed(write(top, FILES), PLAIN.archived()) as source:
+            source.read()
+            (top / "z").chmod(0)
+            with pytest.raises(InputChangedError):
+                sent(source)
+            source.revise()
+            source.read()
+            assert set(sent(source)) == {"a", "run/log"} and source.is_incomplete
+
+    assert as_user(OTHER, copy) == 0
+
+
 def test_a_single_file_that_is_rewritten_is_an_error(folder):
     with listed(folder / "a") as source, pytest.raises(InputChangedError, match="/a' changed"):
         source.read(lambda *_: os.truncate(folder / "a", 1))
@@ -110,6 +129,44 @@ def test_an_archive_goes_on_without_a_fifo(folder):
     os.mkfifo(folder / "pipe")
     with listed(folder, PLAIN.archived()) as source:
         assert source.left_out == {"pipe": SPECIAL}
+
+
+def test_an_archive_names_what_looks_like_a_hidden_file_of_strew(folder):
+    write(folder, {"run/.strew-a-1.mark": "", ".before-strew/1": "", ".strew-a-1.old": ""})
+    with listed(folder, KeptAttributes(selection=Selection.of(None, "*.old")).archived()) as source:
+        assert source.left_out == {"run/.strew-a-1.mark": RESERVED, ".before-strew": RESERVED}
+        assert not source.is_incomplete
+
+
+@pytest.mark.parametrize("path", ["a", "run", "../m"])
+def test_a_time_out_of_range_does_not_stop_an_archive(folder, path):
+    os.utime(folder / path, (0, year_2300 := 10_413_792_000))
+    if (folder / path).stat().st_mtime != year_2300:
+        pytest.skip("the file system cannot hold that time")
+    with listed(folder, PLAIN.archived()) as source:
+        source.read()
+        (note,) = source.scanned.notes
+        assert sent(source) == FILES and note.endswith(repr(os.path.basename(path)))
+
+
+def test_an_empty_archive_has_the_time_and_the_mode_of_its_folder(tmp_path):
+    os.utime(empty := write(tmp_path / "empty", {}), ns=(5, 5))
+    empty.chmod(0o1750)
+    root = read_manifest(scan(empty, None, PLAIN.archived()), None).root
+    assert (root.time_ns, root.mode) == (5, 0o1750)
+
+
+@pytest.mark.parametrize("path", ["", "z"])
+@pytest.mark.parametrize("how", ["shorter", "renamed", "removed"])
+def test_a_file_that_changes_while_it_is_open_for_sending_is_named(folder, how, path):
+    with listed(folder / path) as source:
+        source.read()
+        sent(source)
+        append(folder / "z")
+        (folder / "a").chmod(0o600)
+        assert not source.outdated()
+        REWRITES[how](folder / "z")
+        assert source.outdated() == ["z"]
 
 
 def test_only_a_selected_new_file_stops_a_push(folder):

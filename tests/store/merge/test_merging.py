@@ -623,3 +623,25 @@ def test_one_change_in_a_run_of_unchanged_files_is_found(source, target, times, 
     change({"source": source, "target": target}[side] / "run/5")
     merge(source, target, times=times, deletes="all")
     assert picture(target, times=times) == picture(source, times=times)
+
+
+@pytest.mark.guard("lost data")
+def test_an_archive_keeps_a_file_of_the_same_second_as_rsync_does(
+    source: Path, target: Path
+) -> None:
+    os.utime(source / "a", (0, 1000.25))
+    os.utime(write(target, {"a": "X"}) / "a", (0, 1000.75))
+    merge(source, target, times=True, deletes="all", owners="permitted")
+    assert kept(target) == {"a": "X"}
+
+
+def test_an_error_names_the_path_that_cannot_be_changed(
+    source: Path, target: Path, monkeypatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.EPERM, "immutable")
+
+    write(target, {"a": "1", "sub/log": "mine"})
+    monkeypatch.setattr(merging, "rename_between", refuse)
+    with pytest.raises(DiskError, match="host/m/sub/b'"):
+        merge(source, target)

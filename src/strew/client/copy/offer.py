@@ -24,7 +24,7 @@ from strew.errors import DiskError, InputChangedError, StrewError
 from strew.late_imports import import_late
 from strew.settings.settings import Settings
 from strew.store.ingest.in_use import SourceInUse
-from strew.store.ingest.scanning import CHANGED, LISTED_MAX, REMOVED, SPECIAL, UNREADABLE
+from strew.store.ingest.scanning import CHANGED, LISTED_MAX, REMOVED, RESERVED, SPECIAL, UNREADABLE
 from strew.store.merge.rules import MergeRules
 from strew.store.system.textfile import expanded
 from strew.tasks import in_thread
@@ -40,6 +40,7 @@ _WHY_NOT_COPIED = {
     REMOVED: "vanished during the copy",
     UNREADABLE: "this user may not read",
     SPECIAL: "cannot travel, as FIFOs, sockets and devices do not",
+    RESERVED: "strew takes for its own hidden files",
 }
 
 
@@ -50,7 +51,7 @@ class Offer:
         self.share = share
         self.manifest: Manifest | None = None
         """None until the source is read; all hosts may fail before that."""
-        self.attempt = 1
+        self._attempt = 1
         self.is_sending = False
         self.sent_bytes = self.saved_bytes = 0
         self._settings, self._out, self._rules = settings, out, rules
@@ -159,7 +160,7 @@ class Offer:
         """Leave out what has changed, for another `run`. Raises the error if that cannot help."""
         if self._files is None or not self._answers.done():
             raise error
-        if self.attempt == ATTEMPTS_MAX:
+        if self._attempt == ATTEMPTS_MAX:
             self._files.known.forget()
             raise InputChangedError(
                 f"files of {str(self.path)!r} have changed in each of {ATTEMPTS_MAX} attempts, "
@@ -168,7 +169,7 @@ class Offer:
             )
         await in_thread(self._files.revise)
         self._out.note("the source has changed, so the hosts that are not done begin again")
-        self.attempt += 1
+        self._attempt += 1
         self._begin()
 
     async def keep_for_patches(self) -> None:
@@ -187,13 +188,17 @@ class Offer:
             if paths := [repr(path) for path, found in left_out.items() if found == reason]:
                 count = counted(len(paths), "path")
                 self._out.warn(f"left out {count} that {why}: {first_few(paths, LISTED_MAX)}")
+        if self._rules.deletes == "all" and self._files is not None and self._files.is_incomplete:
+            self._out.warn("--delete was skipped, as files may have moved to what was left out")
         outdated = list(map(repr, self._files.outdated())) if self._files is not None else []
         if outdated:
             self._out.warn(
                 f"{counted(len(outdated), 'file')} changed during the copy, so hosts may have an "
                 f"earlier version: {first_few(outdated, LISTED_MAX)}"
             )
-        if paths := [repr(path) for path, found in left_out.items() if found != SPECIAL]:
+        if paths := [
+            repr(path) for path, found in left_out.items() if found not in (SPECIAL, RESERVED)
+        ]:
             message = f"all was copied except {first_few(paths, 3)}"
         elif outdated:
             message = f"all was copied, but {first_few(outdated, 3)} changed meanwhile"

@@ -6,7 +6,6 @@ other file that changes is left out, unless there is a snapshot of it. A further
 the chunks around the changed files."""
 
 import contextlib
-import errno
 import os
 import stat
 from array import array
@@ -19,20 +18,24 @@ from msgspec import structs
 from strew.content.digest import digest_of
 from strew.content.listing import Entry, order_of
 from strew.content.manifest import Manifest
+from strew.errors import DiskError
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.known import KnownDigests
 from strew.store.ingest.scanning import (
     CHANGED,
     REMOVED,
+    UNREADABLE,
     KeptAttributes,
     ScannedInput,
     identity_of,
+    nearest_time,
+    reason_to_leave_out,
     scan,
 )
 from strew.store.ingest.snapshots import SourceFiles, read_beginning, recent_files, take_snapshots
-from strew.store.system.folders import NOT_THERE
 from strew.store.system.pool import FilePool
 from strew.store.system.posix import as_disk_errors, changed
+from strew.store.system.signatures import SIGNATURE_WORDS, signature_of
 from strew.store.values import ProgressCallback
 
 _BLOCK_BYTES = 1 << 20
@@ -85,7 +88,8 @@ class SourceInUse:
             try:
                 self._files.read_into(self.manifest, index, data)
             except OSError as error:
-                if error.errno not in (*NOT_THERE, errno.EISDIR):
+                is_folder = isinstance(error, IsADirectoryError)
+                if not (is_folder or reason_to_leave_out(error, self.scanned.kept)):
                     raise
         if digest_of(data) != self.manifest.digest(index):
             self.lost_chunks.add(index)
@@ -108,6 +112,16 @@ class SourceInUse:
         self._revise((index, CHANGED) for index, path in paths.items() if path in self._suspects)
         self._suspects.update(paths.values())
 
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether the manifest lacks content that the source has. Any file that seems to have left
+        the source may then have moved there, and a host may have its only other copy."""
+        return not {CHANGED, UNREADABLE}.isdisjoint(self.left_out.values())
+
+    def spared(self) -> list[str]:
+        """The paths at which hosts must keep what they have; '' stands for all."""
+        return [*self.left_out, *[""] * self.is_incomplete]
+
     def outdated(self) -> list[str]:
         """The files of the manifest that were rewritten or removed after they were read, as far as
         that is known."""
@@ -119,7 +133,21 @@ class SourceInUse:
                     found.add(path)
             except OSError:
                 found.add(path)
+        found.update(filter(self._was_rewritten, source.held_open - self.left_out.keys()))
         return sorted(found)
+
+    def _was_rewritten(self, path: str) -> bool:
+        """Whether a file's status shows more than growth, another name or other permissions."""
+        source = self.scanned
+        index = source.listing.find(path)
+        try:
+            status = source.status_of(source.entries[index])
+        except DiskError:
+            return True
+        listed = _, inode, size_bytes = tuple(source.identity(index)[:SIGNATURE_WORDS])
+        if status is None or status.st_ino != inode:
+            return True
+        return status.st_size <= size_bytes and signature_of(status) != listed
 
     def close(self) -> None:
         """Close the files."""
@@ -177,10 +205,12 @@ class SourceInUse:
             if entry.path in self.left_out:
                 continue
             if status := grown.get(index):
-                time_ns = status.st_mtime_ns if source.kept.times is True else entry.time_ns
+                has_own_time = source.kept.times is True
+                time_ns = nearest_time(status.st_mtime_ns) if has_own_time else entry.time_ns
                 entry = structs.replace(entry, size_bytes=status.st_size, time_ns=time_ns)
             entries.append(entry)
             identities.extend(identity_of(status) if status else source.identity(index))
         root = source.entry if source.is_tree else entries[0]
         self.scanned = ScannedInput(source.root, root, entries, identities, source.kept)
         self.scanned.notes, self.scanned.snapshots = source.notes, source.snapshots
+        self.scanned.held_open = source.held_open

@@ -60,6 +60,11 @@ its size, and the time of its last change."""
 CHANGED, REMOVED, UNREADABLE, SPECIAL = "changed", "was removed", "unreadable", "special"
 """Why a path is left out of a source that is in use."""
 
+RESERVED = "reserved"
+"""A further reason: it has a name that strew gives to its own hidden files."""
+
+_TIME_NS_MIN, _TIME_NS_MAX = -(1 << 63), (1 << 63) - 1
+
 _USUAL_NAME_CHARS_MAX, _USUAL_PATH_CHARS_MAX = 63, 500
 """Up to these lengths, a path cannot break a rule of format 2."""
 
@@ -130,6 +135,9 @@ class ScannedInput:
         self.notes: list[str] = []
         self.snapshots: dict[str, bytes] = {}
         """The content of some files, which is read in their place."""
+        self.held_open: set[str] = set()
+        """The files that were opened to send them. They stay open, so no digest shows that one was
+        replaced or removed since."""
         self.identities = identities
         self.format: Format = 2
         self.blocks: Sequence[Block] = ()
@@ -158,6 +166,8 @@ class ScannedInput:
         """Describe the input in format 1 if that has all that is wanted; without times, if some
         machine reads no other format. Machines that do not read format 2 are named by `push
         --wait`."""
+        if kept.format == 2 and (self.entry.time_ns is not None or self.entry.owner is not None):
+            return  # the rules look only at what is in a folder, and it may be empty
         entries = self.entries
         if rule_against_format_1(self.entry, _unusual(entries)):
             if kept.format == 2:
@@ -273,13 +283,18 @@ def scan(
         looking.refuse()
         if kept.selection and not is_selected:
             raise kept.selection.nothing_in(name)
+        if far := looking.far_dated:
+            source.notes.append(
+                "times outside of the years 1678 to 2261 are replaced by the nearest possible "
+                f"one: {_some_of(far)}"
+            )
         if count := looking.special:
             source.notes.append(
                 f"set-uid bits and capabilities are not kept ({count} files): see --keep-owners"
             )
     except (FileNotFoundError, NotADirectoryError) as error:
         if looking is not None:  # a folder had listed it
-            raise changed(error.filename or looking.root, "was removed") from None
+            raise changed(error.filename or looking.root, REMOVED) from None
         raise NotFoundError(f"no such file or folder: {os.fspath(path)!r}") from None
     except OSError as error:
         raise disk_error(error, "read", (looking and error.filename) or path) from None
@@ -303,6 +318,8 @@ class _Looking:
     """The first name of each file that has several."""
     special: int = 0
     """Files with rights that are not kept."""
+    far_dated: list[str] = field(default_factory=list)
+    """The paths of an archive whose times a manifest cannot hold."""
 
     def entries(self) -> Iterator[list[Entry]]:
         """All that is in the folder, in order."""
@@ -320,11 +337,7 @@ class _Looking:
         if not self.refused:
             return
         count = sum(map(len, self.refused.values()))
-        lines = [
-            f"{rule}: {', '.join(map(repr, found[:LISTED_MAX]))}"
-            + (f" and {len(found) - LISTED_MAX} more" if len(found) > LISTED_MAX else "")
-            for rule, found in self.refused.items()
-        ]
+        lines = [f"{rule}: {_some_of(found)}" for rule, found in self.refused.items()]
         hint = "remove it, or leave it out with --exclude"
         if _LEADS_OUT in self.refused:
             hint = "--follow-links sends what links lead to"
@@ -342,6 +355,9 @@ class _Looking:
         kept, bits, size_bytes = self.kept, status.st_mode, status.st_size
         times = kept.times
         time_ns = None if times is False else status.st_mtime_ns if times is True else int(times)
+        if time_ns and not _TIME_NS_MIN <= time_ns <= _TIME_NS_MAX and kept.archive:
+            self.far_dated.append(path)
+            time_ns = nearest_time(time_ns)
         owner = _owner(status.st_uid, status.st_gid) if kept.owners or kept.archive else None
         if stat.S_ISLNK(bits):
             return Entry(path, "link", MODE_MASK, 0, os.readlink(real), time_ns, None, owner)
@@ -356,7 +372,9 @@ class _Looking:
 
     def walk(self, path: str, real: str, above: _Above, match: Match) -> Iterator[_Found]:
         """What is selected below a folder, in order. `above` are the folders that it is in."""
-        names, prefix = _selected_in(real, match, self.kept), f"{path}/" if path else ""
+        (names, reserved), prefix = _selected_in(real, match, self.kept), f"{path}/" if path else ""
+        if reserved and self.left_out is not None and self.kept.archive:
+            self.left_out.update((prefix + name, RESERVED) for name in sorted(reserved))
         joined = "".join(names)
         names.sort(key=None if joined.isascii() else order_of)
         is_usual = (  # then most files need no check of their own
@@ -397,11 +415,15 @@ class _Looking:
 
     def _plain_files(self, some: list[str], statuses: list[os.stat_result]) -> _Found | None:
         """The entries of files with one mode and owner, column by column; None if one of them may
-        have holes or capabilities."""
+        have holes or capabilities, or has a time that is out of range."""
         times_ns, inodes, sizes, changes_ns = zip(*map(_IDENTITY, statuses), strict=True)
         if max(sizes) >= HOLE_BYTES_MIN and any(map(may_have_holes, statuses)):
             return None
         if statuses[0].st_mode & owners.PROGRAM_BITS and not self.kept.archive:
+            return None
+        try:
+            time_words = array("Q", array("q", times_ns).tobytes())
+        except OverflowError:
             return None
         first = self.entry_of(some[0], "", statuses[0])
         times = times_ns if self.kept.times is True else repeat(first.time_ns)
@@ -409,7 +431,7 @@ class _Looking:
             repeat, ("file", first.mode, "", None, first.owner)
         )
         columns: tuple[Iterable[Any], ...] = some, kind, mode, sizes, target, times, extents, owner
-        return list(map(Entry, *columns)), interleaved(times_ns, inodes, sizes, changes_ns)
+        return list(map(Entry, *columns)), interleaved(time_words, inodes, sizes, changes_ns)
 
     def _leave_out(self, path: str, error: OSError) -> None:
         """Raises the error, with its whole path, unless the scan may go on without that."""
@@ -466,6 +488,16 @@ class _Looking:
         self.refused.setdefault(rule, []).append(path)
 
 
+def _some_of(found: list[str]) -> str:
+    more = f" and {len(found) - LISTED_MAX} more" if len(found) > LISTED_MAX else ""
+    return ", ".join(map(repr, found[:LISTED_MAX])) + more
+
+
+def nearest_time(time_ns: int) -> int:
+    """The nearest time that a manifest can hold."""
+    return min(max(time_ns, _TIME_NS_MIN), _TIME_NS_MAX)
+
+
 def reason_to_leave_out(error: OSError, kept: KeptAttributes) -> str:
     """Why a source in use goes on without a path that cannot be opened; empty if it must not."""
     if error.errno in NOT_THERE:
@@ -478,9 +510,9 @@ def _owner(user: int, group: int) -> Owner:
     return Owner(user, group, owners.user_name(user), owners.group_name(group))
 
 
-def _selected_in(folder: str, match: Match, kept: KeptAttributes) -> list[str]:
-    """The names in a folder that are selected or may contain something selected. strew's own
-    folders, and what it has put there for an earlier download, are never selected."""
+def _selected_in(folder: str, match: Match, kept: KeptAttributes) -> tuple[list[str], list[str]]:
+    """The names in a folder that are selected or may contain something selected, and apart from
+    them those that are reserved for strew's hidden files. Its data folders are never selected."""
 
     def is_taken(entry: os.DirEntry[str]) -> bool:
         is_folder = _is_folder(entry, follows_links=kept.follows_links)
@@ -494,16 +526,17 @@ def _selected_in(folder: str, match: Match, kept: KeptAttributes) -> list[str]:
         for entry in found:
             if entry.is_file(follow_symlinks=False):
                 files.append(entry.name)
-            elif not paths.is_strews(entry.name) and is_taken(entry):
+            elif is_taken(entry):
                 others.append(entry.name)
-    if "strew" in "".join(files):
-        files = list(filterfalse(paths.is_strews, files))
-    return match.selected_files(files) + others
+    names = match.selected_files(files) + others
+    if "strew" not in "".join(names):
+        return names, []
+    return list(filterfalse(paths.is_strews, names)), list(filter(paths.is_strews, names))
 
 
 def _users_in(folder: str, kept: KeptAttributes) -> bool:
     """Whether a folder has anything that is not strew's, selected or not."""
-    return bool(_selected_in(folder, EVERYTHING.top(), kept))
+    return bool(_selected_in(folder, EVERYTHING.top(), kept)[0])
 
 
 def pattern_warnings(path: Path, name: str, kept: KeptAttributes) -> tuple[str, ...]:
@@ -548,7 +581,7 @@ def size_of(path: Path, kept: KeptAttributes = PLAIN) -> int | None:
         kept = replace(kept, follows_links=False)
         while folders:
             folder, match = folders.pop()
-            for name in _selected_in(folder, match, kept):
+            for name in _selected_in(folder, match, kept)[0]:
                 status = os.lstat(f"{folder}/{name}")
                 if stat.S_ISDIR(status.st_mode):
                     folders.append((f"{folder}/{name}", match.below(name, is_folder=True)))

@@ -61,11 +61,11 @@ def read_beginning(path: str, size_bytes: int) -> tuple[bytes, os.stat_result]:
 class SourceFiles(Files):
     """The files of a source, with its snapshots in their place."""
 
-    __slots__ = ("_snapshots",)
+    __slots__ = ("_held_open", "_snapshots")
 
     def __init__(self, pool: FilePool, source: ScannedInput) -> None:
         super().__init__(pool, source.root, source.is_tree, source.follows_links)
-        self._snapshots = source.snapshots
+        self._snapshots, self._held_open = source.snapshots, source.held_open
 
     def stat(self, path: str) -> os.stat_result:
         if path not in self._snapshots:
@@ -78,6 +78,7 @@ class SourceFiles(Files):
 
     def _open(self, path: str, flags: int) -> int:
         if path not in self._snapshots:
+            self._held_open.add(path)
             return super()._open(path, flags)
         write_all(fd := memfd_create("strew-snapshot"), memoryview(self._snapshots[path]), 0)
         return fd

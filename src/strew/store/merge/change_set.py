@@ -318,17 +318,23 @@ class ChangeSet:
             self._exclusions.check(entry.path, is_folder=is_folder)
         is_kept = is_lost and self._deletes != "all"
         if content != SAME and self._rsync_leaves(entry, status):
-            is_kept |= not is_own or survey.is_touched(status) is not False
+            has_its_time = self._file_of(entry).time_ns == status.st_mtime_ns
+            is_kept |= not is_own or (has_its_time and survey.is_touched(status) is not False)
         return "replace and keep" if is_folder or is_kept else "replace"
 
     def _rsync_leaves(self, entry: Entry, status: os.stat_result) -> bool:
-        """Whether `rsync -a` would take a file for unchanged, and so not destroy its content."""
+        """Whether `rsync -a` would take a file for unchanged, and so not destroy its content. It
+        compares whole seconds."""
         if self.rules.owners != "permitted" or not stat.S_ISREG(status.st_mode):
             return False
-        if entry.kind == "hard":
-            entry = self._version.entries[self._version.find(entry.target)]
-        found = "file", status.st_size, status.st_mtime_ns
-        return not self.rules.reads_all and (entry.kind, entry.size_bytes, entry.time_ns) == found
+        file = self._file_of(entry)
+        if self.rules.reads_all or file.kind != "file" or file.time_ns is None:
+            return False
+        return (file.size_bytes, file.time_ns // 10**9) == (status.st_size, status[stat.ST_MTIME])
+
+    def _file_of(self, entry: Entry) -> Entry:
+        version = self._version
+        return version.entries[version.find(entry.target)] if entry.kind == "hard" else entry
 
     def _note_if_superseded(self, path: str, status: os.stat_result) -> None:
         is_earlier = self._deletes == "own" and self._mark.came_by(self.rules.name_digest, path)
@@ -365,13 +371,14 @@ class ChangeSet:
 
     def _look_at(self, folder: str, names: Iterable[str], match: Match) -> bool:
         """Decide on names in a folder that the artifact lacks. Returns whether all of them go."""
-        do_all_go = True
+        do_all_go, spares_all = True, "" in self._spared and self._deletes == "all"
         for name in sorted(names):
             path = join(folder, name)
             if (status := self.survey.files.status(path)) is None:
                 continue
             is_folder = stat.S_ISDIR(status.st_mode)
-            inner = NOTHING if path in self._spared else match.below(name, is_folder=is_folder)
+            is_spared = spares_all or path in self._spared
+            inner = NOTHING if is_spared else match.below(name, is_folder=is_folder)
             if hidden.is_probe(name) and not is_folder and os.geteuid() in (0, status.st_uid):
                 self._superseded.add(path)  # a killed merge has left it
                 self._judge(path, status)

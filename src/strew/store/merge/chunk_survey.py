@@ -19,7 +19,7 @@ from strew.errors import IntegrityError
 from strew.store.chunks.comparing import compare
 from strew.store.chunks.placement import Placement
 from strew.store.merge.rules import MergeRules
-from strew.store.merge.survey import DIFFERS, SAME, UNDECIDED, Survey
+from strew.store.merge.survey import DIFFERS, SAME, UNDECIDED, Survey, has_holes
 from strew.store.merge.target_paths import TargetPaths
 from strew.store.system.pool import FilePool
 from strew.store.system.signatures import signature
@@ -183,7 +183,7 @@ class ChunkSurvey(Survey):
         is_known = bytearray(len(self.contents)) if self.rules.reads_all else self.is_known.copy()
         for index, entry in enumerate(self.manifest.entries):
             is_known[index] = is_known[index] and self._is_as_before(entry)
-            if self.contents[index] and not is_known[index] and not self.has_holes(entry):
+            if self.contents[index] and not is_known[index] and not has_holes(self.files, entry):
                 self.contents[index] = DIFFERS
         return is_known
 

@@ -117,10 +117,15 @@ class Merging:
         with contextlib.suppress(OSError):  # writing the final mark reports it
             self._place.write_mark(unfinished_mark(self._changes))
         self._touch_root()
-        for path, is_folder in self._changes.leaving:
-            self._remove(path, is_folder=is_folder)
-        for index in self._changes.new:
-            self._put(index, self._version.entries[index])
+        try:
+            for path, is_folder in self._changes.leaving:
+                self._remove(path, is_folder=is_folder)
+            for index in self._changes.new:
+                path = (entry := self._version.entries[index]).path
+                self._put(index, entry)
+        except OSError as error:
+            self._target.locate(error, path)
+            raise
         self._target.close()
         self._stage.close()
         if self._changes.has_new_entries:  # hidden files leave the folder before it gets its time

@@ -41,7 +41,8 @@ class MergeRules:
     selection: Selection = EVERYTHING
     """The selected paths. Other files at the target stay there."""
     spared: tuple[bytes, ...] = ()
-    """Paths that the source has, but that could not be read. What is there at the target stays."""
+    """Paths that the source has, but that could not be read. What is there at the target stays.
+    With the empty path, --delete removes nothing."""
     owners: Owners = "none"
     only_over: str | None = None
     """`TargetPaths.occupant` as a repair has checked it. The repair must not undo a version that

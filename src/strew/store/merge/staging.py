@@ -6,22 +6,71 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
 from strew.store.merge.change_set import ChangeSet
-from strew.store.merge.survey import extents_of
+from strew.store.merge.metadata import FORMATS
+from strew.store.merge.survey import extents_of, has_holes
 from strew.store.merge.tree import ROOT, Tree
-from strew.store.system.folders import OWNER_FOLDER, remove, remove_in
+from strew.store.system.folders import OWNER_FOLDER, join, remove, remove_in
 from strew.store.system.linking import copy_range, have_same_content, link_or_copy
 from strew.store.system.posix import as_refusals, flushes_at_once, sync_file_system, sync_folder
-from strew.store.system.room import Room
+from strew.store.system.room import Room, allocated_bytes
 from strew.store.system.signatures import sign
 from strew.store.target.hidden import probe_name
 
 if TYPE_CHECKING:
     from strew.content.listing import Entry
+
+
+def is_reusable(status: os.stat_result) -> bool:
+    """Whether a staged file or folder can be written again. Another name of a file may be at the
+    target."""
+    if stat.S_ISDIR(status.st_mode):
+        return status.st_mode & (OWNER_FOLDER | stat.S_ISVTX) == OWNER_FOLDER
+    return stat.S_ISREG(status.st_mode) and status.st_mode & 0o600 == 0o600 and status.st_nlink == 1
+
+
+def prune(stage: Tree, change_set: ChangeSet) -> dict[int, int]:
+    """Delete what an interrupted merge has staged, and this one cannot use. Returns the space that
+    each remaining file has already, by its index. Their content is not verified."""
+    entries, held = change_set.survey.version.entries, {}
+    for index, status in (
+        _remaining(stage, change_set) if stage.is_tree else [(0, stage.status(""))]
+    ):
+        if status and status.st_size:
+            entry = entries[index]
+            size_bytes = min(status.st_size, entry.size_bytes) if has_holes(stage, entry) else 0
+            with stage.opened(entry.path, os.O_WRONLY) as fd:
+                os.ftruncate(fd, size_bytes)
+                held[index] = min(allocated_bytes(os.fstat(fd)), entry.data_bytes)
+    return held
+
+
+def _remaining(stage: Tree, change_set: ChangeSet) -> Iterator[tuple[int, os.stat_result | None]]:
+    """Yield the files of a stage that a change set can use, and delete all that it cannot."""
+    if not os.listdir(stage.folder("")):
+        return
+    entries, top, folders = change_set.survey.version.entries, os.fstat(stage.folder("")), [""]
+    wanted = {entries[i].path: i for i in change_set.staged if entries[i].kind in ("file", "dir")}
+    while folders:
+        for name in os.listdir(stage.folder(folder := folders.pop())):
+            path, status = join(folder, name), os.lstat(name, dir_fd=stage.folder(folder))
+            is_folder = stat.S_ISDIR(status.st_mode)
+            if (
+                path not in wanted
+                or stat.S_IFMT(status.st_mode) != FORMATS[entries[wanted[path]].kind]
+                or not is_reusable(status)
+                or (status.st_uid, status.st_gid) != (top.st_uid, top.st_gid)
+                or (is_folder and (status.st_mode ^ top.st_mode) & stat.S_ISGID)
+            ):
+                remove_in(stage.folder(folder), name)
+            elif is_folder:
+                folders.append(path)
+            else:
+                yield wanted[path], status
 
 
 def make_folders(stage: Tree, change_set: ChangeSet) -> None:

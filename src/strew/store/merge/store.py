@@ -25,6 +25,7 @@ from strew.store.merge.merging import Merging
 from strew.store.merge.rules import Merged, MergeRules
 from strew.store.merge.survey import DIFFERS, SAME, UNDECIDED
 from strew.store.merge.target_paths import TargetPaths
+from strew.store.merge.tree import naming_paths
 from strew.store.reuse.conversion import Conversion
 from strew.store.reuse.copying import LocalFilling, OnContent
 from strew.store.system.folders import kind_at
@@ -56,7 +57,7 @@ class MergingStore(DiskStore):
         """Compare the target with an artifact. `begin` does that if it was not done, but cannot be
         ended by what `step` raises. Raises DiskError if the target cannot be read."""
         place = self._place
-        with as_disk_errors("read", place.root):
+        with as_disk_errors("read", place.root), naming_paths(place.root):
             survey = ChunkSurvey(place, self._rules, manifest, self._catalogue.pool)
             survey.run(step)
         self._survey = survey
@@ -98,7 +99,7 @@ class MergingStore(DiskStore):
         store, so nothing is left. Raises as `DiskStore.finish` does."""
         copy, survey = self._catalogue.downloads.get(artifact), self._survey
         if copy is not None and survey is not None and not copy.manifest.is_provisional:
-            with self._changing(artifact, "install"):
+            with self._changing(artifact, "install"), naming_paths(self._place.root):
                 installing.require_all_chunks(copy)
                 self._merge(survey, copy)
         super().finish(artifact)

@@ -217,19 +217,20 @@ class Survey:
         later than that in the mark, or else than that of the target, which a merge changes last."""
         return status.st_ctime_ns <= (self._marked_ns or self._root_changed_ns)
 
-    def has_holes(self, entry: Entry) -> bool:
-        """Whether a file can be read, and has only zeros where its entry has holes. No digest
-        covers these."""
-        try:
-            with self.files.opened(entry.path) as fd:
-                start_bytes = 0
-                for offset, length in (*extents_of(entry), (entry.size_bytes, 0)):
-                    if start_bytes < offset and not _is_zero(fd, start_bytes, offset):
-                        return False
-                    start_bytes = offset + length
-        except (FileNotFoundError, PermissionError):
-            return False
-        return True
+
+def has_holes(files: Tree, entry: Entry) -> bool:
+    """Whether a file can be read, and has only zeros where its entry has holes. No digest
+    covers these."""
+    try:
+        with files.opened(entry.path) as fd:
+            start_bytes = 0
+            for offset, length in (*extents_of(entry), (entry.size_bytes, 0)):
+                if start_bytes < offset and not _is_zero(fd, start_bytes, offset):
+                    return False
+                start_bytes = offset + length
+    except (FileNotFoundError, PermissionError):
+        return False
+    return True
 
 
 def indexes_of(value: int, values: bytearray) -> Iterator[int]:

@@ -8,6 +8,7 @@ import os
 import stat
 from collections.abc import Iterator
 
+from strew.errors import DiskError
 from strew.store.system.folders import (
     NOT_THERE,
     OPEN_SAFELY,
@@ -16,6 +17,7 @@ from strew.store.system.folders import (
     give_open_mode,
     open_folder,
 )
+from strew.store.system.posix import disk_error
 
 ROOT = "."
 """The path of a folder itself."""
@@ -44,7 +46,16 @@ class Tree:
             self._folders = OpenFolders(
                 with_inode(open_folder(self._top), self.inode * self.is_tree)
             )
-        return self._folders.open(path)
+        try:
+            return self._folders.open(path)
+        except OSError as error:
+            self.locate(error, path)
+            raise
+
+    def locate(self, error: OSError, path: str) -> None:
+        """Give an error the whole path of an entry for `naming_paths`, unless it has one."""
+        if self.is_tree and not str(error.filename).startswith(f"{self.root}/"):
+            error.filename = f"{self.root}/{path}"
 
     def parent_of(self, path: str) -> tuple[int, str]:
         """The open folder of an entry, good until the next call, and the name in it."""
@@ -100,6 +111,20 @@ class Tree:
                 give_open_mode(self._folders.open(folder), mode)
         os.close(self._folders.open(""))
         self._folders, self._unlocked, self._modes = None, None, {}
+
+
+@contextlib.contextmanager
+def naming_paths(target: str | os.PathLike[str]) -> Iterator[None]:
+    """Convert the OSErrors about a path below a target to DiskErrors that name that path."""
+    try:
+        yield
+    except OSError as error:
+        if not (path := str(error.filename)).startswith(f"{os.path.realpath(target)}/"):
+            raise
+        named = disk_error(error, "update", path)
+        if error.errno in NOT_THERE:
+            named = DiskError(named.message, hint="the target has changed meanwhile: try again")
+        raise named from None
 
 
 def with_inode(fd: int, inode: int) -> int:

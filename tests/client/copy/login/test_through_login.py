@@ -9,8 +9,9 @@ import pytest
 
 from strew.client.copy import shells
 from strew.client.copy.login.answers import Answers
+from strew.store.ingest import snapshots
+from tests.cli.commands.test_cp import WEIGHTS, portrait
 from tests.cli.commands.test_cp import hosts as hosts
-from tests.cli.commands.test_cp import portrait
 from tests.packing.contents import program, rebuilt
 from tests.store.merges import picture, texts, write
 from tests.support.processes import call
@@ -181,3 +182,66 @@ def test_a_stage_that_was_exchanged_is_not_installed(hosts, monkeypatch):
 
     monkeypatch.setattr(Answers, "_frames_for", exchanging)
     assert in_process(hosts, "-a", "m", "a:").code == 8 and hosts.files("a") == []
+
+
+def dropped(hosts, *words):
+    """Copy over a connection that ends after 800 kB."""
+    hosts.program("drop", '#!/bin/bash\nexec rsh "$@" < <(exec stdbuf -o0 head -c 800000)\n')
+    flags = "--rsh", str(hosts.folder / "bin/drop"), "--listen", "127.0.0.1"
+    return call("cp", *words, *flags, env=hosts.env, cwd=hosts.folder)
+
+
+@pytest.mark.parametrize(
+    ("source", "is_update", "pack"),
+    [("m", False, "auto"), ("m", True, "auto"), ("m/w.bin", False, "auto"), ("m", False, "always")],
+)
+def test_a_dropped_connection_loses_no_progress(hosts, source, is_update, pack):
+    host = hosts.folder / "hosts/a"
+    if is_update:
+        write(host / "m", {"w.bin": WEIGHTS[::-1]})
+    for _ in range(2):
+        assert dropped(hosts, "-a", source, "a:").code == 8
+    done = in_process(hosts, "-a", source, "a:", "--pack", pack)
+    assert done.code == 0 and done.final["sent_bytes"] < len(WEIGHTS) - 900_000
+    assert (host / ("m/w.bin" if source == "m" else "w.bin")).read_bytes() == WEIGHTS
+    assert not list(host.glob(".strew-*"))
+
+
+def test_a_file_that_changes_does_not_have_the_others_sent_again(hosts, monkeypatch):
+    last, data = write(hosts.folder / "m", {"z": WEIGHTS[::-1]}) / "z", Answers._data
+
+    def cutting(answers, pieces, packs):
+        if pieces[0][0] > len(WEIGHTS):
+            os.truncate(last, 1)
+        return data(answers, pieces, packs)
+
+    monkeypatch.setattr(snapshots, "FILE_BYTES_MAX", 0)
+    monkeypatch.setattr(Answers, "_data", cutting)
+    done = in_process(hosts, "-a", "m", "a:")
+    assert done.code == 1 and done.final["copied"][0]["fetched_bytes"] < len(WEIGHTS) / 2
+    assert hosts.files("a") == ["m", "m/sub", "m/sub/notes", "m/w.bin"]
+
+
+@pytest.mark.guard("false success")
+def test_nothing_wrong_in_the_stage_of_an_earlier_copy_arrives(hosts):
+    names = "longer", "empty", "link", "twin", "was-folder", "was-file/f", "sparse"
+    source = write(hosts.folder / "m", dict.fromkeys(names, "new") | {"empty": ""})
+    os.truncate(source / "sparse", 4 << 20)
+    outside = write(hosts.folder / "outside", {"link": "mine", "twin": "mine"})
+    stale = dict.fromkeys(("longer", "empty", "was-folder/f", "was-file", "sub/gone"), "newer")
+    stale |= {"w.bin": b"??" + WEIGHTS[2:], "sparse": WEIGHTS}
+    stage = write(hosts.folder / f"hosts/a/.strew-m-{os.geteuid():x}.part", stale)
+    (stage / "link").symlink_to(outside / "link")
+    os.link(outside / "twin", stage / "twin")
+    assert hosts.cp("-a", "m", "a:", "--json").final["sent_bytes"] < 200_000
+    assert picture(hosts.folder / "hosts/a/m", times=True) == picture(source, times=True)
+    assert set(texts(outside).values()) == {"mine"}
+
+
+def test_a_folder_that_is_removed_on_the_host_meanwhile_is_named(hosts, monkeypatch):
+    sub, frames_for = write(hosts.folder / "hosts/a/m/sub", {}), Answers._frames_for
+    monkeypatch.setattr(Answers, "_frames_for", lambda *given: sub.rmdir() or frames_for(*given))
+    (failed,) = in_process(hosts, "-a", "m", "a:").final["failed"]
+    assert repr(str(sub)) in failed["message"] and "changed meanwhile" in failed["hint"]
+    assert hosts.cp("-a", "m", "a:", "--json").final["sent_bytes"] == 0
+    assert picture(sub.parent) == picture(hosts.folder / "m")

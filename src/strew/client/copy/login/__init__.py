@@ -7,7 +7,7 @@ host         leads the conversation, and feeds strew.store.merge
 channel      its end of the login
 listed       the entries of the source, as they travel
 blocks       compares files block by block, and writes them to the stage
-stage_lock   lets one copy at a time change a target
+stage_lock   lets one copy at a time change a target, and keeps the stage of an interrupted one
 host_limits  the host's own settings
 
 On the sender:

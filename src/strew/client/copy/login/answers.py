@@ -40,8 +40,8 @@ class Answers:
         files: SourceInUse | None = None,
     ) -> None:
         self.manifest = manifest
-        self.spared = list(map(encoded, files.left_out)) if files else []
-        """The paths that the manifest lacks because they could not be read."""
+        self.spared = list(map(encoded, files.spared())) if files else []
+        """See `MergeRules.spared`."""
         self._earlier = files.known.earlier if files else None
         entries = files.scanned.entries if files else manifest.entries  # these are not packed
         self._layout = files.scanned.layout if files else Layout(entries)

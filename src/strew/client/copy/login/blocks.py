@@ -1,20 +1,29 @@
 """Compares the files of a host with the sender's digests of their blocks, and writes the new files
 to the stage. A block that the old file has is not sent. It is looked for at the same distance from
-the beginning and from the end, which covers edits in place, appending, and one insertion."""
+the beginning and from the end, which covers edits in place, appending, and one insertion. Nor is a
+block sent that an interrupted copy has staged."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import stat
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, Optional
 
 from strew.client.copy.login.channel import Channel
 from strew.client.copy.login.frames import BLOCK_BYTES, DIGEST_BYTES, Range, blocks_of, digest
 from strew.store.merge.change_set import ChangeSet
-from strew.store.merge.survey import DIFFERS, SAME, UNDECIDED, Survey, extents_of, indexes_of
+from strew.store.merge.survey import (
+    DIFFERS,
+    SAME,
+    UNDECIDED,
+    Survey,
+    extents_of,
+    has_holes,
+    indexes_of,
+)
 from strew.store.merge.tree import Tree
 from strew.store.system.posix import as_refusals, write_all
 
@@ -34,28 +43,36 @@ def decide(survey: Survey, doubts: Doubts | None, channel: Channel) -> None:
     contents[:] = contents.replace(bytes([UNDECIDED]), bytes([SAME]))
     for index in sorted(filter(contents.__getitem__, doubts)):
         entry = entries[index]
-        if entry.extents is not None and not survey.has_holes(entry):
+        if entry.extents is not None and not has_holes(survey.files, entry):
             contents[index] = DIFFERS
         elif (some := doubts[index]) is None:
             ranges += _ranges_of(index, entry)
         else:
             ranges += ((index, offset, length) for offset, length in some)
-    for index, fd, blocks in _old_files(survey, ranges, channel):
-        if any(_block_in(fd, [at], length, wanted) is None for (_, at, length), wanted in blocks):
-            contents[index] = DIFFERS
+    for index, blocks in _with_digests(ranges, channel):
+        with _old_file(survey, entries[index]) as fd:
+            if not all(_block_in(fd, [at], length, wanted) for (_, at, length), wanted in blocks):
+                contents[index] = DIFFERS
 
 
-def fill(stage: Tree, change_set: ChangeSet, channel: Channel, rate: float | None) -> None:
-    """Write the files that are added or replaced. `rate` limits how fast the sender sends."""
+def fill(
+    stage: Tree, held: Container[int], change_set: ChangeSet, channel: Channel, rate: float | None
+) -> None:
+    """Write the files that are added or replaced. The stage has unverified parts of those that are
+    `held`. `rate` limits how fast the sender sends."""
     survey, entries = change_set.survey, change_set.survey.version.entries
     files = [index for index in change_set.new if entries[index].kind == "file"]
     missing = {index: _ranges_of(index, entries[index]) for index in files}
-    old = [each for index in files if _may_reuse(change_set, index) for each in missing[index]]
-    for index, old_fd, blocks in _old_files(survey, old, channel):
+    old = {index for index in files if _may_reuse(change_set, index)}
+    compared = [each for index in files if index in old or index in held for each in missing[index]]
+    for index, blocks in _with_digests(compared, channel):
         entry, missing[index] = entries[index], []
-        shift = os.fstat(old_fd).st_size - entry.size_bytes if old_fd >= 0 else 0
-        with _staged(stage, entry) as fd:
+        opening = _old_file(survey, entry) if index in old else contextlib.nullcontext(-1)
+        with opening as old_fd, _staged(stage, entry) as fd:
+            shift = os.fstat(old_fd).st_size - entry.size_bytes if old_fd >= 0 else 0
             for (_, at, length), wanted in blocks:
+                if index in held and _block_in(fd, [at], length, wanted):
+                    continue
                 if data := _block_in(old_fd, [at, at + shift] if shift else [at], length, wanted):
                     write_all(fd, memoryview(data), at)
                 else:
@@ -83,11 +100,10 @@ def _may_reuse(change_set: ChangeSet, index: int) -> bool:
     return is_long or survey.contents[index] == SAME
 
 
-def _old_files(
-    survey: Survey, ranges: list[Range], channel: Channel
-) -> Iterator[tuple[int, int, Iterator[tuple[Range, bytes]]]]:
-    """Each file of the ranges: its index, its descriptor at the target or -1, and its blocks with
-    their digests in the source."""
+def _with_digests(
+    ranges: list[Range], channel: Channel
+) -> Iterator[tuple[int, Iterator[tuple[Range, bytes]]]]:
+    """Each file of the ranges: its index, and its blocks with their digests in the source."""
     if not ranges:
         return
     channel.ask("digests", ranges=ranges)
@@ -95,12 +111,21 @@ def _old_files(
     digests = (joined[at : at + DIGEST_BYTES] for at in range(0, len(joined), DIGEST_BYTES))
     for index, blocks in groupby(zip(blocks_of(ranges), digests), lambda pair: pair[0][0]):
         channel.step()
-        with contextlib.ExitStack() as stack:
-            try:
-                fd = stack.enter_context(survey.files.opened(survey.version.entries[index].path))
-            except (FileNotFoundError, PermissionError):
-                fd = -1
-            yield index, fd, blocks
+        yield index, blocks
+
+
+@contextlib.contextmanager
+def _old_file(survey: Survey, entry: Entry) -> Iterator[int]:
+    """The descriptor of a file at the target; -1 if it has gone, or may not be read."""
+    try:
+        fd = survey.files.open(entry.path)
+    except (FileNotFoundError, PermissionError):
+        fd = -1
+    try:
+        yield fd
+    finally:
+        if fd >= 0:
+            os.close(fd)
 
 
 def _block_in(fd: int, offsets: list[int], length: int, wanted: bytes) -> bytes | None:
@@ -110,13 +135,12 @@ def _block_in(fd: int, offsets: list[int], length: int, wanted: bytes) -> bytes 
 
 @contextlib.contextmanager
 def _staged(stage: Tree, entry: Entry) -> Iterator[int]:
-    with as_refusals(entry), stage.opened(entry.path, os.O_WRONLY | os.O_CREAT) as fd:
+    with as_refusals(entry), stage.opened(entry.path, os.O_RDWR | os.O_CREAT) as fd:
         if entry.extents is not None:
             os.ftruncate(fd, entry.size_bytes)
         yield fd
-        with contextlib.suppress(
-            OSError
-        ):  # the merge would set them by name, and reports a failure
+        # the merge would set them by name, and reports a failure
+        with contextlib.suppress(OSError):
             os.fchmod(fd, entry.mode & 0o777 | 0o600 if stage.is_tree else 0o600)
             if entry.time_ns is not None:
                 os.utime(fd, ns=(entry.time_ns, entry.time_ns))

@@ -2,7 +2,7 @@
 
 Logins need no start, but carry a copy for each host. So a copy begins with them, measures their
 rate, and changes to nodes once these would be done sooner. Nodes are also the only way that
-resumes, finds moved content, and makes patches."""
+finds moved content, and makes patches."""
 
 from collections import deque
 from collections.abc import Hashable

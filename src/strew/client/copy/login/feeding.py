@@ -65,7 +65,6 @@ class Feeders:
         self.rate = rate_now(settings.rate_up_bytes_per_s)
         self.packs = settings.pack != "never"
         prefers_nodes = settings.pack == "always" or offer.share.push.base is not None
-        prefers_nodes |= offer.attempt > 2  # they resume where the last attempt has ended
         self.choice = Choice(hosts, self.rate, prefers_nodes=prefers_nodes)
         self.making, self.pacing = asyncio.Lock(), asyncio.Lock()
         self.learning: dict[str, asyncio.Event] = {}

@@ -17,7 +17,7 @@ from strew.client.copy.login import blocks
 from strew.client.copy.login.channel import Channel, NodeWanted
 from strew.client.copy.login.host_limits import Limits, has_settings
 from strew.client.copy.login.listed import Listed
-from strew.client.copy.login.stage_lock import locked, new_stage, stage_of
+from strew.client.copy.login.stage_lock import locked, opened_stage, stage_of
 from strew.client.copy.order import REVISION, Order
 from strew.content.paths import printable
 from strew.errors import NoRoomError, StrewError
@@ -27,7 +27,7 @@ from strew.store.merge.merging import Merging
 from strew.store.merge.rules import Merged
 from strew.store.merge.survey import Survey
 from strew.store.merge.target_paths import TargetPaths, without_new_folders
-from strew.store.merge.tree import Tree
+from strew.store.merge.tree import Tree, naming_paths
 from strew.store.system.posix import as_disk_errors, free_bytes_at, no_room_error
 from strew.store.system.room import UNLIMITED, Room
 from strew.store.target.hidden import parts_for
@@ -84,13 +84,15 @@ class _Receiving:
             self._report(self._as_source(own), os.path.realpath(own), None, [])
             return
         target = order.target(os.fsdecode(order.name), is_tree=order.is_tree)
-        with as_disk_errors("update", target), without_new_folders(target.parent):
+        with (
+            as_disk_errors("update", target),
+            naming_paths(target),
+            without_new_folders(target.parent),
+        ):
             listed, change_set = self._compare(target)
             if order.rules.is_dry_run:
-                notes, self._needed_bytes = (
-                    messages.of_merge(change_set, None),
-                    change_set.new_bytes,
-                )
+                notes = messages.of_merge(change_set, None)
+                self._needed_bytes = change_set.new_bytes
             else:
                 listed, change_set, notes = self._merge(target, listed, change_set)
         self._report(listed, change_set.survey.place.root, change_set.summary(), notes)
@@ -117,7 +119,7 @@ class _Receiving:
             former="" if order.rules.reads_all else record.artifact,
             has_manifest=bool(record.manifest),
             keeps_manifest=is_real and order.is_tree,
-            needs_all=is_real and not os.path.lexists(place.root),
+            needs_all=is_real and not any(map(os.path.lexists, (place.root, stage_of(place)))),
             needs_node=is_real and (has_parts or (self._load_limits is None and has_settings())),
         )
         survey.list_ahead(channel.has_answer)
@@ -155,7 +157,7 @@ class _Receiving:
             return Merging(change_set, "", UNLIMITED).carry_out()
         limits = self._load_limits() if self._load_limits and has_settings() else Limits()
         survey, room = change_set.survey, Room(limits.keep_free)
-        with new_stage(survey.place, is_tree=survey.is_tree) as stage:
+        with opened_stage(survey.place, self._channel, is_tree=survey.is_tree) as stage:
             merging = Merging(change_set, stage.root, room, stage.inode)
             try:
                 with as_disk_errors("write", survey.place.root):
@@ -167,12 +169,14 @@ class _Receiving:
             return merging.carry_out()
 
     def _fill(self, change_set: ChangeSet, stage: Tree, room: Room, rate: float | None) -> None:
-        size_bytes, folder = change_set.new_bytes, os.path.dirname(stage.root)
+        with contextlib.closing(stage):
+            held = staging.prune(stage, change_set)
+        size_bytes, folder = change_set.new_bytes - sum(held.values()), os.path.dirname(stage.root)
         if size_bytes > (free_bytes := free_bytes_at(folder)):
             raise no_room_error(change_set.survey.place.root, size_bytes, free_bytes)
         with room.taking(folder, size_bytes), contextlib.closing(stage):
             staging.make_folders(stage, change_set)
-            blocks.fill(stage, change_set, self._channel, rate)
+            blocks.fill(stage, held, change_set, self._channel, rate)
 
     def _report(self, listed: Listed, path: str, merged: Merged | None, notes: list[str]) -> None:
         """Say `fetched`, with the fields of strew.client.get.downloaded.Downloaded."""

@@ -1,28 +1,44 @@
 """Lets one copy at a time change a target. Hosts may share a disk, or be the same machine.
 
 The stage and its locked file have the names of a download's `.part` and `.have`. So whatever cleans
-up after downloads also deletes those of a killed host, and leaves those of a running one."""
+up after downloads also deletes those of an interrupted copy, and leaves those of a running one."""
 
 import contextlib
 import fcntl
 import os
+import stat
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from strew.client.copy.login.channel import Channel
+from strew.client.copy.login.channel import Channel, NodeWanted
 from strew.errors import DiskError
-from strew.store.merge.staging import discard
+from strew.store.merge.staging import discard, is_reusable
 from strew.store.merge.target_paths import TargetPaths
 from strew.store.merge.tree import Tree
-from strew.store.system.folders import OPEN_FOLDER, OPEN_SAFELY, OWNER_FOLDER, folder_of, remove
+from strew.store.system.folders import (
+    OPEN_FOLDER,
+    OPEN_SAFELY,
+    OWNER_FOLDER,
+    folder_of,
+    give_open_mode,
+    inherited,
+    kind_in,
+    opened_folder,
+    remove,
+    remove_in,
+)
 from strew.store.system.posix import is_local_disk
 from strew.store.target import hidden
 from strew.store.target.locks import is_lock_of
 from strew.store.target.shared_lock import SharedTargetLock
 
 _LOOK_EVERY_S: Final = 0.2
+
+_INTERRUPTIONS: Final = (EOFError, BrokenPipeError, SystemExit, FileNotFoundError)
+"""The sender has gone, a signal has come, or a folder of the target was removed. After another
+error, a stage may fill the disk, or have bytes that have not reached it."""
 
 
 def stage_of(place: TargetPaths, suffix: str = "part") -> str:
@@ -33,8 +49,8 @@ def stage_of(place: TargetPaths, suffix: str = "part") -> str:
 
 @contextlib.contextmanager
 def locked(place: TargetPaths, channel: Channel) -> Iterator[None]:
-    """Wait for the other copies to a target. The stage is missing when the context begins, and when
-    it has ended. Raises OSError if no file can be created there."""
+    """Wait for the other copies to a target. The stage is deleted if the context ends without an
+    error. Raises OSError if no file can be created there."""
     folder, path = os.path.dirname(place.anchor), stage_of(place, "have")
     with contextlib.ExitStack() as stack:
         if not is_local_disk(folder):
@@ -47,25 +63,50 @@ def locked(place: TargetPaths, channel: Channel) -> Iterator[None]:
             _pause(channel)
         stack.callback(os.close, fd)
         try:
-            remove(stage_of(place))
             yield
-        finally:
             if is_lock_of(fd, path):  # otherwise the merge has deleted both
                 discard(stage_of(place))
+        finally:
+            if is_lock_of(fd, path) and not os.path.lexists(stage_of(place)):
+                remove(path)
 
 
 @contextlib.contextmanager
-def new_stage(place: TargetPaths, *, is_tree: bool) -> Iterator[Tree]:
-    """Create the stage. It stays open, so that nothing else can get its inode. Raises OSError."""
+def opened_stage(place: TargetPaths, channel: Channel, *, is_tree: bool) -> Iterator[Tree]:
+    """Create the stage, or open that of an interrupted copy. It stays open, so that nothing else
+    can get its inode. If this copy is interrupted too, it is left for the next. Raises OSError."""
     with folder_of(path := stage_of(place)) as (folder_fd, name):
-        if is_tree:
-            os.mkdir(name, OWNER_FOLDER, dir_fd=folder_fd)
-        flags = OPEN_FOLDER if is_tree else os.O_CREAT | os.O_EXCL
+        if not (resumes := _can_resume(folder_fd, name, is_tree=is_tree)):
+            remove_in(folder_fd, name)
+            if is_tree:
+                os.mkdir(name, OWNER_FOLDER, dir_fd=folder_fd)
+        flags = OPEN_FOLDER if is_tree else OPEN_SAFELY if resumes else os.O_CREAT | os.O_EXCL
         fd = _own(os.open(name, flags, 0o600, dir_fd=folder_fd), path)
     try:
-        yield Tree(path, is_tree=is_tree, inode=os.fstat(fd).st_ino)
+        status = os.fstat(fd)
+        if resumes:  # it may have got its final permissions
+            give_open_mode(fd, OWNER_FOLDER | status.st_mode & stat.S_ISGID if is_tree else 0o600)
+        yield Tree(path, is_tree=is_tree, inode=status.st_ino)
+    except BaseException as error:
+        is_useful = resumes or (channel.fetched_bytes and not isinstance(error, NodeWanted))
+        if not (is_useful and isinstance(error, (*_INTERRUPTIONS, NodeWanted))):
+            remove(path)
+        raise
     finally:
         os.close(fd)
+
+
+def _can_resume(folder_fd: int, name: str, *, is_tree: bool) -> bool:
+    """Whether this user has left a stage that gives its files what a new one would."""
+    if kind_in(folder_fd, name) != ("dir" if is_tree else "file"):
+        return False
+    status = os.lstat(name, dir_fd=folder_fd)
+    if not (is_reusable(status) and hidden.is_own(folder_fd, status)):
+        return False
+    if not is_tree:
+        return True
+    with opened_folder(folder_fd, name) as fd:
+        return inherited(fd) == inherited(folder_fd)
 
 
 def _own(fd: int, path: str) -> int:
