@@ -26,6 +26,7 @@ from strew.content.listing import Entry, Owner, pack
 from strew.content.manifest import Manifest
 from strew.discovery.announce import protocol as announces
 from strew.discovery.announce.naming import withdrawal_of
+from strew.discovery.announce.protocol import Peer
 from strew.discovery.dht import krpc
 from strew.discovery.dht.contact import Contact, Key, NodeId
 from strew.discovery.gossip import protocol as gossip
@@ -53,6 +54,9 @@ from strew.telemetry.recorder import MachineAddress, Recorder
 from strew.telemetry.recording import encode_recording
 from strew.telemetry.series import Rates
 from strew.telemetry.view import BoardChange, BoardView, MachineRow, RarestChunk, Totals
+from strew.tracker.sharing import messages as sharing
+from strew.tracker.sharing.shared_nodes import SharedNode
+from strew.tracker.view.known_follower import KnownFollower
 
 NOW = datetime.datetime(2026, 11, 28, tzinfo=datetime.UTC)
 SIGNING = SigningKey(b"seed of a key that nobody trusts")
@@ -299,6 +303,14 @@ def _certified() -> tuple[bytes, bytes]:
     return made.public_bytes(Encoding.DER), request_of(pem)
 
 
+def _rows() -> bytes:
+    """The message of a tracker with a node and an absent machine."""
+    node = SharedNode(Peer(NODE, "10.0.0.1", 7301, ""), ("app:*",), (), (ARTIFACT,), 1, 2.0, 3.0, 1)
+    gone = sharing.Absence(OTHER, KnownFollower("10.0.0.3", 7301, ("app:*",), heard_s=4.0))
+    rows = sharing.Rows(sender=NODE, port=7300, run="a", number=1, date_s=5.0, steady_s=1.0)
+    return sharing.encode(msgspec.structs.replace(rows, nodes=(node,), absent=(gone,)))
+
+
 def _telemetry() -> tuple[Telemetry, bytes]:
     """The telemetry of a node that is done, and the recording made from it."""
     swarm = SwarmTelemetry(
@@ -437,6 +449,7 @@ def seeds() -> dict[str, list[bytes]]:
                 TokenRequest("publish", scope="app:*"),
             )
         ],
+        "rows": [_rows()],
         "sealed": [b"\x11" + bytes(100)],
         "settings": [
             b"rate-up = '10M'\nfollow = ['app:*']\nlisten = '127.0.0.1:0'\n",

@@ -10,6 +10,7 @@ import atexit
 import contextlib
 import datetime
 import os
+import random
 import tempfile
 import zlib
 from collections.abc import Callable
@@ -27,6 +28,7 @@ from strew.api.formats.values import (
     PADDING_CHARS_MAX,
     CheckRequest,
     FetchRequest,
+    NodeReport,
     PublishRequest,
     TokenRequest,
 )
@@ -86,6 +88,9 @@ from strew.telemetry.board_copy import BoardCopy
 from strew.telemetry.recorder import MachineAddress, Recorder
 from strew.telemetry.report import report_of
 from strew.telemetry.view import BoardChange, BoardView
+from strew.tracker.service import Tracker
+from strew.tracker.sharing import messages as sharing
+from strew.tracker.state.state import MemoryState
 from strew.tracker.view.followers import FILE as FOLLOWERS_FILE
 from strew.tracker.view.followers import Followers
 from strew_experiments.sim.fleet import Machine
@@ -177,6 +182,18 @@ def handshake(data: bytes) -> None:
     with contextlib.suppress(ProtocolError):
         decoded = codec.decode_hello(data)
         assert codec.decode_hello(codec.encode_hello(decoded)) == decoded
+
+
+def rows(data: bytes) -> None:
+    """The rows of another tracker, and the reports made of them."""
+    with contextlib.suppress(ProtocolError):
+        message = sharing.decode(data, sharing.Rows)
+        tracker = Tracker(MemoryState(), FleetKey(b"k" * 32), lambda: 2e9, random.Random(1))
+        tracker.exchange.may_be_tracker = lambda _: True
+        session = tracker.exchange.receive(message, "10.0.0.2")
+        tracker.exchange.receive(msgspec.structs.replace(message, session=session), "10.0.0.2")
+        reports = [*tracker.fleet.nodes(), *tracker.fleet.away(returning=True)]
+        msgspec.json.decode(msgspec.json.encode(reports), type=list[NodeReport])
 
 
 def telemetry(data: bytes) -> None:
@@ -568,6 +585,7 @@ TARGETS: dict[str, Target] = {
         recording,
         references,
         request,
+        rows,
         sealed,
         settings,
         signature,

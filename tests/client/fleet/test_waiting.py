@@ -162,6 +162,41 @@ def test_a_dead_machine_is_given_up_in_time(
 
 
 @each_command
+@pytest.mark.parametrize(
+    ("script", "code"),
+    [
+        ({"activates_s": NEVER, "vanishes_s": 1.0, "goes": "retired"}, 0),
+        ({"activates_s": NEVER, "vanishes_s": 1.0, "goes": "stopped"}, 8),
+        ({"command_error": "no", "vanishes_s": 1.0, "goes": "retired"}, 8),
+        ({"vanishes_s": 1.0, "goes": "stopped"}, 0),
+        ({"activates_s": 40.0, "silent": (1.0, 40.0)}, 0),
+        ({"activates_s": NEVER, "silent": (1.0, NEVER)}, 8),
+    ],
+)
+def test_only_a_retired_machine_leaves_the_list(words, script, code):
+    assert with_releases({"activates_s": 10.0}, script).run(*words).code == code
+
+
+@pytest.mark.parametrize("end", [{"vanishes_s": 1.0}, {"silent": (1.0, NEVER)}])
+def test_a_machine_that_dies_after_its_hook_has_not_succeeded(end):
+    done = with_releases({"activates_s": 5.0}, end).run("activate", "app:2")
+    assert done.code == 8 and "n2 (10.0.0.2:7301): it does not answer" in done.err
+
+
+@each_command
+def test_reaching_no_machine_is_no_success(words):
+    done = with_releases(away=(Machine(1),)).run(*words)
+    assert done.code == 8 and "has reached no machine" in done.err
+    done = with_releases({"activates_s": NEVER, "vanishes_s": 1.0, "goes": "retired"}).run(*words)
+    assert done.code == 8 and "were forgotten or have left" in done.err
+
+
+def test_no_tolerance_excuses_all_machines():
+    tracker = with_releases({"command_error": "no"})
+    assert tracker.run("activate", "app:2", "--max-failed", "1").code == 8
+
+
+@each_command
 def test_a_deadline_says_how_far_the_activation_came(words: tuple[str, ...]) -> None:
     done = with_releases({}, {"activates_s": NEVER}).run(*words, "--deadline", "3s", "--json")
     assert (done.code, done.final["message"]) == (10, "1 of 2 machines have activated it after 3 s")

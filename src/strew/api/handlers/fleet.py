@@ -81,7 +81,8 @@ class Fleet(ManifestSource, Protocol):
 
     def away(self, *, returning: bool = False) -> list[NodeReport]:
         """The machines that follow names or had pods, and are away. With `returning`, also those
-        that have not reconnected to a tracker that has just started."""
+        that have not reconnected to a tracker that has just started, and the ephemeral ones that
+        fell silent during their activation."""
 
     def departures(self) -> Departures:
         """The machines that are gone on purpose."""

@@ -49,7 +49,7 @@ async def forget(
     settings = configuration("client", file, client, signing).settings
     signatory = own_signatory(settings)
     async with interruptible(), connected(settings, waits=for_restart(out)) as process:
-        nodes = [*await process.nodes(deployments=True), *await process.away()]
+        nodes = [*await process.nodes(deployments=True), *await process.away(returning=True)]
         nodes += with_addresses(nodes, process.address)  # as `strew status` prints them
         retired = {node.id: node for host in hosts for node in _retired(host, nodes)}
         for peer, node in retired.items():

@@ -122,7 +122,8 @@ class FleetWait:
         nodes, name, out = self._nodes, str(self._name), self._out
         nodes.away = {machine.id for machine in await self._away()}
         report, sent_ratio = await self._show_transfer()
-        away = await self._away()  # at once: nobody waits for a machine that returns from now on
+        # at once: nobody waits for a machine that returns from now on
+        away = await self._away(returning=nodes.activation is not None and not nodes.done)
         nodes.judge(self._now())
         failure, activation = self._failure(), self._goal.activation
         if not self._replaced:
@@ -167,11 +168,13 @@ class FleetWait:
             has_reached_none=not nodes.done,
         )
 
-    async def _away(self) -> list[NodeReport]:
+    async def _away(self, *, returning: bool = False) -> list[NodeReport]:
         """The followers that are away, and not among the expected nodes."""
         name, known = str(self._name), self._nodes.machines
         return await self._ask(
-            lambda tracker: away_from(tracker, name, known, pointer=self._pointer)
+            lambda tracker: away_from(
+                tracker, name, known, returning=returning, pointer=self._pointer
+            )
         )
 
     async def _ask(self, request: Callable[[NodeClient], Awaitable[_T]]) -> _T:

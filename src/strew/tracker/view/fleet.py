@@ -345,7 +345,8 @@ class FleetView:
 
     def away(self, *, returning: bool = False) -> list[NodeReport]:
         self.update_followers()  # one that left just now is not in `nodes`
-        away = *self.followers.away(returning=returning), *self._lost_in_activations()
+        away = self.followers.away(returning=returning)
+        away += self._lost_in_activations() if returning else ()
         return list({node.id: node for node in away}.values())
 
     def _lost_in_activations(self) -> list[NodeReport]:
