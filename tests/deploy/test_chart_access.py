@@ -98,7 +98,12 @@ def test_the_fleet_is_encrypted_and_its_secret_always_gets_a_valid_token(
         assert access.is_ready_after_a_look()
         access.ahead_days = 24
         assert not access.is_ready_after_a_look(), "a token that is not renewed is noticed in time"
-        access.ahead_days, access.may_write = 0, True
+        access.ahead_days, access.may_write = 22, True
+        assert is_replaced()
+        listed = access.strew("token", "ls").final["tokens"]
+        live = [it["id"] for it in listed if (it["name"], it["state"]) == ("helm", "live")]
+        assert live == [id_of(secret["token"])], "replaced tokens raise no alert"
+        access.ahead_days = 0
 
         assert Container(fleet, serve, secret, is_locked=True).is_ready_after_a_look()
         capsys.readouterr()

@@ -25,7 +25,7 @@ token, because it pins the tracker's authority.
       {{- include "strew.kubernetesClient" . | nindent 6 }}
       import base64, pathlib, signal, subprocess, sys, time
 
-      DAY_S, LIFE_DAYS, READY_DAYS, USES = 86400, 30, 7, 100000
+      DAY_S, LIFE_DAYS, REVOKE_DAYS, READY_DAYS, USES = 86400, 30, 9, 7, 100000
       SECRET = "namespaces/{{ .Release.Namespace }}/secrets/{{ include "strew.joinSecret" . }}"
       COMMAND = {{ if .Values.locked }}["lock", "--force"]{{ else }}["encrypt"]{{ end }}
       READY = pathlib.Path("/dev/shm/access")
@@ -75,6 +75,11 @@ token, because it pins the tracker's authority.
                   kubernetes("PATCH", SECRET, {"stringData": {"token": token, "ca.pem": authority}})
                   print(f"new machines join with the token {token.partition('.')[0]}")
               self.ends_s = ends_s
+              # Until a machine joins with the new token, the end of a replaced one would raise StrewEndsSoon.
+              for old in live.values():
+                  is_replaced = (old["name"], old["role"]) == ("helm", "join") and not token.startswith(old["id"])
+                  if is_replaced and old["expires_s"] < time.time() + REVOKE_DAYS * DAY_S:
+                      strew("token", "revoke", old["id"])
 
           def look(self):
               """Mend what is wrong, and tell the probe. Returns the pause until the next look."""

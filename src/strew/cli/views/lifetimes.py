@@ -8,9 +8,9 @@ from strew.client.output.text import counted, one_line
 _REMEDIES: Final = {
     "certificate": "issue a new one: strew key issue NAME --ca DIR",
     "authority": "make a new CA, add it to tls-ca everywhere, and then issue new certificates",
-    "token": "make a new one with the same --name, or revoke it",
+    "token": "make a new one with the same --name and use that, or revoke it",
     "signature": "push or activate it again, or remove it",
-    "uses": "make a new one with the same --name, or revoke it",
+    "uses": "make a new one with the same --name and use that, or revoke it",
     "tokens": "revoke those that are not needed",
     "nodes": "add a tracker",
     "artifacts": "remove old versions with 'strew rm', or set --keep",
