@@ -261,6 +261,14 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         last = replace(last, leaving=True, result=result, aborted=self.trial and not is_undone)
         return replace(self, activations=(*self.activations[:-1], last))
 
+    def aborting(self, artifact: str, tag: str) -> History:
+        """The history in which the last rollout of a build is aborted, if a rollback leaves it."""
+        own = self.last_of(artifact, tag)
+        if own is None or not (own.rolled_back or own.leaving):
+            return self
+        entries = (replace(e, aborted=True) if e is own else e for e in self.activations)
+        return replace(self, activations=tuple(entries))
+
     def arrived(self, artifact: str) -> History:
         """The history with the rollback to an artifact marked as successful, if that is the last
         change."""

@@ -1,5 +1,6 @@
 """A version is a tag: rebuilt tags, equal files, and rollouts that a rollback has aborted."""
 
+import signal
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -7,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.machines import Fleet, Machine
-from tests.support.processes import Done
+from tests.support.processes import Done, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -156,6 +157,22 @@ def test_a_push_that_waits_fails_if_it_may_not_activate(fleet: Fleet) -> None:
     fleet.env["STREW_TOKEN"] = made["token"]
     push(fleet, "v1=a", code=6)
     assert "not activated" in ends(fleet, "push app.bin app:v1").err
+
+
+@pytest.mark.parametrize("layout", ["releases", "flat"])
+def test_a_rollback_aborts_a_push_that_still_waits(fleet: Fleet, layout: str) -> None:
+    node(fleet, "quick", layout)
+    slow = node(fleet, "slow", layout)
+    push(fleet, "1=a")
+    slow.signal(signal.SIGSTOP)
+    (fleet.folder / "app.bin").write_text("b")
+    job = fleet.start("push", "app.bin", "app:2", "--wait")
+    until(lambda: runs(fleet, "quick") == ["1=a", "2=b"], "the first machine")
+    back = fleet.start("rollback", "app:2")
+    until(lambda: len(runs(fleet, "quick")) == 3, "the rollback")
+    slow.signal(signal.SIGCONT)
+    assert (back.process.wait(100), job.process.wait(100)) == (0, 8)
+    push(fleet, "2=b", code=9)
 
 
 def test_a_rollout_that_has_undone_itself_may_be_repeated(fleet: Fleet) -> None:

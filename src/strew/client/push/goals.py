@@ -13,12 +13,12 @@ from strew.client.push.destination import PushDestination
 from strew.client.push.notice import UploadNotice
 from strew.client.push.tracker_steps import Delivered, PushStep
 from strew.client.release.aborted import aborted_in, refuse_if_aborted, warn_if_rolled_back
-from strew.client.release.history import save_history, save_result
+from strew.client.release.history import read_history, save_history, save_result
 from strew.client.release.rollout import PushActivation, activate_pushed
 from strew.client.release.wave_progress import WAIT_FOR_ALL, WaveProgress
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
-from strew.errors import DeniedError
+from strew.errors import DeniedError, UnavailableError
 from strew.protocol.history import History
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, is_active_name
@@ -44,6 +44,9 @@ class PushGoal(PushStep):
 
     async def after_wait(self, awaited: int, *, has_failed: bool) -> None:
         """Act on the end of a wait for this many machines, if the name still means the artifact."""
+
+    async def after_failure(self, artifact: ArtifactId) -> None:
+        """Act on a wait that has not reached the goal, for whatever reason."""
 
     def note_summary(self, summary: str, traffic: str) -> None:
         """Tell the user how many machines have the artifact, and what has travelled."""
@@ -116,6 +119,17 @@ class ActivationGoal(PushGoal):
         to = self._to
         if has_failed:
             await save_result(to.tracker, to.name.name, to.signatory, to.out)
+
+    async def after_failure(self, artifact: ArtifactId) -> None:
+        """If a rollback has overtaken the push, save that its rollout was aborted."""
+        to = self._to
+        change = partial(History.aborting, artifact=artifact, tag=to.name.tag)
+        try:
+            history = (await read_history(to.tracker, to.name.name)).history
+            if change(history) != history:
+                await save_history(to.tracker, to.name.name, change, to.signatory, to.out)
+        except (UnavailableError, DeniedError) as error:
+            to.out.warn(f"the history of {to.name.name} is not saved: {error}")
 
 
 class StagingGoal(PushGoal):

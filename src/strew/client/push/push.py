@@ -193,7 +193,10 @@ class _WaitingEnding(msgspec.Struct, frozen=True):
             pushing, pushed.name, self.goal, self.step, request.expect, has_deadline=has_deadline
         )
         self.limit.reached = wait.reached
-        return await wait.run(facts, fails_if_away=request.fail_if_away)
+        code = await wait.run(facts, fails_if_away=request.fail_if_away)
+        if code:
+            await self.goal.after_failure(pushed.delivered.artifact)
+        return code
 
 
 def _ending(

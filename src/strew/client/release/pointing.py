@@ -162,7 +162,9 @@ class Pointing:
             last = now.last
             if last is None or not last.is_of(*self.build) or last.leaving:
                 return now  # another command has overtaken this one
-            return before.activating(
+            left = now.left  # the push that a rollback has overtaken may have marked it meanwhile
+            known = before.aborting(*left.build) if left and left.aborted else before
+            return known.activating(
                 self._artifact, last.activated_s, last.tag, partial=last.partial
             )
 
@@ -217,7 +219,12 @@ class Pointing:
         if state is None:
             state = (await self.state())._replace(number=None)
         await self._mark(CURRENT, known, state, out)
-        return await self._point_all(known, out, state)
+        named = await self._point_all(known, out, state)
+        last = state.history.last
+        if last is not None and last.is_of(self._artifact) and not last.is_of(*self.build):
+            # a tracker of an earlier release could not tell this activation from the names
+            await self.save_activation(state.history, out)
+        return named
 
     async def _point_all(self, known: Pointers, out: Listener, state: NameState) -> Publication:
         way = state.history.activating(self._artifact, 0, self.build[1]).rollback_target()
