@@ -584,7 +584,8 @@ class Tracker:
 
     def left_elsewhere(self, peer: PeerId, *, may_live: bool = False) -> None:
         """Drop a node of another tracker that has left. If it `may_live`, gossip decides."""
-        if (record := self.state.node(peer)) is not None and record.announced_here:
+        record = self.state.node(peer)
+        if record and (record.announced_here or self._shared_nodes.is_elsewhere(peer)):
             self._shared_nodes.on_leave(peer)  # it was evicted
         self.state.apply([DropNode(peer)])
         self._leases.resting.discard(peer)

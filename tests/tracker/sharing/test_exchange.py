@@ -23,7 +23,7 @@ class Receiver(Tracker):
     def __init__(self):
         super().__init__(MemoryState(), KEY, lambda: NOW_S, random.Random(1))
         self.adopt(peer_id(9))
-        self.exchange.may_be_tracker = {SENDER}.__contains__
+        self.exchange.may_be_tracker = {SENDER: True}.get
         self.session, self.number = "", 0
         self.session = self.gets()
 
@@ -65,6 +65,11 @@ def test_a_stranger_and_an_outdated_message_change_no_row(tracker, wrong):
     tracker.gets()
     tracker.gets(row(), **wrong)
     assert not list(tracker.fleet.nodes())
+
+
+def test_a_member_that_has_sent_rows_before_the_lock_is_not_believed_after_it(tracker):
+    tracker.exchange.may_be_tracker = lambda _: False
+    assert tracker.gets(row()) == "" and not list(tracker.fleet.nodes())
 
 
 def test_the_rows_of_a_restarted_tracker_end_unless_they_come_again(tracker):

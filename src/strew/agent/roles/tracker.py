@@ -152,11 +152,11 @@ class TrackerProcess(MemberProcess):
         issuers = issuers_in(self.names, self.identity.node)
         return [*self.settings.join, *issuers, *self.tracker.known_others]
 
-    def _may_be_tracker(self, peer: PeerId) -> bool:
+    def _may_be_tracker(self, peer: PeerId) -> bool | None:
         """Whether a machine may speak for others. Until the lock, each member can do that
         anyway."""
         holder = self.custody.holders.get_here(peer)
-        return not self.protection.is_locked or (holder is not None and holder.is_tracker)
+        return not self.protection.is_locked or (holder.is_tracker if holder else None)
 
     def _fleet_service(self, guard: Guard) -> FleetService:
         """Have the tracker answer for the fleet, and let it see what its node knows by gossip."""

@@ -157,11 +157,14 @@ class ExpectedNodes(Roster[ExpectedNode]):
         if self.activation is not None:
             self.activation.machines.pop(peer, None)
 
-    def retire(self, retired: Iterable[PeerId]) -> None:
+    def retire(self, retired: Iterable[PeerId], stopped: Collection[PeerId]) -> None:
         """Leave the retired machines out of all counts, unless their hook has failed."""
         rows = self.activation.machines if self.activation is not None else {}
-        for peer in retired:
-            if peer in self.machines and not (peer in rows and rows[peer].hook_state == "failed"):
+        if self.activation is not None:
+            self.activation.retire((), stopped)
+        for peer in filter(self.machines.__contains__, retired):
+            has_failed = self.machines[peer].node.reason.startswith(HOOK_FAILED)
+            if not (has_failed or (peer in rows and rows[peer].hook_state == "failed")):
                 self.retired += 1
                 self._drop(peer)
 

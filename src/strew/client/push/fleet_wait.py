@@ -312,9 +312,10 @@ class FleetWait:
         self._updated_s = asked_s
         nodes.update(report, asked_s)
         self._retirements.on_listed(client, listed)
-        answering = [node for node in listed if node.cause not in SILENT]
+        silent = nodes.activation.silent if nodes.activation is not None else ()
+        answering = [n for n in listed if n.cause not in SILENT and n.id not in silent]
         await self._retirements.update(client, answering, at_once=nodes.seems_over(asked_s))
-        nodes.retire(self._retirements.retired)
+        nodes.retire(self._retirements.retired, self._retirements.stopped)
         return report
 
     async def _update_rows(self, client: NodeClient) -> None:
@@ -346,7 +347,12 @@ class FleetWait:
                 f"{name} {self._replaced}; this one reached {counted(nodes.done, 'machine')}",
                 hint="push again to make this version the current one",
             )
-        if nodes.retired and not nodes.total and nodes.activation is not None:
+        if (
+            nodes.retired
+            and not nodes.total
+            and nodes.activation
+            and not nodes.activation.is_proven
+        ):
             return nodes.activation.error(str(name), "'strew status' lists the machines that run")
         if nodes.is_enough:
             is_overtaken = self._pointer and nodes.activation and nodes.activation.overtaken

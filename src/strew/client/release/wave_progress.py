@@ -8,7 +8,7 @@ This module does no I/O. Times are arguments, in seconds of a monotonic clock.
 import math
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Self
 
 from msgspec.structs import replace
 
@@ -34,7 +34,7 @@ class Tolerance(NamedTuple):
     """Says how many machines may fail. `spare` machines that never activate the version, such as
     dead ones, do not count as failed; their number depends on those that were retired. Whatever
     is `allowed`, one of the `witnesses` must succeed, if there are any. A machine may be away for
-    `away_s`, and with `may_leave` for ever once it is done."""
+    `away_s`, and with `may_leave` for ever once it is done, unless it was told to activate."""
 
     allowed: Share
     spare: Callable[[Collection[PeerId]], int] = lambda _: 0
@@ -102,6 +102,14 @@ class WaveProgress(Roster[WaveMachine]):
         """Whether another version was activated meanwhile."""
         self.is_proven = False
         """Whether the version has succeeded on a machine, also in an earlier wait."""
+        self.silent: set[PeerId] = set()
+        """The machines that were silent or missing in the last reports."""
+        self._reached: set[PeerId] = set()
+        """The machines that have begun to activate the version, also in an earlier wait."""
+
+    def continue_after(self, earlier: Self) -> None:
+        """Take over what the wait before this one has found of the same version."""
+        self.is_proven, self._reached = earlier.is_proven, earlier._reached
 
     def add(self, node: NodeReport, now: float) -> None:
         """Wait for one more machine."""
@@ -131,19 +139,22 @@ class WaveProgress(Roster[WaveMachine]):
             if report is not None:
                 why = self._apply(machine, report, downloads.get(peer), now)
             is_sure = report is not None and not report.is_silent
+            (self.silent.discard if is_sure else self.silent.add)(peer)
             if is_sure:
                 machine.answered_s = now
             elif machine.row is not None and machine.row.state == "failed":
                 why = machine.row.reason
-            elif machine.hook_state == "done" and (
-                self._tolerance.may_leave or peer in self._stopped
-            ):
+            elif machine.hook_state == "done" and self._may_have_left(machine.node):
                 is_sure = True
             else:
                 why = NO_ANSWER if self._is_lost(machine, now) else ""
             machine.why, machine.has_failed = why, bool(why)
             machine.is_done = is_sure and not why and machine.hook_state == "done"
             self.is_proven |= machine.is_done
+
+    def _may_have_left(self, node: NodeReport) -> bool:
+        """Whether a machine keeps its success although it does not answer."""
+        return node.id in self._stopped or (self._tolerance.may_leave and not keeps_versions(node))
 
     def _is_lost(self, machine: WaveMachine, now: float) -> bool:
         """Whether a machine has been away or silent for too long. A silent one may only be busy."""
@@ -182,6 +193,7 @@ class WaveProgress(Roster[WaveMachine]):
         """Apply the reports of one machine. Returns why it has failed; empty if it has not."""
         machine.listed_s, machine.row = now, self.row_of(node)
         if machine.row is not None:
+            self._reached.add(node.id)
             machine.busy_s = machine.download.moved_s = now
             return machine.row.reason if machine.row.state == "failed" else ""
         if node.fetching:
@@ -226,7 +238,11 @@ class WaveProgress(Roster[WaveMachine]):
         if self.overtaken or self._lacks_witness or self._has_reached_none:
             return True
         failed, tolerance = self.failed, self._tolerance
-        unreached = sum(machine.row is None for machine in failed)
+        unreached = sum(
+            machine.row is None
+            and (machine.node.id in self._stopped or machine.node.id not in self._reached)
+            for machine in failed
+        )
         excused = min(unreached, tolerance.spare(self._retired))
         return len(failed) - excused > tolerance.allowed.among(self.total)
 

@@ -107,8 +107,9 @@ class RowExchange:
         self._port = 0
         self.addresses: Callable[[], Iterable[Address]] = tuple
         """Where the settings, the database or the fleet's records say that trackers are."""
-        self.may_be_tracker: Callable[[PeerId], bool] = lambda _: False
-        """Whether a machine that introduces itself as a tracker is believed."""
+        self.may_be_tracker: Callable[[PeerId], bool | None] = lambda _: None
+        """Whether a machine may act as a tracker. With None, it may if it has answered at one of
+        the `addresses`, or another tracker has named it."""
 
     @property
     def is_in_touch(self) -> bool:
@@ -181,6 +182,10 @@ class RowExchange:
 
     def _meet(self, peer: PeerId, address: Address) -> _Other | None:
         """Note an address of a tracker. Returns None if no rows are shared with it."""
+        if self.may_be_tracker(peer) is False:
+            if self._others.pop(peer, None) is not None:
+                self._replica.on_lost(peer)
+            return None
         if peer not in self._others:
             if peer == self._fleet.own or len(self._others) >= TRACKERS_MAX:
                 return None

@@ -23,6 +23,7 @@ from strew.api.client.snapshots import snapshot_of
 from strew.api.formats.values import DECIDING, NodeReport
 from strew.api.server.gate import Handler, reference_of
 from strew.content.reference import Address
+from strew.discovery.announce.rate_limit import ANNOUNCE_EVERY_S
 from strew.errors import CutOffError
 from strew.logs import Logger
 from strew.protocol.envelope import subject_in
@@ -38,7 +39,7 @@ FRESH_S: Final = 0.5
 """A sign of life counts for this long. Higher: a tracker may miss a change that is this recent."""
 
 STEP_S: Final = 1.0
-LAST_STEP_S: Final = 3.0
+LAST_STEP_S: Final = ANNOUNCE_EVERY_S + 1.0
 """How long the other trackers have to answer, then the machines, and then those that can only be
 made to announce, as behind NAT."""
 
@@ -74,7 +75,9 @@ class Isolation:
 
     def _has_company(self) -> bool:
         """Whether this tracker knows both other trackers and machines that follow names."""
-        return bool(self._fleet.followers.trackers()) and self._fleet.followers.has_any()
+        return bool(self._fleet.followers.trackers()) and self._fleet.followers.has_any(
+            but=self._fleet.own
+        )
 
     def on_heard(self) -> None:
         """Note a sign of life from another tracker or from a machine."""
@@ -130,7 +133,8 @@ class Isolation:
         self._exchange.ask_all()
         if self._exchange.is_in_touch and await self._hears_within(STEP_S):
             return True
-        machines = _likeliest([*self._fleet.nodes(), *self._fleet.away(returning=True)])
+        known = *self._fleet.nodes(), *self._fleet.away(returning=True)
+        machines = _likeliest(node for node in known if node.id != self._fleet.own)
         async with Tasks() as tasks:
             for machine in machines:
                 tasks.start(self._ask(machine))
@@ -157,6 +161,8 @@ class Isolation:
             for release in (snapshot.deployment.releases if snapshot.deployment else ())
         ):
             self.on_heard()
+        else:
+            self._fleet.reconnected_s = clocks.monotonic_s()
 
 
 def _decides(op: str, request: web.Request) -> bool:

@@ -84,16 +84,11 @@ class Replica:
                 host = _outside(node.peer.host, source)
                 self._take(rows.sender, node.as_seen(host, ahead_s))
         self._fleet.mark_tracker(rows.sender)
-        absent = [absence for absence in rows.absent if self._counts(absence.peer)]
-        if not absent:
-            return
-        for absence in absent:
+        for absence in (absence for absence in rows.absent if self._counts(absence.peer)):
             self._drop(rows.sender, absence)
-        for absence in absent:
             last = absence.last
             last = last and replace(last.dated_later(ahead_s), host=_outside(last.host, source))
             self._followers.merge(absence.peer, last, said_goodbye=absence.said_goodbye)
-        self._followers.sort_absent()
 
     def _counts(self, peer: PeerId) -> bool:
         """Whether another tracker can tell anything of a machine."""

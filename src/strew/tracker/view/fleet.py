@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from functools import cache
 from itertools import starmap
 from typing import Final, NamedTuple, Protocol
 
@@ -20,7 +19,6 @@ import msgspec
 from strew.api.client.arriving import Arriving
 from strew.api.client.client import Clients, NodeClient
 from strew.api.client.snapshots import AT_ONCE, WITHIN_S, snapshot_of, with_snapshots
-from strew.api.formats.rows import NameRecords
 from strew.api.formats.values import ArtifactReport, Departures, NodeReport, TargetGroup
 from strew.api.handlers.members import without_forgotten
 from strew.api.handlers.targets import Caller, targeting
@@ -65,6 +63,7 @@ from strew.tracker.view.summaries import (
     member_report,
     node_report,
 )
+from strew.tracker.view.vanished import lost_in_activations, with_failed_hooks
 
 NEWER_KEPT: Final = 8
 """Newer versions of the same file name, the last ones: each is compared with what a node follows,
@@ -291,7 +290,7 @@ class FleetView:
                 self.followers.set_deployment(node.id, node.deployment)
             if node.machine is not None:
                 self.followers.set_host_name(node.id, node.machine.name)
-            nodes[node.id] = self.followers.completed(node)
+            nodes[node.id] = node if node.id in hidden else self.followers.completed(node)
         self.sites.set_members(answers)
         if not (answers and self.sites.is_due(self._clock())):
             return list(nodes.values())
@@ -346,29 +345,11 @@ class FleetView:
     def away(self, *, returning: bool = False) -> list[NodeReport]:
         self.update_followers()  # one that left just now is not in `nodes`
         away = self.followers.away(returning=returning)
-        away += self._lost_in_activations() if returning else ()
+        if returning:
+            gone = (n for n in self.followers.vanished() if n.id not in self.followers.goodbyes)
+            silent = (node for node in gone if not self._has_left(node.id))
+            away += lost_in_activations(silent, self.index, self._clock())
         return list({node.id: node for node in away}.values())
-
-    def _lost_in_activations(self) -> list[NodeReport]:
-        """The ephemeral machines that fell silent before they had succeeded with the version that
-        is still wanted there. That version may be the cause."""
-        if not (vanished := [n for n in self.followers.vanished() if not self._has_left(n.id)]):
-            return []
-        index, now = self.index, self._clock()
-        records_of = cache(lambda name: NameRecords(name, index.records(name)))
-
-        def is_unfinished(node: NodeReport, name: str) -> bool:
-            wanted, row = records_of(name).wanted_on(node), records_of(name).row_of(node)
-            if wanted is None or row is None or row.state == "done":
-                return False
-            return row.state != "pending" or wanted.published_s <= now - node.away_s
-
-        return [
-            node
-            for node in vanished
-            if node.deployment
-            and any(is_unfinished(node, r.name) for r in node.deployment.releases)
-        ]
 
     def _has_left(self, peer: PeerId) -> bool:
         """Whether a machine has said goodbye by gossip."""
@@ -380,7 +361,10 @@ class FleetView:
         followers = self.followers
         stopped = {*followers.goodbyes, *filter(self._has_left, followers.not_announcing())}
         stopped = {peer for peer in stopped if self._state.node(peer) is None}
-        retired = {*followers.removed, *(peer for peer in stopped if peer in followers.ephemeral)}
+        retired = {peer for peer in stopped if peer in followers.ephemeral}
+        # a command may not have seen the failure before the goodbye
+        retired -= {node.id for node in with_failed_hooks(followers.vanished(), self.index)}
+        retired.update(followers.removed)
         return Departures(tuple(sorted(stopped - retired)), tuple(sorted(retired)))
 
     def returning_s(self, reference: str) -> float:

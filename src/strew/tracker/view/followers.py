@@ -5,7 +5,7 @@ metrics. A machine is here while it announces to a tracker or is a living member
 that it is away, until it returns, is evicted or forgotten (strew.protocol.forgotten), or has been
 away for the time of the setting `away-for`. All are saved, so that a restart forgets nobody. Other
 trackers count too, and stay away until they are removed. An ephemeral machine is not expected back.
-If it goes without a goodbye, it is remembered as *vanished* for an hour.
+When it goes, it is remembered as *vanished* for an hour.
 
 The pods of a machine that is away count for PODS_AWAY_S. A machine that follows no name, or is
 ephemeral, is remembered only for its pods, and no longer than they count.
@@ -80,7 +80,7 @@ JUST_USED_MAX: Final = 10_000
 """Versions that count for REPLACED_S or ASKS_AGAIN_S: as many as a tracker has artifacts."""
 
 VANISHED_FOR_S: Final = 3600.0
-"""How long an ephemeral machine is remembered after it has fallen silent."""
+"""How long an ephemeral machine is remembered after it has gone."""
 
 FORGET_AFTER_S: Final = 3600.0
 """No machine is forgotten in the first hour of a process: the clock may have been wrong at boot."""
@@ -130,6 +130,7 @@ class Followers:
         self._returning: dict[PeerId, KnownFollower] = {}
         """Machines that were here before this process was started, and may still come back."""
         self._vanished: BoundedMap[PeerId, KnownFollower] = BoundedMap(AWAY_MAX)
+        self._has_merged = False
         self._trackers: set[PeerId] = set()
         """An index of the machines that are or were known as trackers."""
         self.goodbyes: BoundedMap[PeerId, float] = BoundedMap(AWAY_MAX)
@@ -245,10 +246,10 @@ class Followers:
             node, deployment=follower.installed, heard_s=age_s, is_silent=True
         )
 
-    def has_any(self) -> bool:
-        """Whether any known machine follows a name."""
+    def has_any(self, *, but: PeerId | None) -> bool:
+        """Whether any known machine `but` one follows a name."""
         everybody = *self._known(), self._vanished
-        return any(follower.follows for known in everybody for follower in known.values())
+        return any(known[peer].follows for known in everybody for peer in known if peer != but)
 
     def forget(self, machine: str) -> None:
         """Forget an evicted machine, which is given by its id, host name, HOST or HOST:PORT."""
@@ -472,14 +473,20 @@ class Followers:
         return [known.away_report(peer, now) for peer, known in absent.items() if known.port]
 
     def vanished(self) -> list[NodeReport]:
-        """The ephemeral machines that have gone without a goodbye, and have no successor at their
-        address."""
+        """The ephemeral machines that have gone, and have no successor at their address."""
         now = self._clock()
         return [
             known.away_report(peer, now)
             for peer, known in self._vanished.items()
-            if peer not in self.goodbyes and (known.host, known.port) not in self._last_at
+            if not self._has_successor(known)
         ]
+
+    def _has_successor(self, absent: KnownFollower) -> bool:
+        """Whether a machine has the address of an absent one, and has not run beside it, as
+        machines behind one router do."""
+        peer = self._last_at.get((absent.host, absent.port))
+        other = self._here.get(peer) if peer is not None else None
+        return other is not None and not 0 < other.incarnation / 1000.0 < absent.reported_s
 
     def away_count(self, references: Sequence[str] | None = None) -> int:
         """How many machines that follow one of these names are away; without names, any."""
@@ -499,6 +506,7 @@ class Followers:
                 # those that only have an id come from an older version
                 if peer not in self._here and follower.port:
                     self._depart(peer, follower)
+                    self._vanished.pop(peer, None)  # it may have said goodbye in the meantime
             self._returning.clear()
         if up_s < FORGET_AFTER_S:
             return
@@ -570,6 +578,7 @@ class Followers:
         own, now = self.last_of(peer), self._clock()
         if theirs is None or not theirs.port or peer in self.removed:
             return
+        self._has_merged = True
         is_newer = own is None or not theirs.reported_s < own.reported_s <= now
         if said_goodbye and is_newer:
             self.goodbyes[peer] = theirs.reported_s
@@ -596,7 +605,9 @@ class Followers:
         rival = self._last_at.get(address) or self._addresses.get(address)
         if rival is None or (known := self._follower(rival)) is None:
             return True
-        if rival in self._here or known.came_s >= absent.came_s:
+        if rival in self._here:
+            return not self._has_successor(absent)
+        if known.came_s >= absent.came_s:
             return False
         self._returning.pop(rival, None)
         self._vacate(rival, known)
@@ -604,8 +615,9 @@ class Followers:
         self.on_replaced(rival)
         return True
 
-    def sort_absent(self) -> None:
+    def _sort_absent(self) -> None:
         """Restore the order in which the machines have left, after calls of `merge`."""
+        self._has_merged = False
         for absent in (self._away, self._vanished):
             ordered = sorted(absent.items(), key=lambda entry: entry[1].heard_s)
             absent.clear()
@@ -616,6 +628,8 @@ class Followers:
     async def keep(self, *, last: bool = False) -> None:
         """Save all machines every KEPT_EVERY_S and at the end, if something has changed."""
         now = self._steady()
+        if self._has_merged:
+            self._sort_absent()
         self._forget_old()
         self._forget_pods()
         known = len(self._here) + len(self._away)
