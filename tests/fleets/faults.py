@@ -15,6 +15,7 @@ from tests.fleets.checkers.installed import Installed
 from tests.fleets.fleet import Fleet, Host
 from tests.fleets.records import Command, Disturbance
 from tests.virtual.disks import used_bytes
+from tests.virtual.machines import Machine
 
 STOPS_WITHIN_S = 90.0
 """After this time systemd kills a service that does not stop."""
@@ -108,13 +109,19 @@ class Faults:
         apart = [hosts[name].machine for name in machines]
         cuts = [(a, b) for a in apart for b in network.machines.values() if b not in apart]
         cuts += [] if one_way else [(b, a) for a, b in cuts]
-        with self.disturbing("partition", *machines):
-            network.cuts += cuts
-            network.changed()
+        with self.disturbing("partition", *machines), self.cutting(cuts):
             time.sleep(for_s)
-            for cut in cuts:
-                network.cuts.remove(cut)
-            network.changed()
+
+    @contextlib.contextmanager
+    def cutting(self, cuts: list[tuple[Machine, Machine]]) -> Iterator[None]:
+        """Nothing gets from the first machine of each pair to the second."""
+        network = self._world.network
+        network.cuts += cuts
+        network.changed()
+        yield
+        for cut in cuts:
+            network.cuts.remove(cut)
+        network.changed()
 
     def outage(self, kind: str, machine: str, for_s: float) -> None:
         """An origin goes away as soon as a push has published its version."""

@@ -56,6 +56,7 @@ class Host:
     stops: int = 0
     """So many faults keep its service from running."""
     is_retired: bool = False
+    is_ephemeral: bool = False
 
     @property
     def name(self) -> str:
@@ -216,9 +217,9 @@ class Fleet:
             time.sleep(min(0.2, 5.0 / len(self.hosts)))
         time.sleep(2.0)
         if self.shape.is_strict or self.shape.will_lock:
-            self.hosts[LAPTOP].env["STREW_TOKEN"] = self._new_token("publish")
+            self.hosts[LAPTOP].env["STREW_TOKEN"] = self.new_token("publish")
         self.read_token = (
-            self._new_token("read", "--scope=*") if with_read_token and self.shape.trackers else ""
+            self.new_token("read", "--scope=*") if with_read_token and self.shape.trackers else ""
         )
 
     def join(self, name: str, *, starts: bool = True) -> Host:
@@ -235,7 +236,7 @@ class Fleet:
         host.is_retired, host.stops = True, host.stops + 1
         self.world.switch_off(host.machine)
 
-    def _new_token(self, *role: str) -> str:
+    def new_token(self, *role: str) -> str:
         words = ["token", "new", "--role", *role, "--data", str(self.hosts["tracker1"].data)]
         made = self.command("token", {}, words, machine="tracker1")
         assert made.code == 0, made

@@ -83,7 +83,7 @@ class Reports:
             other.overlaps(command, SPREADS_S * (len(shape.origins) > 1)) for other in others
         )
         contents = self._possible(command)
-        is_blind = shape.trackers != 1 or self._causes.is_reconnecting(command)
+        is_blind = not shape.trackers or self._causes.is_reconnecting(command)
         if command.code == CONFIGURATION and shape.has_nat and is_blind:  # see releases.md
             return True
         match command.kind:

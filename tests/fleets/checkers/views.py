@@ -17,13 +17,14 @@ to the disks and to the runs of the hooks.
     view-stopped   whether a rollout has stopped, and its alert
     view-author    who has made the last change, and when
     view-metrics   the metrics that name versions, and that count machines by their state
-
-The last five are of fields that released versions lack.
+    view-trackers  all trackers give the same rows
+    view-missing   a tracker that is missing shows in `strew status`, and raises an alert
 """
 
 import time
-from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any
 
 from tests.fleets.checkers.installed import Installed
@@ -44,10 +45,13 @@ Json = dict[str, Any]
 
 
 class Views:
-    """It must exist before the fleet boots. With `is_unmended`, only released fields are judged."""
+    """It must exist before the fleet boots. `activated_tag` is given a name, the tag of a pointer,
+    and what that leads to (`Content.about`)."""
 
-    def __init__(self, fleet: Fleet, installed: Installed, *, is_unmended: bool = False) -> None:
-        self.fleet, self.is_unmended = fleet, is_unmended
+    def __init__(
+        self, fleet: Fleet, installed: Installed, activated_tag: Callable[[str, str, str], str]
+    ) -> None:
+        self.fleet, self.activated_tag = fleet, activated_tag
         self.facts, self.asking = Facts(fleet, installed), Asking(fleet)
         self.tokens: dict[Command, str] = {}
         """The token that each command had in its environment."""
@@ -95,6 +99,10 @@ def _find(items: Iterable[Json], host: Host) -> Json | None:
     return next((item for item in items if peer in (item.get("id"), item.get("node"))), None)
 
 
+def _ageless(rows: list[Json]) -> list[Json]:
+    return [row | {"heard_s": None} for row in rows]
+
+
 def _line_of(text: str, host: Host) -> str:
     """All that a command has printed about a machine."""
     words = ((host.data / "node.id").read_text()[:12], host.address)
@@ -108,9 +116,12 @@ class _Look:
         self._views, self._fleet, self._ask = views, views.fleet, views.asking
         nodes = [h for h in self._fleet.hosts.values() if h.role == "node" and h.service]
         self._members = [host for host in nodes if is_running(host) or host.name in away]
-        self._away = [host for host in self._members if not is_running(host)]
+        self._away = [host for host in self._members if not (is_running(host) or host.is_ephemeral)]
+        """An ephemeral machine is not expected back, so it is away only in the rows."""
         self._forgotten = [host for host in nodes if host not in self._members]
         shape = self._fleet.shape
+        self._trackers = [self._fleet.hosts[name] for name in shape.tracker_names]
+        self._missing = [host for host in self._trackers if host.name in away]
         self._has_http = not (shape.is_strict or shape.will_lock)
         """Otherwise monitoring needs TLS and a token of its own."""
         self._where = ""
@@ -128,7 +139,7 @@ class _Look:
 
     def at_origin(self, origin: Host) -> None:
         self._where = f"at {origin.name}, "
-        self._read_names(origin, self._ask.result(origin, "ls")["names"])
+        self._read_names(self._ask.result(origin, "ls")["names"])
         status = self._ask.result(origin, "status")
         self._machines(status, text := self._ask.text(origin, "status"))
         self._releases(status["releases"])
@@ -140,29 +151,33 @@ class _Look:
         self._releases(self._ask.api(origin, "releases"))
         if origin.role == "serve":
             self._tracker_metrics(self._ask.metrics(origin), status["releases"])
-        if not self._views.is_unmended:
-            self._rows(origin)
+        self._rows(origin)
 
     def at_api(self, origin: Host) -> None:
         self._where = f"at {origin.name}, "
         names = self._ask.api(origin, "names")
-        self._read_names(origin, [r | {"published_unix_s": r["published_s"]} for r in names])
+        self._read_names([r | {"published_unix_s": r["published_s"]} for r in names])
         self._releases(self._ask.api(origin, "releases"))
         self._rows(origin, is_brief=True)
 
-    def _read_names(self, origin: Host, listing: list[Json]) -> None:
+    def _read_names(self, listing: list[Json]) -> None:
         facts, records = self._views.facts, []
         for listed in listing:
             name, _, tag = listed["reference"].partition(":")
             artifact, at_s = listed["artifact"], listed["published_unix_s"]
-            records.append(
-                Record(name, tag, artifact, listed["name"], at_s, facts.files_of(artifact))
+            record = Record(
+                name, tag, artifact, listed["name"], at_s, facts.files_of(artifact), tag
             )
+            if record.is_pointer and (content := self._fleet.records.contents.get(artifact)):
+                record = replace(
+                    record, version=self._views.activated_tag(name, tag, content.about)
+                )
+            records.append(record)
         unknown = {record.name for record in records if record.files is None}
         names = dict.fromkeys(record.name for record in records)
         self._records = {name: [r for r in records if r.name == name] for name in names}
         self._facts = {
-            name: [facts.of(h, name, records, origin) for h in self._members if h.follows(name)]
+            name: [facts.of(h, name, records) for h in self._members if h.follows(name)]
             for name in names
             if name not in unknown
         }
@@ -173,18 +188,10 @@ class _Look:
     def _pointers(self, name: str) -> list[Record]:
         return [record for record in self._records[name] if record.is_pointer]
 
-    def _is_tag(self, tag: str, name: str, artifact: str) -> bool:
-        """Whether a version is shown by its oldest tag, or by none if it has none."""
-        tags = [r.tag for r in self._records[name] if r.is_version and r.artifact == artifact]
-        if tags or self._views.is_unmended:
-            return tag in (tags[:1] or [""])
-        facts = self._views.facts
-        return tag in ("", *facts.tags_of(name, facts.files_of(artifact)))
-
     # --- strew status ----------------------------------------------------------------------------
 
     def _machines(self, status: Json, text: str) -> None:
-        for host in (*self._members, *self._forgotten):
+        for host in (*filter(is_running, self._members), *self._away, *self._forgotten):
             is_up, is_away = is_running(host), host in self._away
             said = [_find(status[key], host) is not None for key in ("nodes", "away_nodes")]
             truth = "runs" if is_up else "is away" if is_away else "was forgotten"
@@ -193,6 +200,13 @@ class _Look:
             line = _line_of(text, host)
             holds = (bool(line), "away" in line) == (is_up or is_away, is_away)
             self.expect("view-text", holds, f"{about} '{line}'")
+        for host in self._trackers:
+            is_missing, said = host in self._missing, _find(status["away_nodes"], host)
+            holds = bool(said) == ("away" in _line_of(text, host)) == is_missing
+            about = f"{host.name} {'is missing' if is_missing else 'runs'}, but status has"
+            self.expect(
+                "view-missing" if is_missing else "view-away", holds, f"{about} {said}: {text}"
+            )
 
     def _table(self, releases: list[Json], text: str) -> None:
         shown = {(row["RELEASE"], row.get("WAVE")): row for row in table_in(text, "RELEASE")}
@@ -231,31 +245,32 @@ class _Look:
         )
         for name in (name for name in self._facts if name in reports):
             self._waves(name, reports[name]["waves"])
-            if not self._views.is_unmended:
-                self._troubles(reports[name])
-                self._stopped(name, reports[name].get("is_stopped"), "is_stopped")
-                self._author(reports[name])
+            self._troubles(reports[name])
+            self._stopped(name, reports[name].get("is_stopped"), "is_stopped")
+            self._author(reports[name])
 
     def _waves(self, name: str, waves: list[Json]) -> None:
         """Machines with the layout flat belong to no wave, so they count for their version."""
         said = {wave["reference"]: wave["artifact"] for wave in waves if wave["wave"] != "flat"}
         published = {record.reference: record.artifact for record in self._pointers(name)}
         self.expect("view-waves", said == published, f"the waves {published} are shown as {said}")
-        groups: dict[str, list[Fact]] = {wave["artifact"]: [] for wave in waves}
-        for fact in self._wanting(name):
-            known = [r for r in (fact.wanted, fact.pointer) if r and r.artifact in groups]
-            if known:
-                groups[known[0].artifact].append(fact)
-        for artifact, facts in groups.items():
-            self._counts(name, artifact, [w for w in waves if w["artifact"] == artifact], facts)
+        builds = {record.reference: record.build for record in self._records[name]}
+        shown: dict[tuple[str, str], list[Json]] = defaultdict(list)
         for wave in waves:
-            is_tag = self._is_tag(wave["version"], name, wave["artifact"])
-            self.expect("view-waves", is_tag, f"{wave} has the tag of another version")
-            facts = groups[wave["artifact"]]
-            if not any(fact.is_flat for fact in facts):
+            shown[build := (wave["version"], wave["artifact"])].append(wave)
+            holds = build == builds.get(wave["reference"])
+            self.expect("view-waves", holds, f"{wave} has the tag of another version")
+        groups: dict[tuple[str, str], list[Fact]] = {build: [] for build in shown}
+        for fact in self._wanting(name):
+            known = [r for r in (fact.wanted, fact.pointer) if r and r.build in groups]
+            if known:
+                groups[known[0].build].append(fact)
+        for (tag, artifact), facts in groups.items():
+            self._counts(name, artifact, shown[tag, artifact], facts)
+            for wave in () if any(fact.is_flat for fact in facts) else shown[tag, artifact]:
                 own = [fact for fact in facts if fact.pointer.reference == wave["reference"]]
                 if own != facts:
-                    self._counts(name, wave["artifact"], [wave], own)
+                    self._counts(name, artifact, [wave], own)
 
     def _counts(self, name: str, artifact: str, waves: list[Json], facts: list[Fact]) -> None:
         files, text = (
@@ -284,8 +299,7 @@ class _Look:
             else:
                 holds &= states != {"failed"}
         self.expect("view-waves", holds, f"the failures are not those of the hooks: {text}")
-        if not self._views.is_unmended:
-            self.expect("view-troubles", sum(w.get("away", -1) for w in waves) == away, text)
+        self.expect("view-troubles", sum(w.get("away", -1) for w in waves) == away, text)
 
     def _troubles(self, report: Json) -> None:
         troubles = report.get("troubles")
@@ -306,7 +320,7 @@ class _Look:
         """No command runs at rest, so a rollout that is on some waves only does not advance."""
         last = self._pointers(name)[-1]
         current = [record for record in self._pointers(name) if record.tag == "current"]
-        is_partial = not current or current[0].artifact != last.artifact
+        is_partial = not current or current[0].build != last.build
         facts = self._wanting(name)
         may_fail = any("failed" in fact.states(fact.wanted.files) for fact in facts)
         if is_partial or not may_fail:
@@ -356,6 +370,11 @@ class _Look:
             self.expect("view-rows", len(own) == len(facts), f"{_told(facts)}; but it has {own}")
             for fact in facts:
                 self._row(fact, _find(own, fact.host))
+        for other in (host for host in self._trackers if host not in (origin, *self._missing)):
+            own, theirs = _ageless(rows), _ageless(self._ask.api(other, "releases?rows=1")["rows"])
+            text = f"the rows have {[row for row in own if row not in theirs]}, and at {other.name}"
+            text += f" {[row for row in theirs if row not in own]}"
+            self.expect("view-trackers", own == theirs, text)
         for row in () if is_brief else rows[-1:]:
             for key, parameter in (("name", "name"), ("id", "machine")):
                 some = self._ask.api(origin, f"releases?rows=1&{parameter}={row[key]}")["rows"]
@@ -373,7 +392,7 @@ class _Look:
         active = facts.files_of(row["active"])
         holds = {
             "wanted": (row["reference"], row["wanted"]) == (wanted.reference, wanted.artifact),
-            "wanted_tag": self._is_tag(row["wanted_tag"], fact.name, wanted.artifact),
+            "wanted_tag": row["wanted_tag"] == wanted.version,
             "state": row["state"] in fact.states(wanted.files),
             "is_away": row["is_away"] == fact.is_away,
             "heard_s": row["heard_s"] > 0.0 or not fact.is_away,
@@ -387,19 +406,12 @@ class _Look:
         if fact.possible is not None and (active or not row["active"]):
             hooks = fact.possible.get(active, ()) if active else ("",)
             holds |= {"active": active in fact.possible, "hook": row["hook"] in hooks}
-            holds["active_tag"] = self._is_installed_as(row["active_tag"], fact.name, row["active"])
+            holds["active_tag"] = row["active_tag"] in (fact.tags if active else [""])
         if row["state"] == "failed":
             holds["reason"] = fact.explains(wanted.files, row["reason"])
         elif row["state"] == "done" or fact.is_blocked:
             holds["reason"] = bool(row["reason"]) == fact.is_blocked
         return (field for field, is_right in holds.items() if not is_right)
-
-    def _is_installed_as(self, tag: str, name: str, artifact: str) -> bool:
-        """A machine may know a version by a tag that was moved since."""
-        facts = self._views.facts
-        return self._is_tag(tag, name, artifact) or tag in facts.tags_of(
-            name, facts.files_of(artifact)
-        )
 
     # --- strew status NAME:TAG -------------------------------------------------------------------
 
@@ -466,8 +478,10 @@ class _Look:
         away = metrics.value("strew_tracker_nodes_away")
         holds = away == len(self._away) and metrics.fires("StrewMachinesAway") == bool(away)
         self.expect("view-alerts", holds, f"{len(self._away)} machines are away, not {away}")
-        if self._views.is_unmended:
-            return
+        missing = metrics.value(gauge := "strew_tracker_trackers_away")
+        fires = any(metrics.fires(alert) for alert, rule in RULES.items() if gauge in rule)
+        holds = missing == len(self._missing) and fires == bool(missing)
+        self.expect("view-alerts", holds, f"{len(self._missing)} trackers are away, not {missing}")
         for report in (report for report in releases if report["name"] in self._facts):
             name, facts = report["name"], self._wanting(report["name"])
             samples = metrics.samples("strew_release_info", name=name)
@@ -490,7 +504,7 @@ class _Look:
             self._paused(host, facts, metrics := self._ask.metrics(host))
             if self._facts.keys() == self._records.keys():
                 self._hooks_failed(facts, metrics)
-            for fact in () if self._views.is_unmended else facts:
+            for fact in facts:
                 self._active_version(fact, metrics)
 
     def _paused(self, host: Host, facts: list[Fact], metrics: Metrics) -> None:
@@ -528,8 +542,7 @@ class _Look:
         samples = metrics.samples("strew_active_version_info", name=fact.name)
         said = [(facts.files_of(labels["artifact"]), value) for labels, value in samples]
         holds = said == [(active, 1)] * (active is not None) and all(
-            self._is_installed_as(labels["version"], fact.name, labels["artifact"])
-            for labels, _ in samples
+            labels["version"] in fact.tags for labels, _ in samples
         )
         self.expect("view-metrics", holds, f"{fact}; but strew_active_version_info is {samples}")
 

@@ -25,7 +25,8 @@ TAMPERING = ("rot", "lose_data", "edit", "delete", "add")
 
 @dataclass(frozen=True)
 class Record:
-    """A published name. `files` is None if its push has ended before it told the id."""
+    """A published name. `files` is None if its push has ended before it told the id.
+    `version` is its tag, or for a pointer the tag that was activated."""
 
     name: str
     tag: str
@@ -33,10 +34,15 @@ class Record:
     file_name: str
     published_s: float
     files: Files | None
+    version: str
 
     @property
     def reference(self) -> str:
         return f"{self.name}:{self.tag}"
+
+    @property
+    def build(self) -> tuple[str, str]:
+        return self.version, self.artifact
 
     @property
     def is_pointer(self) -> bool:
@@ -52,6 +58,7 @@ class Run:
     """A hook that runs or has ended. `words` must be in the reason if it has failed."""
 
     files: Files | None
+    tag: str
     result: str
     words: tuple[str, ...]
     ended_s: float
@@ -63,6 +70,7 @@ class Fact:
 
     `possible` has the versions that may be reported as active, with the results of their hooks.
     That is one of each, unless the machine is away. It is None if somebody has changed its files.
+    `tags` has the tags that may be reported for them.
     """
 
     host: Host
@@ -73,6 +81,7 @@ class Fact:
     possible: dict[Files | None, frozenset[str]] | None
     present: frozenset[Files]
     runs: list[Run]
+    tags: frozenset[str]
 
     @property
     def is_flat(self) -> bool:
@@ -89,6 +98,10 @@ class Fact:
         if self.possible is None:
             return STATES
         is_other = any(active != files for active in self.possible)
+        if self.wanted and files == self.wanted.files and self.tags:
+            if self.wanted.version not in self.tags:
+                return frozenset(("pending",))
+            is_other |= len(self.tags) > 1
         return self.possible.get(files, frozenset()) | ({"pending"} if is_other else set())
 
     def last_run(self, files: Files | None) -> Run | None:
@@ -144,18 +157,12 @@ class Facts:
         content = self._fleet.records.contents.get(artifact)
         return content.files if content is not None else None
 
-    def tags_of(self, name: str, files: Files | None) -> set[str]:
-        """All tags under which somebody has tried to push a version."""
-        pushes = self._fleet.records.of("push", name=name)
-        return {
-            p.version.partition(":")[2] for p in pushes if p.arguments["content"].files == files
-        }
-
-    def heard_until_s(self, origin: Host, host: Host) -> float:
-        """Until when an origin has surely got the reports of a machine that is away. Only a single
-        tracker gets them unasked, and it saves them when it stops in order."""
+    def heard_until_s(self, host: Host) -> float:
+        """Until when an origin has surely got the reports of a machine that is away. Only
+        trackers get them unasked, and they save them when they stop in order."""
         fleet, left_s = self._fleet, self._ended_s[host.service.pid]
-        faults = [f for f in fleet.records.disturbances if {host.name, origin.name} & {*f.machines}]
+        involved = {host.name, *fleet.shape.tracker_names}
+        faults = [f for f in fleet.records.disturbances if involved & {*f.machines}]
         ends = [f.began_s for f in faults if f.began_s <= left_s <= f.ended_s]
         until_s = min([left_s, *ends]) - REPORTS_S
         for fault in faults:
@@ -163,9 +170,9 @@ class Facts:
             if is_recent or (fault.ended_s > until_s and fault.kind != "restart"):
                 return 0.0
         is_settled = self._started_s[host.service.pid] < until_s
-        return until_s if fleet.shape.trackers == 1 and is_settled else 0.0
+        return until_s if fleet.shape.trackers and is_settled else 0.0
 
-    def of(self, host: Host, name: str, records: list[Record], origin: Host) -> Fact:
+    def of(self, host: Host, name: str, records: list[Record]) -> Fact:
         """`records` are those of all names, the oldest first."""
         own = [record for record in records if record.name == name]
         pointers = [r for r in own if r.is_pointer and _is_in_wave(host, r.tag[len("current.") :])]
@@ -178,8 +185,13 @@ class Facts:
                 pointer = wanted = None  # a version of another name has replaced its file
         runs, view = self._runs(host, name), self._installed.views[host.name, name][-1]
         present = frozenset(content.files for content in view.present)
-        possible = self._possible(host, name, runs, origin)
-        return Fact(host, name, not is_running(host), pointer, wanted, possible, present, runs)
+        since_s = self._fleet.now if is_running(host) else self.heard_until_s(host)
+        possible = self._possible(host, name, runs, since_s)
+        reported = sum(run.ended_s <= since_s for run in runs)
+        tags = frozenset(run.tag for run in runs[max(0, reported - 1) :])
+        return Fact(
+            host, name, not is_running(host), pointer, wanted, possible, present, runs, tags
+        )
 
     def _runs(self, host: Host, name: str) -> list[Run]:
         """In the order in which they began."""
@@ -194,16 +206,16 @@ class Facts:
             result = "running" if code is None else "failed" if code else "done"
             words = (f"exited with code {code}",) if code and code > 0 else ()
             words += tuple(line.strip() for line in process.stdout.lines[-1:] if words)
-            runs.append(Run(files, result, words, self._ended_s.get(process.pid, self._fleet.now)))
+            ended_s = self._ended_s.get(process.pid, self._fleet.now)
+            runs.append(Run(files, process.env["STREW_TAG"], result, words, ended_s))
         return runs
 
     def _possible(
-        self, host: Host, name: str, runs: list[Run], origin: Host
+        self, host: Host, name: str, runs: list[Run], since_s: float
     ) -> dict[Files | None, frozenset[str]] | None:
         fleet, possible = self._fleet, {}
         if fleet.records.has_happened(TAMPERING, [host.name]):
             return None
-        since_s = fleet.now if is_running(host) else self.heard_until_s(origin, host)
         for view in self._installed.during(host.name, name, since_s, fleet.now):
             files = view.active and view.active.files
             own = [run for run in runs if run.files == files]

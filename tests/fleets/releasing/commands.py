@@ -5,6 +5,7 @@ commands succeed, whichever steps are left out.
 """
 
 import re
+import signal
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -20,7 +21,16 @@ from tests.fleets.records import Command
 from tests.fleets.releasing.hooks import Hooks
 from tests.fleets.releasing.judge import SETTLES_S, Judge, was_cut
 from tests.fleets.releasing.machines import NOTICED_S, Machines
-from tests.fleets.releasing.model import NOT_FOUND, Conditions, Course, Result, State, courses
+from tests.fleets.releasing.model import (
+    NOT_FOUND,
+    UNAVAILABLE,
+    Build,
+    Conditions,
+    Course,
+    Result,
+    State,
+    courses,
+)
 from tests.fleets.scenarios import LAPTOP
 
 GUIDE = Path(__file__).parents[3] / "docs" / "run.md"
@@ -79,7 +89,7 @@ class Commands:
         self._fleet, self._installed, self._hooks = fleet, installed, hooks
         self._judge, self._machines, self._conditions = judge, machines, conditions
         self._rng = fleet.world.generator("builds")
-        self._builds: dict[str, Content] = {}
+        self._contents: dict[str, Content] = {}
         self._pushes = 0
         self._last: dict[str, Line] = {}
         self._cut: tuple[Line, Command] | None = None
@@ -131,8 +141,9 @@ class Commands:
     def rivals(self, name: str, pick: float, apart_s: float) -> None:
         """Two pipelines activate two good versions."""
         state, conditions = self._state(name), self._conditions
-        tags = {b: t for t, b in state.versions.items() if (name, b) not in conditions.bad}
-        tags.pop(state.current, None)
+        tags = {b: t for t, b in state.versions.items() if (name, b.files) not in conditions.bad}
+        aborted = {entry.build.tag for entry in state.history if entry.is_aborted}
+        tags = {b: t for b, t in tags.items() if b != state.current and t not in aborted}
         is_well = not any(m.is_sick or m.lacks for m in conditions.machines.values())
         if len(tags) > 1 and is_well and not state.is_partial:
             first = _pick(list(tags.values()), pick)
@@ -150,28 +161,26 @@ class Commands:
         if not (machines.may_stop(machine) and self._judge.states["app"]):
             return
         self._judge.note(f"{machine} stops in its hook, and starts {times} times")
-        line, hooks.is_slow_once = self._push("app", waits=False), machine
+        line, hooks.slow = self._push("app", waits=False), {machine}
         self._last["app"], command = line, self._type(line)
         for left in reversed(range(max(1, times))):
             end_s = self._fleet.now + SETTLES_S
             while not hooks.running_on(machine) and self._fleet.now < end_s:
                 time.sleep(0.1)
             time.sleep(0.5)
-            hooks.is_slow_once = machine * bool(left)
+            hooks.slow = {machine} if left else set()
             if not times:
-                machines.go_away(machine, is_orderly=True)
+                machines.go_away(machine, "stop")
             elif is_orderly:
                 machines.restart(machine, 0.5)
             else:
                 machines.switch_off(machine, 0.5)
         time.sleep(NOTICED_S[True])
-        conditions.stops_in_hook, conditions.fails_once = (
-            machine * (not times),
-            machine * (times > 1),
-        )
+        conditions.stop_in_hook = {} if times else {machine: True}
+        conditions.fails_once = machine * (times > 1)
         self._judge.follow("app", lambda c: c.run(partial(line.expect, c)), [command])
-        conditions.stops_in_hook = conditions.fails_once = ""
-        conditions.machines[machine].is_away = not times
+        conditions.stop_in_hook, conditions.fails_once = {}, ""
+        conditions.machines[machine].is_off = not times
 
     def push_in_hook(self, slow: list[str], is_same: bool) -> None:
         """While hooks run that will fail, the same version is pushed again, or the next one."""
@@ -195,6 +204,14 @@ class Commands:
         self._judge.follow("app", step, commands)
         hooks.linger, hooks.fails_once, conditions.fails_once = set(), "", ""
 
+    def ask_lost_tracker(self, name: str, command: str) -> None:
+        """A command that knows no other tracker changes nothing."""
+        if (tracker := self._conditions.lost_tracker) and self._state(name).replaced():
+            line = self._push(name) if command == "push" else self._rollback(name)
+            line.expect = lambda _: Result(UNAVAILABLE)
+            self._once(line, {"at": [tracker]})
+            self._fleet.judged("refusal of a tracker that is cut off")
+
     def history(self, name: str) -> None:
         """`strew show --history` says where a rollback leads."""
         line = Line("show", name, ["show", name, "--history"], Course.preview)
@@ -215,47 +232,52 @@ class Commands:
         fails_if_away: bool = False,
         by_guide: bool = False,
     ) -> Line:
-        """It `reuses` a tag, a build of this name, or one of the other name."""
+        """It `reuses` a tag, files of this name, or those of the other name."""
         self._pushes += 1
-        own, tag, build = self._state(name).versions, str(self._pushes), f"build{self._pushes}"
+        own, tag, files = self._state(name).versions, str(self._pushes), f"files{self._pushes}"
         other = self._state("web" if name == "app" else "app").versions
-        builds = list({"build": own, "other": other}.get(reuses, {}).values())
+        known = [build.files for build in {"files": own, "other": other}.get(reuses, {}).values()]
         if reuses == "tag" and own:
             tag = _pick(list(own), pick)
-        if builds and not self._machines.full:
-            build = _pick(builds, pick)
+            self._fleet.judged("pushes of a rebuilt tag")
+        if known and not self._machines.full:
+            files = _pick(known, pick)
+            self._fleet.judged("pushes of equal files")
         else:
-            self._make(build)
-        if is_bad and not any(run.build == build for run in self._hooks.of(name)):
-            self._conditions.bad.add((name, build))
+            self._make(files)
+        if is_bad and not any(run.build.files == files for run in self._hooks.of(name)):
+            self._conditions.bad.add((name, files))
         flags, expects = _flags(wait=waits, fail_if_away=fails_if_away and waits), 0
         if by_guide:  # the script was written when the fleet had one machine less
             flags, expects = recommended_flags(), max(1, len(self._fleet.nodes) - 1)
             expects *= "--expect" in flags
             flags = [str(expects) if flag == "N" else flag for flag in flags]
         given = {"waits": "--wait" in flags, "fails_if_away": "--fail-if-away" in flags}
-        source = self._fleet.hosts[LAPTOP].machine.folder / build / FILE_NAME
+        source = self._fleet.hosts[LAPTOP].machine.folder / files / FILE_NAME
         words = ["push", str(source), f"{name}:{tag}", *flags, *_flags(stage=stages)]
-        expect = partial(Course.push, tag=tag, build=build, stages=stages, expects=expects, **given)
-        return Line("push", name, words, expect, self._builds[build], tag)
+        expect = partial(
+            Course.push, build=Build(tag, files), stages=stages, expects=expects, **given
+        )
+        return Line("push", name, words, expect, self._contents[files], tag)
 
-    def _make(self, build: str) -> None:
-        content = self._builds[build] = Content(build, {"": build.encode()})
-        content.write(self._fleet.hosts[LAPTOP].machine.folder / build / FILE_NAME)
+    def _make(self, files: str) -> None:
+        content = self._contents[files] = Content(files, {"": files.encode()})
+        content.write(self._fleet.hosts[LAPTOP].machine.folder / files / FILE_NAME)
         if self._machines.full:
-            self._conditions.machines[self._machines.full].lacks.add(build)
+            self._conditions.machines[self._machines.full].lacks.add(files)
 
     def _activate(self, name: str, tag: str, *, pause_s: float = 0.0, **given: Any) -> Line:
         """With `spare`, the quorum is one machine less than there are."""
         if given.pop("spare", False):
             hosts, known = self._fleet.hosts, self._conditions.machines.values()
             machines = [machine for machine in known if hosts[machine.name].follows(name)]
-            given["quorum"] = max(1, sum(not (m.is_flat or m.is_away) for m in machines) - 1)
+            given["quorum"] = max(1, sum(not (m.is_flat or m.is_off) for m in machines) - 1)
             given["quorum"] = given["quorum"] if any(not m.is_flat for m in machines) else None
         flags = _flags(
             waves=",".join(given.get("waves", ())),
             pause=pause_s and f"{pause_s}s",
             rollback_on_failure=given.get("undoes"),
+            force=given.get("forces"),
             max_failed=given.get("max_failed"),
             quorum=given.get("quorum"),
             fail_if_away=given.get("fails_if_away"),
@@ -266,8 +288,8 @@ class Commands:
     def _rollback(self, name: str, leaves: str = "", pick: float = 0.0, **given: bool) -> Line:
         """It `leaves` the version that was activated last, or any."""
         state = self._state(name)
-        last = state.history[-1].build if state.history else None
-        tags = [tag for tag, build in state.versions.items() if leaves == "any" or build == last]
+        last = state.history[-1].build.tag if state.history else None
+        tags = [tag for tag in state.versions if leaves == "any" or tag == last]
         tag = _pick(tags, pick) if leaves and tags else ""
         flags = _flags(further=given.get("further"), fail_if_away=given.get("fails_if_away"))
         words = ["rollback", f"{name}:{tag}".removesuffix(":"), *flags]
@@ -318,16 +340,15 @@ class Commands:
         for listener in fleet.on_start:
             listener(laptop, process)
         command.code, command.ended_s = process.wait(COMMAND_MAX_S), fleet.now
-        ids = {content.about: artifact for artifact, content in fleet.records.contents.items()}
-        tags = {t: b for state in self._judge.states[line.name] for t, b in state.versions.items()}
 
         def facts(versions: list[str]) -> dict[str, Any]:
-            version = next(iter(versions), "")
-            return {"artifact": ids.get(tags.get(version.partition(":")[2]), version)}
+            return {"reference": next(iter(versions), "")}
 
         result, undo = facts(_ACTIVE.findall(given["text"])), given["text"].partition("; rolled")[2]
         if line.kind == "activate":
-            has_begun = re.search("is active on|failed to activate|meanwhile", given["text"])
+            has_begun = re.search(
+                "is active on|failed to activate|meanwhile|have left|current version", given["text"]
+            )
             result = facts([given["version"]] if has_begun else [])
             result["rollback"] = facts(_ACTIVE.findall(undo))
         command.events.append({"type": "result", "message": given["text"].strip(), **result})
@@ -346,6 +367,8 @@ class Commands:
         cut: dict[str, Any] | None = None,
         twice_apart_s: float | None = None,
         in_pause: str = "",
+        frozen: dict[str, Any] | None = None,
+        loss: dict[str, Any] | None = None,
         at: str = "",
     ) -> None:
         """`fails_once` and `is_slow` name the machine whose next hook is like that."""
@@ -354,20 +377,26 @@ class Commands:
         if not self._judge.states[line.name]:
             return
         if "--rollback-on-failure" in line.words:  # an undo may overtake the hook that is meant
-            is_bad = (line.name, self._state(line.name).tags.get(line.tag)) in conditions.bad
+            build = self._state(line.name).tags.get(line.tag)
+            is_bad = build and (line.name, build.files) in conditions.bad
             if is_bad or any(machine.is_sick for machine in conditions.machines.values()):
                 fails_once = ""
         hooks.fails_once = conditions.fails_once = fails_once
-        hooks.is_slow_once = is_slow
+        hooks.slow = {is_slow}
         if fails_once or is_slow:
             self._judge.note(f"next hook fails on {fails_once}" if fails_once else "slow hook")
         if twice_apart_s is not None:
             self._twice(line, twice_apart_s)
         elif in_pause:
             self._with_pause(line, in_pause)
+        elif frozen and self._machines.may_stop(frozen["machine"]):
+            self._with_frozen(line, **frozen)
+        elif loss:
+            self._with_loss(line, **loss)
         else:
-            self._once(line, cut or ({"at": [at]} if at else {}))
-        hooks.fails_once = conditions.fails_once = hooks.is_slow_once = ""
+            self._once(line, cut or ({"at": at.split(",")} if at else {}))
+        hooks.fails_once = conditions.fails_once = ""
+        hooks.slow = set()
 
     def _once(self, line: Line, cut: dict[str, Any]) -> None:
         if "--deadline" in line.words and "deadline_s" in cut:
@@ -424,6 +453,54 @@ class Commands:
         self._judge.follow(line.name, step, commands)
         if has_paused and event != "rollback":
             self._machines.drop(event)
+
+    def _with_frozen(self, line: Line, machine: str, since_s: float, for_s: float) -> None:
+        """A machine is frozen for some seconds when the command begins. That changes no result."""
+        self._judge.note(f"{machine} is frozen for {for_s:g} s")
+        with ThreadPoolExecutor() as pool:
+            pool.submit(self._machines.pause, machine, for_s)
+            command = self._type(line, since_s)
+        self._judge.follow(line.name, lambda c: c.run(partial(line.expect, c)), [command])
+        self._fleet.judged("commands with a frozen machine")
+
+    def _with_loss(self, line: Line, victims: list[str], way: str, in_pause: bool = False) -> None:
+        """Machines go away during their hook, or in the first pause. For `way` see `go_away`."""
+        fleet, hooks, machines = self._fleet, self._hooks, self._machines
+        waiting, lost, is_orderly = list(filter(machines.may_stop, victims)), [], way == "stop"
+        hooks.slow = set() if in_pause else {*waiting}
+        with ThreadPoolExecutor() as pool:
+            typed = pool.submit(self._type, line)
+            time.sleep(0.01)
+            command = fleet.records.of(line.kind)[-1]
+            while waiting and not typed.done():
+                due = [
+                    m
+                    for m in waiting
+                    if (_has_paused(command) if in_pause else hooks.running_on(m))
+                ]
+                time.sleep(0.5)
+                for machine in due:
+                    machines.go_away(machine, way)
+                    waiting.remove(machine)
+                    lost.append(machine)
+            typed.result()
+        for machine in lost:  # a frozen one does not wake up
+            machines.signal_all(machine, signal.SIGKILL)
+
+        def step(course: Course) -> None:
+            def lose() -> None:
+                for machine in lost:
+                    course.lose(machine, is_orderly=is_orderly)
+
+            course.run(partial(line.expect, course, **({"in_pause": lose} if in_pause else {})))
+
+        self._conditions.stop_in_hook = {} if in_pause else dict.fromkeys(lost, is_orderly)
+        self._judge.follow(line.name, step, [command])
+        self._conditions.stop_in_hook = {}
+        for machine in lost:
+            machines.note_off(machine, is_orderly=is_orderly)
+            kind = "ephemeral" if self._conditions.machines[machine].is_ephemeral else "ordinary"
+            fleet.judged(f"{kind} machines lost in a rollout")
 
     def _check_order(self, line: Line, command: Command, first: Command) -> None:
         """Other machines begin only after the canary has succeeded, and after the pause. The pause

@@ -9,7 +9,7 @@ from typing import Any
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.fleet import Fleet
 from tests.fleets.records import HookRun
-from tests.fleets.releasing.model import Conditions
+from tests.fleets.releasing.model import Build, Conditions
 from tests.fleets.releasing.scenarios import IMPATIENT
 from tests.virtual.processes import Process
 
@@ -25,7 +25,7 @@ class Run:
 
     machine: str
     name: str
-    build: str
+    build: Build
     began_s: float
     ended_s: float = math.inf
     has_failed: bool = False
@@ -37,8 +37,10 @@ class Hooks:
         self._fleet, self._installed, self._conditions = fleet, installed, conditions
         self._rng = fleet.world.generator("hooks")
         self.runs: list[Run] = []
-        self.fails_once = self.is_slow_once = ""
-        """The machine whose next hook does that."""
+        self.fails_once = ""
+        """The machine whose next hook fails."""
+        self.slow: set[str] = set()
+        """The machines whose next hook takes minutes."""
         self.linger: set[str] = set()
         """The machines whose next hook takes some seconds."""
         self._running: dict[int, Run] = {}
@@ -58,16 +60,18 @@ class Hooks:
         name, artifact = os.environ["STREW_NAME"], os.environ["STREW_ARTIFACT"]
         # a push that was killed has not told the id
         content = fleet.records.contents.setdefault(artifact, self._installed.active(machine, name))
-        run = self._running[process.pid] = Run(machine, name, content.about, fleet.now)
+        build = Build(os.environ["STREW_TAG"], content.about)
+        run = self._running[process.pid] = Run(machine, name, build, fleet.now)
         self._check_variables(run)
         self.runs.append(run)
-        has_failed = conditions.machines[machine].is_sick or (name, run.build) in conditions.bad
+        has_failed = conditions.machines[machine].is_sick or (name, build.files) in conditions.bad
         takes_s = self._rng.choice((0.1, 0.1, 0.1, 0.3, 0.3, 1.0))
         if self.fails_once == machine:
             has_failed, self.fails_once = True, ""
             takes_s = SLOW_S if machine == IMPATIENT else takes_s
-        if self.is_slow_once == machine:
-            takes_s, self.is_slow_once = SLOW_S, ""
+        if machine in self.slow:
+            takes_s = SLOW_S
+            self.slow.remove(machine)
         if machine in self.linger:
             takes_s = LINGERS_S
             self.linger.remove(machine)
@@ -83,20 +87,20 @@ class Hooks:
             self._fleet.log(f"HOOK {run}")
 
     def _check_variables(self, run: Run) -> None:
+        """The judge holds STREW_TAG to the model, as a part of the build."""
         fleet, env = self._fleet, os.environ
-        pushes = fleet.records.of("push", name=run.name)
-        own = (push for push in pushes if push.arguments["content"].about == run.build)
-        tags = {"current", *(push.version.partition(":")[2] for push in own)}
         others = [
             other
             for other in self.of(run.name)
-            if other.machine == run.machine and other.build != run.build
+            if other.machine == run.machine and other.build.files != run.build.files
         ]
         ended = [other for other in others if not other.was_cut]
-        before = {ended[-1].build if ended else "", *(other.build for other in others[-1:])}
+        before = {
+            ended[-1].build.files if ended else "",
+            *(other.build.files for other in others[-1:]),
+        }
         previous = fleet.records.contents.get(env["STREW_PREVIOUS"])
         holds = {
-            "STREW_TAG": env["STREW_TAG"] in tags,
             "STREW_PATH": env["STREW_PATH"].startswith(f"{fleet.hosts[run.machine].into}/"),
             "STREW_PREVIOUS": (previous.about if previous else "") in before,
         }

@@ -16,7 +16,7 @@ from tests.fleets.fleet import Fleet
 from tests.fleets.records import Command
 from tests.fleets.releasing.hooks import SLOW_S, Hooks
 from tests.fleets.releasing.keeping import Kept
-from tests.fleets.releasing.model import Conditions, Course, Result, State, courses
+from tests.fleets.releasing.model import ABORTED, Build, Conditions, Course, Result, State, courses
 
 QUIET_S = 0.5
 """A fleet is at rest if no hook has run and no link has changed for this long."""
@@ -58,6 +58,16 @@ class Judge:
     def violated(self, promise: str, name: str, text: str) -> None:
         self._fleet.violated(promise, f"{text}\n  after: {'; '.join(self._typed[name])}")
 
+    def activated_tag(self, name: str, pointer: str, files: str) -> str:
+        """The tag that was activated when a pointer, such as `current`, was led to these files."""
+        state = next(iter(self.states[name]), State(name))
+        is_label = pointer == "current.canary"
+        waves = [build for word, _, build in state.waves if (word == "canary") == is_label]
+        builds = [state.current, *waves * (pointer != "current")]
+        # a step may look at the fleet before the model knows of its push
+        pushed = self._fleet.records.of("push", name=name)[-1].version.partition(":")[2]
+        return next((b.tag for b in reversed(builds) if b and b.files == files), pushed)
+
     def follow(
         self,
         name: str,
@@ -88,6 +98,8 @@ class Judge:
                 ) is None:
                     break
                 left = agreeing
+        if any(ABORTED in course.results for course in left):
+            self._fleet.judged("refusal of an aborted version")
         self._since_s[name], self.states[name] = self._fleet.now, []
         for course in left:
             if course.state not in self.states[name]:
@@ -153,7 +165,7 @@ class Judge:
         return ", ".join(
             f"{machine} has {found} of {state.name} and not {state.active.get(machine)}"
             for machine in self._conditions.machines
-            if (found := self._active(machine, state.name)) != state.active.get(machine)
+            if (found := self._active(machine, state.name)) != state.files_on(machine)
         )
 
     def _wrong_hooks(self, course: Course) -> str:
@@ -179,9 +191,14 @@ class Judge:
 
     # --- commands --------------------------------------------------------------------------------
 
-    def _build(self, facts: dict[str, Any]) -> str | None:
+    def _other_build(self, facts: dict[str, Any], build: Build | None) -> str:
+        """What a result names, unless it is this build. A text has only the tag, and a preview only
+        the files."""
         content = self._fleet.records.contents.get(facts.get("artifact"))
-        return content and content.about
+        said = facts.get("reference", "").partition(":")[2], content and content.about
+        pairs = zip(said, build or ("", ""), strict=True)
+        agrees = any(said) == bool(build) and all(own == part for own, part in pairs if own)
+        return "" if agrees else str(Build(*said)) if any(said) else "nothing"
 
     def _wrong_target(self, command: Command, result: Result) -> str | None:
         facts = result_of(command)
@@ -191,10 +208,10 @@ class Judge:
             facts = {"artifact": facts.get("rollback_artifact")}
         elif result.target is None and result.code == 0:  # it may name what stays active
             return ""
-        if (target := self._build(facts)) != result.target:
+        if target := self._other_build(facts, result.target):
             return f"leads to {target} and not to {result.target}"
-        undone_to = self._build(facts.get("rollback") or {})
-        if result.is_alone and undone_to != result.undone_to:
+        undone_to = self._other_build(facts.get("rollback") or {}, result.undone_to)
+        if result.is_alone and undone_to:
             return f"is undone to {undone_to} and not to {result.undone_to}"
         return ""
 
@@ -218,7 +235,7 @@ class Judge:
         return f"does not say '{count}'" * (count not in said and not self._away())
 
     def _away(self) -> set[str]:
-        return {name for name, machine in self._conditions.machines.items() if machine.is_away}
+        return {name for name, machine in self._conditions.machines.items() if machine.is_off}
 
     def _wrong_machines(self, command: Command, result: Result) -> str | None:
         if result.failed is None or not result.is_alone or "text" in command.arguments:
@@ -234,16 +251,10 @@ class Judge:
         return f"counts {done} machines as done and not {result.done}" * (done != result.done)
 
     def _wrong_names(self, command: Command, result: Result) -> str | None:
-        """A version is named by one of its tags, or by its id if it has none."""
         if result.left is None or not result.is_alone or "text" in command.arguments:
             return None
-        facts, states = result_of(command), self.states[command.name]
-        for field, build in (("reference", result.target), ("left", result.left)):
-            tags = {f"{s.name}:{t}" for s in states for t, b in s.versions.items() if b == build}
-            is_tagged = all(build in state.versions.values() for state in states)
-            if is_tagged and facts.get(field) not in tags:
-                return f"gives {facts.get(field)!r} as '{field}' and not {sorted(tags)}"
-        return ""
+        said, left = result_of(command).get("left"), f"{command.name}:{result.left.tag}"
+        return f"says that it has left {said!r} and not {left}" * (said != left)
 
     def _wrong_end(self, command: Command, result: Result) -> str | None:
         """A command that waits for machines ends with 0 only after their hooks."""

@@ -6,7 +6,7 @@ from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.views_asking import Asking
 from tests.fleets.fleet import Fleet
 from tests.fleets.releasing.hooks import Hooks
-from tests.fleets.releasing.model import Conditions, Course, Machine, State
+from tests.fleets.releasing.model import Build, Conditions, Course, Machine, State
 
 PROTECTED_MAX = 5
 """So many versions may stay besides those that `keep` counts."""
@@ -21,16 +21,17 @@ class Kept:
         self._asking, self._rng = Asking(fleet), fleet.world.generator("kept")
         self._history: list[dict[str, Any]] = []
         self._named: dict[str, str | None] = {}
-        """The build of each published name."""
+        """The files of each published name."""
 
     def read(self, name: str) -> None:
         """Ask one of the origins."""
-        origin = self._fleet.hosts[self._rng.choice(self._fleet.shape.origins)]
+        origins = self._conditions.working(self._fleet.shape.origins)
+        origin = self._fleet.hosts[self._rng.choice(origins)]
         self._history = self._asking.api(origin, f"histories/{name}")["history"]["activations"]
         names = self._asking.api(origin, "names")
-        self._named = {record["reference"]: self._build(record["artifact"]) for record in names}
+        self._named = {record["reference"]: self._files(record["artifact"]) for record in names}
 
-    def _build(self, artifact: str) -> str | None:
+    def _files(self, artifact: str) -> str | None:
         """The history may have only the beginning of an id."""
         contents = self._fleet.records.contents.items()
         return next((c.about for known, c in contents if c and known.startswith(artifact)), None)
@@ -40,7 +41,7 @@ class Kept:
         wanted, said = course.state.history, self._history
         if not wanted:
             return None
-        found = [(self._build(entry["artifact"]), entry["partial"]) for entry in said[-2:]]
+        found = [(Build(e["tag"], self._files(e["artifact"])), e["partial"]) for e in said[-2:]]
         holds = found == [(entry.build, entry.is_partial) for entry in wanted[-2:]]
         holds = holds and said[-1]["result"] == wanted[-1].result
         if holds and len(wanted) > 1:
@@ -52,7 +53,7 @@ class Kept:
         machines = [
             machine
             for machine in self._conditions.machines.values()
-            if hosts[machine.name].follows(state.name) and not (machine.is_flat or machine.is_away)
+            if hosts[machine.name].follows(state.name) and not (machine.is_flat or machine.is_off)
         ]
         wrong = (self._wrong_on(machine, state) for machine in machines)
         return ", ".join(filter(None, wrong)) if machines else None
@@ -60,19 +61,21 @@ class Kept:
     def _wrong_on(self, machine: Machine, state: State) -> str:
         host, name = self._fleet.hosts[machine.name], state.name
         present = {c.about for c in self._installed.views[machine.name, name][-1].present}
-        needed = {*state.versions.values()}
+        needed = {build.files for build in state.versions.values()}
         if machine.keep:
             pointers = (f"{name}:current", f"{name}:previous")
-            pointed = {build for tag, build in self._named.items() if tag.startswith(pointers)}
+            pointed = {files for tag, files in self._named.items() if tag.startswith(pointers)}
             good = [r for r in self._hooks.of(name) if r.machine == host.name and not r.has_failed]
-            needed &= {state.tags.get(state.pushed_last), *pointed, *(r.build for r in good[-1:])}
+            builds = state.tags.get(state.pushed_last), *(run.build for run in good[-1:])
+            needed &= pointed | {build.files for build in builds if build}
         if lacking := needed - present - machine.lacks - self._conditions.unsaved:
             return f"{machine.name} lacks {sorted(lacking)}"
         for push in self._fleet.records.of("push"):  # the other name keeps by its own rules
             if push.name != name and host.follows(push.name):
                 present.discard(push.arguments["content"].about)
-        named = {build for tag, build in self._named.items() if tag.startswith(f"{name}:")}
-        if removed := (present & state.removed) - named - {state.active.get(machine.name)}:
+        named = {files for tag, files in self._named.items() if tag.startswith(f"{name}:")}
+        unwanted = {build.files for build in state.removed} - named - {state.files_on(machine.name)}
+        if removed := present & unwanted:
             return f"{machine.name} still has {sorted(removed)}"
         is_surplus = machine.keep and len(present) > machine.keep + PROTECTED_MAX
         return f"{machine.name} keeps {sorted(present)}" * bool(is_surplus)

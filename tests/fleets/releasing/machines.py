@@ -1,6 +1,8 @@
 """What happens to the machines between the commands."""
 
+import contextlib
 import shutil
+import signal
 import threading
 import time
 from collections.abc import Callable, Iterable
@@ -27,7 +29,7 @@ RETRIES_S = 330.0
 def described(host: Host) -> Machine:
     is_canary = "wave=canary" in host.settings.get("label", ())
     follow, keep = host.settings["follow"], host.settings.get("keep", 0)
-    return Machine(host.name, host.layout == "flat", follow, is_canary, keep)
+    return Machine(host.name, host.layout == "flat", follow, is_canary, keep, host.is_ephemeral)
 
 
 class Machines(Faults):
@@ -36,7 +38,8 @@ class Machines(Faults):
     ) -> None:
         super().__init__(fleet, installed)
         self._judge, self._machines = judge, conditions.machines
-        self._unsaved = conditions.unsaved
+        self._conditions, self._image_token = conditions, ""
+        self._tracker_loss = contextlib.ExitStack()
         self._backup, self._backed_up = fleet.world.folder / "backup", set[str]()
         self._restored_s = -RETURNS_S
         self.full = ""
@@ -44,7 +47,7 @@ class Machines(Faults):
 
     @property
     def away(self) -> list[str]:
-        return [name for name, machine in self._machines.items() if machine.is_away]
+        return [name for name, machine in self._machines.items() if machine.is_off]
 
     @property
     def delay_s(self) -> float:
@@ -52,7 +55,7 @@ class Machines(Faults):
         return max(0.0, self._restored_s + RETURNS_S - self._fleet.now)
 
     def _is_running(self, machine: str) -> bool:
-        return machine in self._machines and not self._machines[machine].is_away
+        return machine in self._machines and not self._machines[machine].is_off
 
     def let_origins_agree(self) -> None:
         """A command, or a machine that starts, believes the first origin that it asks."""
@@ -69,36 +72,96 @@ class Machines(Faults):
         for name, one in self._machines.items():
             one.is_sick = name in machines
 
-    def join(self, machine: str) -> None:
-        if machine not in self._fleet.hosts:
-            self.let_origins_agree()
-            self._judge.note(f"{machine} joins")
-            self._machines[machine] = described(self._fleet.join(machine))
-            self._arrive(machine)
+    def join(self, machine: str, is_ephemeral: bool = False) -> None:
+        fleet = self._fleet
+        if machine in fleet.hosts:
+            return
+        if is_ephemeral and not self._image_token:
+            self._image_token = fleet.new_token("join", "--ephemeral", "--uses=10")
+        self.let_origins_agree()
+        self._judge.note(f"{machine} joins")
+        host = fleet.join(machine, starts=False)
+        if is_ephemeral:
+            del host.env["STREW_FLEET_KEY"], host.env["STREW_TRUST"]
+            host.env["STREW_JOIN_TOKEN"], host.is_ephemeral = self._image_token, True
+        self._machines[machine], host.stops = described(host), 0
+        fleet.start_service(host)
+        self._arrive(machine)
 
     def leave(self, machines: list[str], is_orderly: bool) -> None:
         for machine in filter(self.may_stop, machines):
-            self.go_away(machine, is_orderly=is_orderly)
-            self._machines[machine].is_away = True
+            self.go_away(machine, "stop" if is_orderly else "kill")
+            self.note_off(machine, is_orderly=is_orderly)
         time.sleep(NOTICED_S[is_orderly])
 
     def may_stop(self, machine: str) -> bool:
         return self._is_running(machine) and machine != self.full
 
-    def go_away(self, machine: str, *, is_orderly: bool) -> None:
-        self._judge.note(f"{machine} leaves")
+    def go_away(self, machine: str, way: str) -> None:
+        """The `way` is "stop", "kill", "freeze" or "power". Only the first is orderly."""
+        self._judge.note(f"{machine} leaves: {way}")
         host = self._fleet.hosts[machine]
         host.stops += 1
-        self.stop(host) if is_orderly else host.service.kill()
+        if way == "stop":
+            self.stop(host)
+        elif way == "power":
+            self._world.switch_off(host.machine)
+        else:
+            self.signal_all(machine, signal.SIGKILL if way == "kill" else signal.SIGSTOP)
+
+    def signal_all(self, machine: str, number: int) -> None:
+        """Send a signal to a node and its hooks."""
+        for process in list(self._world.processes.values()):
+            if process.machine.name == machine:
+                process.send_signal(number)
+
+    def note_off(self, machine: str, *, is_orderly: bool) -> None:
+        self._machines[machine].is_off, self._machines[machine].has_said_goodbye = True, is_orderly
+
+    def drop_ephemeral(self) -> None:
+        """Expect no report any more of the ephemeral machines that are off, and not away."""
+        states = [state for states in self._judge.states.values() for state in states]
+        for machine in self.away:
+            if states and not any(state.is_away(self._machines[machine]) for state in states):
+                self._fleet.retire(machine)
+                self.drop(machine)
+
+    def lose_tracker(self, machine: str, is_cut_off: bool, since_s: float) -> None:
+        """It stops, or it loses its way to all machines but the one that runs the commands. That
+        was `since_s` ago when the next step begins."""
+        if self._conditions.lost_tracker:
+            return
+        self.let_origins_agree()
+        self._judge.note(f"{machine} {'is cut off' if is_cut_off else 'stops'}")
+        self._conditions.lost_tracker, enter = machine, self._tracker_loss.enter_context
+        if is_cut_off:
+            own = enter(self.disturbing("partition", machine)).machine
+            cuts = [(own, host.machine) for host in self._fleet.servers if host.name != machine]
+            enter(self.cutting(cuts + [(other, own) for own, other in cuts]))
+        else:
+            self.stop(enter(self.stopping("restart", machine)))
+        time.sleep(since_s)
+
+    def repair_tracker(self) -> None:
+        """Its return changes nothing on the machines."""
+        if machine := self._conditions.lost_tracker:
+            self._judge.note(f"{machine} is back")
+            self._tracker_loss.close()
+            self._conditions.lost_tracker = ""
+            time.sleep(RETURNS_S)
+            for name in self._judge.states:
+                self._judge.follow(name, Course.settle)
 
     def come_back(self) -> None:
-        for machine in self.away:
+        for machine in (name for name in self.away if not self._machines[name].is_ephemeral):
             self.let_origins_agree()
             self._judge.note(f"{machine} returns")
             host = self._fleet.hosts[machine]
             host.stops -= 1
+            if not host.machine.is_on:
+                self._world.switch_on(host.machine)
             self._fleet.start_service(host)
-            self._machines[machine].is_away = False
+            self._machines[machine].is_off = False
             self._arrive(machine)
 
     def reboot(self, machine: str) -> None:
@@ -182,7 +245,7 @@ class Machines(Faults):
             present = {c.about for c in self._installed.views[machine.name, name][-1].present}
             for state in states[:1] if self._fleet.hosts[machine.name].follows(name) else ():
                 wanted = {state.wanted(machine)} if machine.is_flat else {*state.versions.values()}
-                if (wanted & machine.lacks) - present:
+                if ({build.files for build in wanted if build} & machine.lacks) - present:
                     return True
         return False
 
@@ -210,5 +273,5 @@ class Machines(Faults):
             copy_folder(self._backup, host.data)
             self._delay(self._machines, nodes_take_s, self.restart if nodes_stop else self.pause)
             time.sleep(1.5 * (nodes_stop == "before"))
-        self._unsaved |= self._pushed() - self._backed_up
+        self._conditions.unsaved |= self._pushed() - self._backed_up
         time.sleep(1.0)

@@ -5,7 +5,8 @@ which a step can go from a state. Where a command is killed, or the manual leave
 course calls `choose`, and `courses` tries each answer. The judge keeps those that agree with what
 it saw.
 
-A build is what a version contains. Two tags may name one build, and the history is about builds.
+A version is a tag. A build is a tag with the files that one push gave it, and the history is about
+builds.
 """
 
 import contextlib
@@ -14,12 +15,20 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import combinations
-from typing import Any
+from itertools import combinations, takewhile
+from typing import Any, NamedTuple
 
-NOT_FOUND, USAGE, PARTIAL, REFUSED = 3, 2, 8, 9
+USAGE, NOT_FOUND, UNAVAILABLE, PARTIAL, REFUSED = 2, 3, 5, 8, 9
 
 HISTORY_LENGTH = 10
+
+
+class Build(NamedTuple):
+    tag: str
+    files: str
+
+    def __repr__(self) -> str:
+        return f"{self.tag} ({self.files})"
 
 
 @dataclass
@@ -29,19 +38,24 @@ class Machine:
     patterns: Sequence[str]
     is_canary: bool = False
     keep: int = 0
-    is_away: bool = False
+    is_ephemeral: bool = False
+    is_off: bool = False
+    has_said_goodbye: bool = False
+    """It has stopped in order."""
     is_sick: bool = False
     """All its hooks fail."""
     lacks: set[str] = field(default_factory=set)
-    """The builds for which its disk has no room."""
+    """The files for which its disk has no room."""
 
 
 @dataclass
 class Activation:
-    build: str
+    build: Build
     is_partial: bool
     result: str = "unknown"
     is_rolled_back: bool = False
+    is_aborted: bool = False
+    """`strew rollback` has left it before its rollout had ended."""
 
 
 @dataclass
@@ -53,18 +67,18 @@ class Rollback:
 @dataclass
 class State:
     name: str
-    tags: dict[str, str] = field(default_factory=dict)
+    tags: dict[str, Build] = field(default_factory=dict)
     """The build of each tag, and of `current` and of the waves. The newest comes last."""
-    removed: set[str] = field(default_factory=set)
-    gone: set[str] = field(default_factory=set)
+    removed: set[Build] = field(default_factory=set)
+    gone: set[Build] = field(default_factory=set)
     """Builds that have lost their tag and their files, or have left the history."""
-    waves: list[tuple[str, frozenset[str], str]] = field(default_factory=list)
+    waves: list[tuple[str, frozenset[str], Build]] = field(default_factory=list)
     """The word, the machines and the build of each wave in force. The newest comes last."""
     history: list[Activation] = field(default_factory=list)
     rollback: Rollback | None = None
     """The last change, if that was a rollback."""
     is_rolling_out: bool = False
-    active: dict[str, str] = field(default_factory=dict)
+    active: dict[str, Build] = field(default_factory=dict)
     failed: set[str] = field(default_factory=set)
     """The machines on which the hook of the active build has failed."""
     unfinished: set[str] = field(default_factory=set)
@@ -73,24 +87,34 @@ class State:
     """The tag; empty if an activation may have published another one again."""
 
     @property
-    def current(self) -> str | None:
+    def current(self) -> Build | None:
         return self.tags.get("current")
 
     @property
-    def versions(self) -> dict[str, str]:
+    def versions(self) -> dict[str, Build]:
         return {tag: build for tag, build in self.tags.items() if not tag.startswith("current")}
 
     @property
     def is_partial(self) -> bool:
         return bool(self.history) and self.history[-1].is_partial
 
-    def wanted(self, machine: Machine) -> str | None:
+    def wanted(self, machine: Machine) -> Build | None:
         if machine.is_flat and f"{self.name}:*" in machine.patterns:
             return next(reversed(self.tags.values()), None)
         waves = (build for _, members, build in reversed(self.waves) if machine.name in members)
         return next(waves, self.current)
 
-    def is_removed(self, build: str) -> bool:
+    def files_on(self, machine: str) -> str | None:
+        return self.active[machine].files if machine in self.active else None
+
+    def is_away(self, machine: Machine) -> bool:
+        """An ephemeral machine is away only if it fell silent during the activation in force."""
+        if not (machine.is_off and machine.is_ephemeral):
+            return machine.is_off
+        is_due = machine.name in self.unfinished and not machine.has_said_goodbye
+        return is_due and self.wanted(machine) == self.active[machine.name]
+
+    def is_removed(self, build: Build) -> bool:
         return build in self.removed | self.gone and build not in self.versions.values()
 
     def has_failed(self, entry: Activation) -> bool:
@@ -101,7 +125,7 @@ class State:
 
     def replaced(self) -> list[Activation]:
         """The last activation on all machines of each build but the current one, newest first."""
-        last: dict[str, Activation] = {}
+        last: dict[Build, Activation] = {}
         for entry in reversed(self.history):
             if not entry.is_partial and entry.build != self.current:
                 last.setdefault(entry.build, entry)
@@ -115,11 +139,11 @@ class Result:
     Unless it `is_alone`, it may see another command's work, so only code and target are known."""
 
     code: int | None
-    target: str | None = None
+    target: Build | None = None
     words: tuple[str, ...] = ()
     failed: frozenset[str] | None = None
-    undone_to: str | None = None
-    left: str | None = None
+    undone_to: Build | None = None
+    left: Build | None = None
     awaited: frozenset[str] = frozenset()
     is_alone: bool = True
     excused: int = 0
@@ -131,6 +155,7 @@ class Result:
 
 
 INTERRUPTED = Result(None)
+ABORTED = Result(REFUSED, words=("aborted", "--force"))
 
 
 class _Interrupted(Exception):
@@ -143,13 +168,18 @@ class Conditions:
 
     machines: dict[str, Machine]
     bad: set[tuple[str, str]]
-    """The names and builds whose hook fails on all machines."""
+    """The names and files whose hook fails on all machines."""
     fails_once: str = ""
     """The machine whose next hook fails."""
-    stops_in_hook: str = ""
-    """The machine that goes away during its next hook."""
+    stop_in_hook: dict[str, bool] = field(default_factory=dict)
+    """The machines that stop during their next hook, and whether they do so in order."""
     unsaved: set[str] = field(default_factory=set)
-    """The builds whose files a restored tracker has not found in its backup."""
+    """The files that a restored tracker has not found in its backup."""
+    lost_tracker: str = ""
+    """The tracker that has stopped, or that only commands reach."""
+
+    def working(self, origins: Sequence[str]) -> list[str]:
+        return [origin for origin in origins if origin != self.lost_tracker]
 
 
 class Course:
@@ -157,8 +187,8 @@ class Course:
         self.state, self._conditions = copy.deepcopy((state, conditions))
         self.answers, self.widths = answers, []
         self.results: list[Result] = []
-        self.must_run: set[tuple[str, str]] = set()
-        self.may_run: set[tuple[str, str]] = set()
+        self.must_run: set[tuple[str, Build]] = set()
+        self.may_run: set[tuple[str, Build]] = set()
         """The machines and builds whose hooks run in this step."""
         self._may_be_cut = self._may_have_finished = False
 
@@ -188,33 +218,40 @@ class Course:
 
     def _followers(self, tag: str = "current", *, away: bool = False) -> list[Machine]:
         patterns = {f"{self.state.name}:*", f"{self.state.name}:{tag}"}
-        machines = self._conditions.machines.values()
-        return [m for m in machines if patterns & {*m.patterns} and m.is_away == away]
+        machines = [m for m in self._conditions.machines.values() if patterns & {*m.patterns}]
+        return [m for m in machines if (self.state.is_away(m) if away else not m.is_off)]
+
+    def _counted(self, listed: Sequence[Machine]) -> list[Machine]:
+        """A command keeps the machines that were listed when it began, unless they are forgotten,
+        or are ephemeral and say goodbye."""
+        known, failed = self._conditions.machines, self.state.failed
+        excused = {m.name for m in listed if m.is_ephemeral and m.has_said_goodbye} - failed
+        return [m for m in listed if m.name in known and m.name not in excused]
 
     def settle(self, again: Sequence[Machine] = ()) -> None:
         """Running machines change to what they should have. `again` repeat a failed hook."""
         state = self.state
         for machine in self._followers():
             build = state.wanted(machine)
-            if build is None or build in machine.lacks:
+            if build is None or build.files in machine.lacks:
                 continue
             is_due = machine.name in state.unfinished | (state.failed & _names(again))
             if is_due or build != state.active.get(machine.name):
                 self._run_hook(machine, build)
         self._note_result()
 
-    def _run_hook(self, machine: Machine, build: str) -> None:
+    def _run_hook(self, machine: Machine, build: Build) -> None:
         state, conditions = self.state, self._conditions
         state.active[machine.name] = build
         self.must_run.add((machine.name, build))
         state.failed.discard(machine.name)
         state.unfinished.discard(machine.name)
-        if conditions.stops_in_hook == machine.name:
+        if machine.name in conditions.stop_in_hook:
             state.unfinished.add(machine.name)
-            machine.is_away = True
+            self.lose(machine.name, is_orderly=conditions.stop_in_hook[machine.name])
             return
         is_unlucky = conditions.fails_once == machine.name
-        if is_unlucky or machine.is_sick or (state.name, build) in conditions.bad:
+        if is_unlucky or machine.is_sick or (state.name, build.files) in conditions.bad:
             state.failed.add(machine.name)
         if is_unlucky:
             conditions.fails_once = ""
@@ -241,7 +278,8 @@ class Course:
         """A machine has joined or returned. Nobody can tell whether a share includes it."""
         state, new = self.state, self._conditions.machines[machine]
         for place, (word, members, build) in enumerate(state.waves):
-            if machine not in members and word != "canary" and not new.is_flat and self.maybe():
+            may_enter = machine not in members and not new.is_flat
+            if may_enter and (new.is_canary if word == "canary" else self.maybe()):
                 state.waves[place] = word, members | {machine}, build
         if new.is_flat:  # it may learn of a version before it learns of `current`
             self.may_run |= {(machine, build) for build in state.tags.values()}
@@ -252,21 +290,32 @@ class Course:
     def retire(self, machine: str) -> None:
         self._conditions.machines.pop(machine, None)
 
-    def _failed(self, machines: Sequence[Machine], build: str) -> frozenset[str]:
-        failed = self.state.failed
-        return frozenset(m.name for m in machines if m.name in failed or build in m.lacks)
+    def lose(self, machine: str, *, is_orderly: bool) -> None:
+        lost = self._conditions.machines[machine]
+        lost.is_off, lost.has_said_goodbye = True, is_orderly
 
-    def _code(self, has_failed: bool, fails_if_away: bool, tag: str = "current") -> int:
-        is_away = fails_if_away and self._followers(tag, away=True)
-        return PARTIAL if has_failed or is_away else 0
+    def _failed(self, machines: Sequence[Machine], build: Build) -> frozenset[str]:
+        failed = self.state.failed
+        return _names(
+            [m for m in machines if m.is_off or m.name in failed or build.files in m.lacks]
+        )
+
+    def _code(
+        self, listed: list[Machine], has_failed: bool, fails_if_away: bool, tag: str = "current"
+    ) -> int:
+        """Reaching none of the machines that follow the name is no success."""
+        away = self._followers(tag, away=True)
+        reaches_none = (listed or away) and not self._counted(listed)
+        misses_one = fails_if_away and not all(machine.is_ephemeral for machine in away)
+        return PARTIAL if has_failed or reaches_none or misses_one else 0
 
     # --- changes ---------------------------------------------------------------------------------
 
-    def _publish(self, tag: str, build: str) -> None:
+    def _publish(self, tag: str, build: Build) -> None:
         self.state.tags.pop(tag, None)
         self.state.tags[tag] = build
 
-    def _record(self, build: str, *, is_partial: bool) -> None:
+    def _record(self, build: Build, *, is_partial: bool) -> None:
         """An activation of the same build as the last one continues that."""
         state = self.state
         if state.history and state.history[-1].build == build:
@@ -275,19 +324,30 @@ class Course:
             state.history.append(Activation(build, is_partial))
             state.rollback = None
 
-    def _make_current(self, build: str) -> None:
+    def _make_current(self, build: Build) -> None:
         state = self.state
         state.waves = []
         state.tags = state.versions | {"current": build}
         self._record(build, is_partial=False)
         self.settle(self._followers())
 
+    def _remembered(self, tag: str) -> Activation | None:
+        """The last activation of a tag, unless it has left the history."""
+        history = self.state.history
+        own = [place for place, entry in enumerate(history) if entry.build.tag == tag]
+        if not own:
+            return None
+        is_old = len(history) > HISTORY_LENGTH and own[-1] < len(history) - HISTORY_LENGTH // 2
+        return None if is_old and self.maybe() else history[own[-1]]
+
     def push(
-        self, tag: str, build: str, *, stages=False, waits=False, fails_if_away=False, expects=0
+        self, build: Build, *, stages=False, waits=False, fails_if_away=False, expects=0
     ) -> Result:
         """With `expects`, that many machines must succeed, and none may fail."""
-        state = self.state
-        followers = self._followers(tag)
+        state, tag = self.state, build.tag
+        listed = followers = self._followers(tag)
+        if not stages and (before := self._remembered(tag)) and before.is_aborted:
+            return ABORTED
         if stages and any(m.is_flat for m in followers + self._followers(tag, away=True)):
             return Result(REFUSED, words=("would install",))
         self._publish(tag, build)
@@ -295,19 +355,22 @@ class Course:
         state.removed.discard(build)
         state.gone.discard(build)
         if stages:
-            failed = frozenset(machine.name for machine in followers if build in machine.lacks)
+            failed = frozenset(
+                machine.name for machine in followers if build.files in machine.lacks
+            )
         else:
             if any(not machine.is_flat for machine in followers):
                 self._point()
+            listed = self._followers()
             self._make_current(build)
             state.is_rolling_out = False
-            followers, tag = self._followers(), "current"
+            followers, tag = self._counted(listed), "current"
             failed = self._failed(followers, build)
             if state.rollback and not failed:
                 state.rollback.has_succeeded |= self.maybe()
         if not waits:
             return Result(0, build)
-        code = self._code(bool(failed) or len(followers) < expects, fails_if_away, tag)
+        code = self._code(listed, bool(failed) or len(followers) < expects, fails_if_away, tag)
         return Result(code, build, failed=failed, awaited=_names(followers))
 
     def remove(self, tag: str) -> Result:
@@ -324,6 +387,7 @@ class Course:
         *,
         waves: Sequence[str] = ("100%",),
         undoes: bool = False,
+        forces: bool = False,
         max_failed: int | str = 0,
         quorum: int | None = None,
         fails_if_away: bool = False,
@@ -333,6 +397,8 @@ class Course:
         state, build = self.state, self.state.tags.get(tag)
         if build is None:
             return Result(NOT_FOUND)
+        if (before := self._remembered(tag)) and before.is_aborted and not forces:
+            return ABORTED
         if self._are_files_gone(build):
             return Result(NOT_FOUND)
         state.pushed_last *= tag == state.pushed_last
@@ -340,59 +406,83 @@ class Course:
             return refusal
         left, reached = state.current, set[str]()
         had_ended = build == state.current and not state.is_rolling_out
+        listed = self._followers()
         for word in waves:
-            meant = self._begin_wave(word, build)
+            meant = self._begin_wave(word, build, self._counted(listed))
             state.is_rolling_out = not had_ended
             self._point()
-            members = [machine for machine in meant if build not in machine.lacks]
-            failed, new = self._failed(members, build), _names(members) - reached
-            reached |= new
-            allowed = max_failed
-            if isinstance(max_failed, str):
-                allowed = len(members) * int(max_failed.removesuffix("%")) // 100
-            if len(failed) > allowed or (word != "100%" and new and new <= failed):
-                return self._stop(build, word, undoes=undoes, had_ended=had_ended)
-            if in_pause and word != waves[-1]:
+            members = [machine for machine in meant if build.files not in machine.lacks]
+            witnesses = _names(members) - reached if word != "100%" else frozenset()
+            reached |= _names(members)
+            has_failed = partial(self._has_wave_failed, build, members, witnesses, max_failed)
+            if in_pause and word != waves[-1] and not has_failed():
                 in_pause()
                 in_pause = None
                 if state.history[-1].build != build:
-                    return Result(PARTIAL, build, ("activated meanwhile",))
+                    return Result(PARTIAL, build, ("meanwhile",))
+            if has_failed():
+                return self._stop(
+                    build,
+                    word,
+                    has_machines=bool(self._counted(members)),
+                    undoes=undoes,
+                    had_ended=had_ended,
+                )
         self._point(is_last=True)
-        state.is_rolling_out &= waves[-1] != "100%"
-        code = self._code(False, fails_if_away)
+        state.is_rolling_out = False
+        meant, members = self._counted(meant), self._counted(members)
+        words = ("rolled back",) * bool(before and before.is_rolled_back and not forces)
+        code = self._code(listed, False, fails_if_away)
         if state.rollback and code == 0:
             state.rollback.has_succeeded = True
         left = left if left != build else None
-        result = Result(code, build, failed=failed, left=left, awaited=_names(members))
+        result = Result(
+            code, build, words, self._failed(members, build), left=left, awaited=_names(members)
+        )
         return replace(result, excused=len(meant) - len(members))
 
-    def _refusal(self, build: str, waves: Sequence[str], quorum: int | None) -> Result | None:
+    def _has_wave_failed(
+        self, build: Build, listed: list[Machine], witnesses: frozenset[str], allowed: int | str
+    ) -> bool:
+        """Whatever is `allowed`, one machine must succeed, and one of the `witnesses`."""
+        members = self._counted(listed)
+        failed, needed = (
+            self._failed(members, build),
+            witnesses & _names(members) or _names(members),
+        )
+        if isinstance(allowed, str):
+            allowed = len(members) * int(allowed.removesuffix("%")) // 100
+        if not members:  # it is enough that one has succeeded before it left
+            return bool(listed) and _names(listed) <= self.state.unfinished
+        return len(failed) > allowed or needed <= failed
+
+    def _refusal(self, build: Build, waves: Sequence[str], quorum: int | None) -> Result | None:
         running = self._followers()
         if list(waves) != ["100%"] and any(m.is_flat for m in running + self._followers(away=True)):
             return Result(REFUSED, words=("would install",))
         if "canary" in waves and not any(machine.is_canary for machine in running):
             return Result(USAGE, words=("wave=canary",))
         staging = [machine for machine in running if not machine.is_flat]
-        having = [machine for machine in staging if build not in machine.lacks]
+        having = [machine for machine in staging if build.files not in machine.lacks]
         if len(having) < (len(staging) if quorum is None else quorum):
             return Result(PARTIAL)
         if "canary" in waves and not any(machine.is_canary for machine in having):
             return Result(PARTIAL, words=("no machine of wave",))
         return None
 
-    def _begin_wave(self, word: str, build: str) -> list[Machine]:
-        """Returns its running machines."""
-        state, running = self.state, self._followers()
+    def _begin_wave(self, word: str, build: Build, running: list[Machine]) -> list[Machine]:
+        """Returns its machines among those that were `running` when the rollout began."""
+        state = self.state
         if word == "100%":
             self._make_current(build)
             return running
         if word == "canary":
             names = {m.name for m in self._conditions.machines.values() if m.is_canary}
         else:
-            ready = [machine.name for machine in running if build not in machine.lacks]
+            ready = [machine.name for machine in running if build.files not in machine.lacks]
             count = math.ceil(len(ready) * int(word.removesuffix("%")) / 100)
             names = set(self.choose(list(combinations(ready, count))))
-            names |= {m.name for m in running if build in m.lacks and self.maybe()}
+            names |= {m.name for m in running if build.files in m.lacks and self.maybe()}
         members = [machine for machine in running if machine.name in names]
         if build == state.current and not state.is_partial:
             # the failed hooks of later waves may run again at once
@@ -404,15 +494,17 @@ class Course:
             self.settle(members)
         return members
 
-    def _stop(self, build: str, word: str, *, undoes: bool, had_ended: bool) -> Result:
+    def _stop(
+        self, build: Build, word: str, *, has_machines: bool, undoes: bool, had_ended: bool
+    ) -> Result:
         state = self.state
-        words = ("failed to activate", *[f"stopped at wave {word}"] * (word != "100%"))
+        why = "failed to activate" if has_machines else "have left"
+        words = (why, *[f"stopped at wave {word}"] * (word != "100%"))
         target = None
         if undoes and not had_ended:
             target = state.current if state.is_partial else self._before_rollout()
         if target is None or self._are_files_gone(target):
-            # whether a rollout has ended that has reached all machines, and has failed there
-            state.is_rolling_out &= word != "100%" or self.maybe()
+            state.is_rolling_out = False
             return Result(PARTIAL, build, words + ("not rolled back",) * undoes)
         state.history[-1].result = "failed"
         failed = self._go_back(target)
@@ -421,7 +513,7 @@ class Course:
         state.rollback.has_succeeded = not failed
         return Result(PARTIAL, build, (*words, "; rolled back"), undone_to=target)
 
-    def _before_rollout(self) -> str | None:
+    def _before_rollout(self) -> Build | None:
         before = next(iter(self.state.replaced()), None)
         if before is None or before.is_rolled_back or self.state.is_removed(before.build):
             return self._way_back()
@@ -429,13 +521,15 @@ class Course:
 
     # --- rollbacks -------------------------------------------------------------------------------
 
-    def _way_back(self) -> str | None:
+    def _way_back(self, leaving: str = "") -> Build | None:
         """The last earlier build that was on all machines, and was not removed, has not failed and
-        was not rolled back."""
+        was not rolled back. It does not have the tag that the rollback is `leaving`."""
         state = self.state
-        if state.is_partial:
+        if state.is_partial and not (state.current and state.current.tag == leaving):
             return state.current
         for place, entry in enumerate(state.replaced()):
+            if entry.build.tag == leaving:
+                continue
             if entry.is_rolled_back or state.has_failed(entry) or state.is_removed(entry.build):
                 continue
             if place and entry.build not in state.versions.values() and self.maybe():
@@ -444,13 +538,13 @@ class Course:
                 return entry.build
         return None
 
-    def _are_files_gone(self, build: str) -> bool:
+    def _are_files_gone(self, build: Build) -> bool:
         """A machine with the layout flat, or with `keep`, may have only its active version."""
-        active = self.state.active
         stores = (
-            not (m.is_flat or m.keep) or active.get(m.name) == build for m in self._followers()
+            not (m.is_flat or m.keep) or self.state.files_on(m.name) == build.files
+            for m in self._followers()
         )
-        return build in self._conditions.unsaved and not any(stores) and self.maybe()
+        return build.files in self._conditions.unsaved and not any(stores) and self.maybe()
 
     def _may_be_forgotten(self, entry: Activation) -> bool:
         """The last two good versions stay in the history."""
@@ -459,7 +553,7 @@ class Course:
         good = {other.build for other in later if not other.is_partial and other.result != "failed"}
         return len(later) >= HISTORY_LENGTH and len(good) >= 2
 
-    def _go_back(self, target: str, *, is_return: bool = False) -> frozenset[str]:
+    def _go_back(self, target: Build, *, is_return: bool = False) -> frozenset[str]:
         """Returns the machines that fail."""
         state, left = self.state, self.state.history[-1]
         left.is_rolled_back = not is_return
@@ -467,7 +561,7 @@ class Course:
         state.rollback, state.is_rolling_out = Rollback(left), False
         return self._failed(self._followers(), target)
 
-    def _newer(self) -> str | None:
+    def _newer(self) -> Build | None:
         """The build to which a second rollback returns."""
         state = self.state
         if state.rollback is None or not (left := state.rollback.left).is_rolled_back:
@@ -477,35 +571,32 @@ class Course:
 
     def rollback(self, tag: str = "", *, further=False, fails_if_away=False) -> Result:
         state, words = self.state, ()
-        last, build = state.rollback, state.tags.get(tag)
-        is_active = build in {state.current, *(build for *_, build in state.waves)}
-        if tag and build is None:
-            return Result(NOT_FOUND)
+        last, listed = state.rollback, self._followers()
+        is_active = bool(state.history) and state.history[-1].build.tag == tag
         # a return to the newer version that has succeeded has not rolled anything back
-        is_from_tag = last and build == last.left.build
+        is_from_tag = last and tag == last.left.build.tag and not is_active
         is_from_tag = is_from_tag and (last.left.is_rolled_back or not last.has_succeeded)
         if last and (is_from_tag if tag else not last.has_succeeded):
             words = () if tag else ("continuing the rollback",)
             self._make_current(state.current)
         elif tag and not is_active:
-            entries = [entry for entry in state.history if entry.build == build]
-            is_old = len(state.history) > HISTORY_LENGTH and not any(
-                entry.build == build for entry in state.history[-HISTORY_LENGTH // 2 :]
-            )
-            if entries and entries[-1].is_rolled_back and not (is_old and self.maybe()):
+            if (entry := self._remembered(tag)) and entry.is_rolled_back:
                 return Result(0, words=("was rolled back already",))
             return Result(NOT_FOUND)
         else:
             newer = None if tag or further else self._newer()
-            if not (target := newer or self._way_back()) or self._are_files_gone(target):
+            if not (target := newer or self._way_back(tag)) or self._are_files_gone(target):
                 return Result(NOT_FOUND)
             words = ("returning to", "which was rolled back") * bool(newer)
+            state.history[-1].is_aborted = state.is_rolling_out and not newer
+            for entry in takewhile(lambda entry: entry.build != target, reversed(state.history)):
+                entry.is_rolled_back |= entry.build.tag == tag
             self._go_back(target, is_return=bool(newer))
         self._point(is_last=True)
-        failed = self._failed(self._followers(), state.current)
-        code = self._code(bool(failed), fails_if_away)
+        failed = self._failed(self._counted(listed), state.current)
+        code = self._code(listed, bool(failed), fails_if_away)
         state.rollback.has_succeeded |= code == 0
-        left, awaited = state.rollback.left.build, _names(self._followers())
+        left, awaited = state.rollback.left.build, _names(self._counted(listed))
         return Result(code, state.current, words, failed, left=left, awaited=awaited)
 
     def preview(self) -> Result:

@@ -27,8 +27,9 @@ class Releasing(Run):
         fleet, installed = self.fleet, self.installed
         conditions = Conditions({host.name: described(host) for host in fleet.nodes}, set())
         hooks = Hooks(fleet, installed, conditions)
-        self._views, self._rng = Views(fleet, installed), world.generator("looks")
         judge = Judge(fleet, installed, hooks, conditions)
+        self._views, self._conditions = Views(fleet, installed, judge.activated_tag), conditions
+        self._rng = world.generator("looks")
         machines = self._machines = Machines(fleet, installed, judge, conditions)
         glance = partial(self.look, is_brief=True)
         self.actors = [
@@ -39,18 +40,22 @@ class Releasing(Run):
 
     def take(self, step: Step) -> None:
         super().take(step)
+        self._machines.drop_ephemeral()
         if step.kind in CHANGES and not self._machines.delay_s:
             self.look(is_brief=True)
 
     def look(self, *, at: str = "", is_brief: bool = False) -> None:
         """Hold what the fleet reports to its disks and hooks."""
-        origin = at or self._rng.choice(self.fleet.shape.origins)
-        self._views.check([origin], self._machines.away, is_brief=is_brief)
+        conditions = self._conditions
+        origin = at or self._rng.choice(conditions.working(self.fleet.shape.origins))
+        away = [*self._machines.away, *filter(None, [conditions.lost_tracker])]
+        self._views.check([origin], away, is_brief=is_brief)
 
     def rest(self, for_s: float) -> None:
         time.sleep(for_s)
 
     def finish(self) -> None:
+        self._machines.repair_tracker()
         self._machines.free_disk()
         self._machines.come_back()
         self.look()

@@ -10,17 +10,26 @@ FOLLOWS_CURRENT = {"layout": "flat", "follow": ["app:current"]}
 
 JOINERS = ("node5", "node6")
 
+INSTANCES = ("instance1", "instance2", "instance3")
+"""Ephemeral machines. The first is a canary, and the last replaces those that were lost."""
+
+TRACKERS = ("10.1.0.1:7300", "10.1.0.2:7300")
+
+LOSSES = ("stop", "kill", "kill", "freeze", "power")
+"""The ways in which a machine goes away during a rollout."""
+
 IMPATIENT = "node2"
 """Its `run-timeout` is short, and its hooks fail once by not ending."""
 
 TRAITS = (
-    *("sickness", "hiccups", "bad builds", "two names", "reuse", "removals", "absence"),
+    *("sickness", "hiccups", "bad builds", "two names", "removals", "absence"),
     *("turnover", "cuts", "twins", "repeats", "full disk", "restore", "reboots"),
     *("keep", "blackout", "crashes", "bad streak", "haste"),
+    *("rebuilt tags", "equal files", "aborts", "autoscaling", "freezes", "lost tracker"),
 )
 """Each scenario has only some of these, so that they meet often."""
 
-ROUND = 3
+ROUND = 6
 """So many seeds in a row share all traits among them, so that a short range misses none."""
 
 
@@ -34,12 +43,17 @@ def draw_traits(seed: int, rng: random.Random) -> list[str]:
 
 def draw_shape(rng: random.Random, traits: list[str]) -> Shape:
     """node1 is the canary. Commands talk to node1 and node2 if there is no tracker."""
-    may_lack_tracker = not {"keep", "blackout", "restore"} & {*traits}
-    trackers = rng.choice((0,) * 3 * may_lack_tracker + (1, 1, 1, 1, 2))
+    needs_tracker = {"keep", "blackout", "restore", "autoscaling", "freezes"} & {*traits}
+    counts = (0, 0, 0, 0) * (not needs_tracker) + (1, 1, 1, 2, 2) + (2, 2) * ("freezes" in traits)
+    trackers = 2 if "lost tracker" in traits else rng.choice(counts)
     shape = Shape(trackers, rng.choice((3, 3, 4)), layout="releases")
     kind = rng.choice(["releases"] * 4 + ["current", "current", "mixed", "flat"])
     kind = "releases" if "keep" in traits or ("two names" in traits and kind == "flat") else kind
-    for name in (*shape.node_names, *JOINERS):
+    kind = "releases" if {"aborts", "autoscaling"} & {*traits} else kind
+    instances = INSTANCES * ("autoscaling" in traits)
+    # only ephemeral machines follow web then
+    is_apart = instances and "two names" not in traits and rng.random() < 0.6
+    for name in (*shape.node_names, *JOINERS, *instances):
         own: dict[str, Any] = {}
         if "keep" in traits:
             own = {"keep": rng.choice((1, 1, 2, 3))}
@@ -51,6 +65,13 @@ def draw_shape(rng: random.Random, traits: list[str]) -> Shape:
             own = rng.choice(({}, FLAT, FLAT, FOLLOWS_CURRENT))
         if name in ("node3", "node4") and "two names" in traits and rng.random() < 0.7:
             own = {"follow": ["app:*"]} | own
+        if name in instances:
+            own = own | {"follow": ["web:*" if is_apart else "app:*"]}
+            own["label"] = ["wave=canary"] * (name == INSTANCES[0])
+        elif is_apart:
+            own = {"follow": ["app:*"]} | own
+        if trackers == 2:
+            own = own | {"join": rng.sample(TRACKERS, 2)}
         timeout = "3s" if name == IMPATIENT else "10m"
         shape.settings[name] = {"run": ["hook"], "run-timeout": timeout} | own
     return shape
@@ -117,7 +138,9 @@ class _Author:
             self._add("repeat", name=name, how=hiccup)
 
     def _build(self) -> dict[str, Any]:
-        reuses = ["tag", "build"] * self._has("reuse", 0.3)
+        reuses = ["tag"] * self._has("rebuilt tags", 0.3) + ["files"] * self._has(
+            "equal files", 0.3
+        )
         reuses += ["other"] * 2 * (self._has_two_names and self._maybe(0.5))
         given = {"reuses": self._rng.choice(reuses), "pick": self._pick()} if reuses else {}
         return given | {"is_bad": self._maybe(0.25 if "bad builds" in self._traits else 0.05)}
@@ -264,12 +287,110 @@ class _Author:
         self._add("activate", name="app", how={"cut": cut}, pick=0.0, undoes=True)
         self._add("repeat", name="app", how={})
 
-    def _reuse(self) -> None:
-        """One tag is pushed again and again, or one build under two tags."""
-        for reuses in self._rng.choice((["tag"] * 3, ["build"])):
-            self._add("push", name="app", how={}, reuses=reuses)
+    def _leave_twice(self) -> None:
         for _ in range(2):
-            self._add("rollback", name="app", how={}, further=True, is_prepared=False)
+            is_tagged = self._has_tags and self._maybe(0.6)
+            given = {"leaves": "last"} if is_tagged else {"further": self._maybe(0.7)}
+            self._add("rollback", name="app", how={}, is_prepared=False, **given)
+
+    def _rebuilt_tags(self) -> None:
+        """A job runs again, and pushes other files under its tag. The last build may be staged."""
+        for _ in range(self._rng.randint(1, 3)):
+            self._add("push", name="app", how={}, reuses="tag")
+        if self._maybe(0.5):
+            self._stage(reuses="tag")
+            if self._maybe(0.5):
+                self.activate("app", pick=0.0)
+        self._leave_twice()
+
+    def _equal_files(self) -> None:
+        """A new tag has the files of the last one, or reverts to earlier ones."""
+        given = {"reuses": "files", "pick": self._rng.choice((0.0, 0.0, 0.9))}
+        if self._maybe(0.5):
+            self._add("push", name="app", how={}, **given)
+        else:
+            self._stage(**given)
+            if self._has_tags:
+                self._add("rollback", name="app", how={}, leaves="any")
+            self.activate("app", pick=0.0)
+        self._leave_twice()
+
+    def _aborts(self) -> None:
+        """Somebody rolls back while a rollout pauses, or after its command was killed. Its job runs
+        again, perhaps from the build on."""
+        self._stage()
+        rollout = {"name": "app", "pick": 0.0, "waves": ["canary", "100%"]}
+        if self._maybe(0.6):
+            self._add("activate", how={"in_pause": "rollback"}, pause_s=8, **rollout)
+        else:
+            cut = {"signal": "SIGKILL", "signal_after_s": 2.0}
+            self._add("activate", how={"cut": cut}, pause_s=8, **rollout)
+            self._add("rollback", name="app", how={}, leaves="last" * self._has_tags)
+        if self._maybe(0.6):
+            self._add("push", name="app", how={}, reuses="tag", stages=self._maybe(0.5))
+        self._add("activate", how={}, **rollout)
+        if self._maybe(0.6):
+            self._add("activate", how={}, forces=True, **rollout)
+
+    def _change(
+        self, name: str, how: dict[str, Any], staging: dict[str, Any] | None = None
+    ) -> None:
+        """Any command that changes the version on all machines, and waits for them."""
+        kind, given = self._rng.choice(("push", "activate", "activate", "rollback")), {}
+        if kind == "activate" and self._follows_all():
+            kind = "push"
+        elif kind == "activate":
+            self._add("push", name=name, how=staging or {}, stages=True)
+            given = {"pick": 0.0, "undoes": self._maybe(0.6), "max_failed": int(self._maybe(0.2))}
+        self._add(kind, name=name, how=how, **given)
+
+    def _freezes(self) -> None:
+        """A machine is busy for some seconds, and its hook may fail afterwards."""
+        rng = self._rng
+        for machine in rng.sample(self._nodes, 2):
+            times = {"since_s": rng.choice((0.0, 0.5, 3.0)), "for_s": rng.choice((4, 10, 12))}
+            how = {"frozen": {"machine": machine, **times}}
+            self._change("app", how | {"fails_once": machine * self._maybe(0.6)}, staging=how)
+
+    def _autoscaling(self) -> None:
+        """Ephemeral machines come, are lost during a rollout, and are replaced."""
+        self._traits.remove("autoscaling")
+        rng, (*first, replacement) = self._rng, INSTANCES
+        name = self._shape.settings[replacement]["follow"][0].partition(":")[0]
+        for machine in first:
+            self._add("join", machine=machine, is_ephemeral=True)
+        if name == "web":
+            self._add("push", name=name, how={})
+        way = rng.choice(LOSSES)
+        if self._maybe(0.35) and not any(map(self._is_flat, self._nodes)):
+            self._stage(name)
+            how = {"loss": {"victims": first[:1], "way": way, "in_pause": True}}
+            given = {"waves": ["canary", "100%"], "undoes": self._maybe(0.5)}
+            pause_s = 10 if way in ("stop", "kill") else 100  # the tracker must notice it by then
+            self._add("activate", name=name, how=how, pick=0.0, pause_s=pause_s, **given)
+        else:
+            victims = rng.sample(first, rng.choice((1, 2, 2)))
+            self._change(name, {"loss": {"victims": victims, "way": way}})
+        self._add("look")
+        self._add("join", machine=replacement, is_ephemeral=True)
+        self._add("push", name=name, how={}, by_guide=True)
+        self._add("leave", machines=list(INSTANCES), is_orderly=True)
+
+    def _lost_tracker(self) -> None:
+        """One of two trackers misses a release. Commands still list it."""
+        self._traits.remove("lost tracker")
+        rng, is_cut_off = self._rng, self._maybe(0.75)
+        lost, other = rng.sample(self._shape.tracker_names, 2)
+        self._add(
+            "lose_tracker", machine=lost, is_cut_off=is_cut_off, since_s=rng.choice((1, 10, 95))
+        )
+        self._add("push", name="app", how={})
+        self._change("app", {"at": f"{lost},{other}"})
+        if is_cut_off:
+            self._add("ask_lost_tracker", name="app", command=rng.choice(("push", "rollback")))
+        self._add("look")
+        self._add("repair_tracker")
+        self._add("rollback", name="app", how={"at": lost})
 
     def _stage(self, name: str = "app", **given: Any) -> None:
         self._add("push", name=name, how={}, stages=not self._follows_all(), **given)
@@ -334,12 +455,19 @@ class _Author:
         flat = list(filter(self._is_flat, self._nodes)) if self._maybe(0.5) else []
         leaving = [node for node in self._nodes if node not in flat]
         self._add("leave", machines=leaving, is_orderly=True)
-        self._add("push", name="app", how={}, waits=False)
+        if self._maybe(0.7):
+            self._add("push", name="app", how={}, waits=self._maybe(0.5))
+        else:
+            self._add("rollback", name="app", how={}, is_prepared=False)
         self._while_away()
 
     def _crashes(self) -> None:
         """A node stops while its hook runs."""
         machine, times = self._rng.choice(self._nodes[2:] or ["node3"]), self._rng.randint(0, 2)
+        if self._shape.trackers and self._maybe(0.35):
+            self._change("app", {"loss": {"victims": [machine], "way": self._rng.choice(LOSSES)}})
+            self._while_away()
+            return
         self._add("crash_in_hook", machine=machine, times=times, is_orderly=self._maybe(0.6))
         if times:
             self._add("look")
@@ -392,7 +520,7 @@ def draw_scenario(seed: int, *, has_tags: bool = True) -> Scenario:
     """Without `has_tags`, no rollback names a version, as with the commands of earlier releases."""
     rng = random.Random(f"releasing {seed}")
     shape = draw_shape(rng, traits := draw_traits(seed, rng))
-    author, length = _Author(rng, shape, traits, has_tags=has_tags), rng.randint(24, 30)
+    author, length = _Author(rng, shape, traits, has_tags=has_tags), rng.randint(14, 18)
     author.begin()
     for trait in list(traits):
         author.episode(trait)
