@@ -115,13 +115,17 @@ def harmed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harmed]:
     fleet = Fleet(folder)
     make_old_tokens(folder / "home/.local/share/strew/serve")
     with fleet:
-        lose_a_tracker(fleet)
+        token = fleet.result("token", "new", "--role=join", "--tracker")["token"]
+        where = ("--listen=127.0.0.1:0", "--data=second", f"--join={fleet.at}")
+        second = fleet.start("serve", *where, f"--join-token={token}")
+        second.event("listening")
         disk = SmallDisk(folder / "small", SIZE_BYTES // 2)
         fleet.node("small", "--follow", "other:*", wrapped=disk.wrapped)
         fleet.node("failing", "--follow", "other:*", "--run", "false")
         for name in ("reader", "stuck", *SHARERS):
             fleet.node(name)
         fleet.node("left")
+        second.stop()
         fleet.knows(*fleet.machines)
         fleet.machines.pop("left").running.stop()  # a killed one is away only much later
         manifest = fleet.push(make_file(folder / "source/file", SIZE_BYTES), "other:1")
@@ -133,19 +137,6 @@ def harmed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harmed]:
             caller.port = fleet.machines["n3"].port
             with Liars([caller]):
                 yield Harmed(fleet, prometheus)
-
-
-def lose_a_tracker(fleet: Fleet) -> None:
-    """Let a second tracker join, and stop it."""
-    token = fleet.result("token", "new", "--role=join", "--tracker")["token"]
-    where = ("--listen=127.0.0.1:0", "--data=second", f"--join={fleet.at}")
-    second = fleet.start("serve", *where, f"--join-token={token}")
-    port = second.event("listening")["port"]
-    until(
-        lambda: any(it["port"] == port and it["is_tracker"] for it in fleet.api.json("nodes")),
-        "the second tracker to be listed",
-    )
-    second.stop()
 
 
 def make_old_tokens(data: Path) -> None:

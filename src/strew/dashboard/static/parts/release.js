@@ -11,7 +11,10 @@ const STATES = ["failed", "stopped", "partial", "rolling", "mixed", "done", "unu
 // The wave of machines with the layout flat, which install the newest version, also a staged one.
 const FLAT = "flat";
 
-const isOneVersion = (waves) => waves.every((wave) => wave.artifact === waves[0].artifact);
+// Two tags are two versions, even if their files are equal. An unknown tag is empty.
+const tagsDiffer = (one, other) => Boolean(one && other) && one !== other;
+
+const isOneVersion = (waves) => waves.every((wave) => wave.artifact === waves[0].artifact && !tagsDiffer(wave.version, waves[0].version));
 
 // A release is only done if one version is active on all its machines, also on those that are away.
 export function stateOfRelease(release) {
@@ -86,7 +89,8 @@ function versionIn(row, tag, artifact) {
 export const activeIn = (row) => versionIn(row, row.active_tag, row.active) || (row.is_away ? "unknown" : "none");
 
 // The version that a machine should have, if it has another one.
-export const wantedIn = (row) => (row.wanted === row.active ? "" : versionIn(row, row.wanted_tag, row.wanted));
+export const wantedIn = (row) =>
+  row.wanted !== row.active || tagsDiffer(row.wanted_tag, row.active_tag) ? versionIn(row, row.wanted_tag, row.wanted) : "";
 
 // The state of a row, as State takes it.
 export function stateOfRow(row) {

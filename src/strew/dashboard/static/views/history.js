@@ -20,12 +20,15 @@ export function History({ name }) {
 function Activations({ name, report }) {
   const rows = report.history.activations.map((entry, place) => ({ ...entry, place })).reverse();
   const active = rows.find((entry) => !entry.partial);
-  const way = rows.find((entry) => !entry.partial && entry.artifact === report.rollback);
+  // The version to leave, or one that was rolled back, may have the same files under another tag.
+  const alike = rows.filter((entry) => !entry.partial && entry.artifact === report.rollback);
+  const way = alike.find((entry) => entry !== rows[0] && !entry.rolled_back) ?? alike[0];
   const remarks = (entry) =>
     [
       (entry === active || entry === rows[0]) && "active",
       entry.partial && "some waves only",
       entry.rolled_back && "rolled back",
+      entry.aborted && "aborted",
       entry.removed && "removed",
       entry === way && "rollback leads here",
     ].filter(Boolean);
