@@ -397,6 +397,8 @@ class Followers:
             return
         follower = self._here.pop(peer, None)
         if follower is not None:
+            if peer in self.ephemeral:  # until now, a rollout could have put it on its list
+                heard_s = self._clock()
             self._depart(peer, msgspec.structs.replace(follower, heard_s=heard_s))
             self.on_absent(peer)
 
