@@ -72,7 +72,7 @@ def test_a_machine_that_is_away_stays_in_the_count_until_it_is_forgotten(fleet: 
     assert status(fleet)[1].startswith("app 100% 1 1 of 1 - - ")
 
 
-def test_a_version_without_a_tag_is_not_called_current_in_metrics(fleet: Fleet) -> None:
+def test_new_machines_report_an_earlier_build_by_its_tag(fleet: Fleet) -> None:
     fleet.node("first", *SIDE_BY_SIDE)
     fleet.knows("first")
     assert (push(fleet, "app:1", "old"), push(fleet, "app:1", "new")) == (0, 0)
@@ -84,7 +84,7 @@ def test_a_version_without_a_tag_is_not_called_current_in_metrics(fleet: Fleet) 
             v for node in nodes for v in samples(node.api, "strew_active_version_info", "version")
         ]
 
-    until(lambda: versions() == [("",)] * 2, "the version without a tag")
+    until(lambda: versions() == [("1",)] * 2, "the tag of the earlier build")
     assert push(fleet, "app:2", "old") == 0
     until(lambda: versions() == [("2",)] * 2, "its new tag")
 
@@ -157,14 +157,14 @@ def test_equal_files_have_the_hook_of_each_name(fleet: Fleet, layout: str) -> No
     assert counts("trial:1") == (0, 1)
 
 
-def test_a_version_without_a_tag_does_not_take_that_of_another_name(fleet: Fleet) -> None:
+def test_an_earlier_build_does_not_take_the_tag_of_another_name(fleet: Fleet) -> None:
     runs = fleet.folder / "runs"
     fleet.node("one", *SIDE_BY_SIDE, "--run", f"echo $STREW_NAME:$STREW_TAG >> {runs}", follow="*")
     fleet.knows("one")
     assert [push(fleet, name, "equal") for name in ("trial:7", "app:1")] == [0, 0]
     assert push(fleet, "app:1", "other") == 0
     assert wait_for(fleet, "rollback", "app")[0] == 0
-    assert runs.read_text().split() == ["trial:7", "app:1", "app:1", "app:current"]
+    assert runs.read_text().split() == ["trial:7", "app:1", "app:1", "app:1"]
 
 
 @pytest.mark.guard("security hole")

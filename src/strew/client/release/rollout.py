@@ -154,7 +154,8 @@ class Rollout:
         progress = WaveProgress(
             record, nodes, began_s, tolerance, tag=tag, withdrawn=withdrawn, given_up=given_up
         )
-        progress.is_proven = self._progress is not None and self._progress.is_proven
+        if self._progress is not None:
+            progress.continue_after(self._progress)
         self._progress = progress
         async for reports in waiting.poll(self._reports, pauses_for, waiting.FAILOVER):
             for node in self._answering(reports):
