@@ -269,7 +269,7 @@ class InUseError(DiskError):
 
 
 class PartialError(OperatorError):
-    """Some machines failed, or with --fail-if-away are away."""
+    """Some machines failed, none was reached, or with --fail-if-away some are away."""
 
     code = "partial"
     exit_code = 8

@@ -178,8 +178,9 @@ def test_only_a_retired_machine_leaves_the_list(words, script, code):
 
 
 @pytest.mark.parametrize("end", [{"vanishes_s": 1.0}, {"silent": (1.0, NEVER)}])
-def test_a_machine_that_dies_after_its_hook_has_not_succeeded(end):
-    done = with_releases({"activates_s": 5.0}, end).run("activate", "app:2")
+@each_command
+def test_a_machine_that_dies_after_its_hook_has_not_succeeded(words, end):
+    done = with_releases({"activates_s": 5.0}, end).run(*words)
     assert done.code == 8 and "n2 (10.0.0.2:7301): it does not answer" in done.err
 
 
@@ -189,6 +190,12 @@ def test_reaching_no_machine_is_no_success(words):
     assert done.code == 8 and "has reached no machine" in done.err
     done = with_releases({"activates_s": NEVER, "vanishes_s": 1.0, "goes": "retired"}).run(*words)
     assert done.code == 8 and "were forgotten or have left" in done.err
+
+
+def test_no_quorum_excuses_a_canary_that_dies_in_the_pause():
+    tracker = with_releases({"wave": "a"}, {"wave": "a", "vanishes_s": 5.0}, {})
+    done = tracker.run("activate", "app:2", "--waves=a,100%", "--pause=1m", "--quorum=1")
+    assert done.code == 8 and tracker.records["app:current"].artifact == OLD
 
 
 def test_no_tolerance_excuses_all_machines():
