@@ -44,7 +44,8 @@ class PublishedHere(Event, frozen=True):
 
 
 class Remembered(Event, frozen=True):
-    """The node knew this name before it was restarted, and the nodes that had the artifact."""
+    """The node is to know this name, and the nodes that had the artifact: it knew them before it
+    was restarted, or it follows only the pointer to that name."""
 
     publication: Publication
     holders: tuple[Holder, ...]

@@ -27,7 +27,7 @@ from strew.api.server.events import READERS, Opened, ReadersChanged
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, Nudge, SendAnnounce
-from strew.discovery.announce.patterns import follows
+from strew.discovery.announce.patterns import follows, name_of
 from strew.discovery.announce.protocol import LIVES_THERE, Handout, MachineFacts, decoded
 from strew.discovery.announce.redirects import REFERRED_WITHIN_S
 from strew.discovery.announce.registry import IDLE_INTERVAL_S
@@ -36,12 +36,12 @@ from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.net.ports.port import Port
 from strew.net.sockets.listening import ALL_V4, ALL_V6
-from strew.node import Published, PublishedHere
+from strew.node import Published, PublishedHere, Remembered
 from strew.node.dialling import MESH_MEMBERS_MAX
 from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
-from strew.protocol.releases import is_active_name, is_pointer
+from strew.protocol.releases import CURRENT, is_active_name, is_pointer
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.tasks import Tasks, in_thread, next_beat
@@ -424,6 +424,9 @@ class Trackers:
                 self._driver.tell(Nudge(spread_s))
             elif follows(self._settings.follow, published.reference):
                 self._driver.tell(Published(published, news.spread_s))
+            elif follows(self._settings.follow, f"{name_of(published.reference)}:{CURRENT}"):
+                # its hook needs the tag of the version, and gossip may take many seconds
+                self._driver.tell(Remembered(published, ()))
 
     # --- certificates ----------------------------------------------------------------------------
 
