@@ -123,7 +123,7 @@ class FleetWait:
         nodes.away = {machine.id for machine in await self._away()}
         report, sent_ratio = await self._show_transfer()
         # at once: nobody waits for a machine that returns from now on
-        away = await self._away(returning=nodes.activation is not None and not nodes.done)
+        away = await self._away(returning=nodes.activation is not None)
         nodes.judge(self._now())
         failure, activation = self._failure(), self._goal.activation
         if not self._replaced:
