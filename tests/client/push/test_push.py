@@ -159,7 +159,7 @@ def test_a_machine_that_is_away_is_named(fleet: Fleet) -> None:
     fleet.started.remove(node)
     file = make(fleet, "release.bin", 8)
     done = fleet.run("push", file, "release:1", "--wait", "--json")
-    assert (done.code, done.final["nodes_expected"]) == (0, 0)
+    assert (done.code, done.final["nodes_expected"]) == (8, 0)
     (away,) = done.final["away"]
     assert away["node"] == me
     failed = fleet.run("push", file, "release:1", "--fail-if-away")

@@ -40,6 +40,8 @@ from strew.tracker.postgres import shared_files  # isort: skip
 
 # isort: skip
 from strew.tracker.postgres.shared_files import SharedAudit, SharedRecordings, SharedVault
+from strew.tracker.sharing.messages import encode
+from strew.tracker.sharing.shared_nodes import shared_node
 
 pytestmark = pytest.mark.system
 
@@ -160,7 +162,7 @@ async def test_what_a_tracker_writes_late_takes_no_node_from_another(
     ):
         one, two = (server.tracker._sync.nodes for server in (a, b))  # type: ignore[union-attr]
         await a.client.announce(node)
-        late = {node.node: one._encoded(a.tracker.state.node(node.node))}
+        late = {node.node: encode(shared_node(a.tracker.state.node(node.node), "127.0.0.1"))}
         await until(lambda: b.tracker.state.node(node.node))
         await b.client.announce(node)
         await until(lambda: a.tracker.state.node(node.node).is_elsewhere)  # type: ignore[union-attr]
@@ -262,7 +264,7 @@ async def test_a_token_is_valid_at_all_trackers_and_a_join_token_once(
         used = await asyncio.gather(
             *(asyncio.to_thread(server.vault.use, join.id, "10.0.0.1") for server in (a, b, a, b))
         )
-        assert sorted(used) == [False, False, False, True]
+        assert list(filter(None, used)) == [1]
 
 
 @pytest.mark.slow
