@@ -270,6 +270,8 @@ class Course:
             failed = len(counted & state.failed)
             result = "failed" if 2 * failed >= len(counted) else "succeeded"
             results[result if counted else last.result] = None
+        if not having & self._conditions.machines.keys():  # their reports have gone with them
+            results["unknown"] = None
         if having - running:
             results[last.result] = None
         last.result = self.choose(list(results))
