@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 from tests.fleets.releasing.running import Releasing
+from tests.fleets.releasing.scenarios import FOLLOWS_CURRENT
 from tests.fleets.running import run_scenario
 from tests.fleets.scenarios import Scenario, Shape, Step
 
@@ -18,8 +19,9 @@ def step(kind: str, **given: Any) -> Step:
 def scenarios(
     *steps: Step, trackers: int = 1, disk_calls_s=(0.0002,), **own: Any
 ) -> list[Scenario]:
-    """One for each speed of the disks. `own` are settings of all nodes."""
+    """One for each speed of the disks. `own` are settings of all nodes but one that joins."""
     settings = {f"node{number}": {"run": ["hook"], **own} for number in (1, 2, 3)}
+    settings["node5"] = {"run": ["hook"], **FOLLOWS_CURRENT}
     shape = partial(Shape, trackers, 3, layout="releases", settings=settings)
     return [
         Scenario(seed, shape(disk_call_s=call_s), dict(enumerate(steps)))
@@ -64,6 +66,15 @@ FOUND: dict[str, list[Scenario]] = {
         *(PUSH, PUSH, PUSH, step("look", at="tracker2"), step("activate", how=SECOND, pick=0.99)),
         trackers=2,
         keep=1,
+    ),
+    "a machine that follows only the pointer gives its hook the tag": scenarios(
+        PUSH, PUSH, step("join", machine="node5"), step("rollback"), PUSH, PUSH, PUSH
+    ),
+    "an activation does not take its build from a tracker that is cut off": scenarios(
+        *(PUSH, step("lose_tracker", machine="tracker2", is_cut_off=True, since_s=1)),
+        step("push", stages=True, reuses="tag", how={"at": "tracker1"}),
+        step("activate", how={"at": "tracker2,tracker1"}, pick=0.0),
+        trackers=2,
     ),
 }
 

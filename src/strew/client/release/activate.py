@@ -36,7 +36,7 @@ from strew.client.release.waves import Share, WaveRule, is_in_wave, keeps_versio
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.discovery.announce.rate_limit import ANNOUNCE_EVERY_S
-from strew.errors import InputChangedError, NotFoundError, PartialError, UsageError
+from strew.errors import DeniedError, InputChangedError, NotFoundError, PartialError, UsageError
 from strew.protocol.history import History
 from strew.protocol.publication import Publication, named_s
 from strew.protocol.releases import CURRENT, Release, is_pointer
@@ -89,6 +89,9 @@ async def run_activate(
 
 async def _published(process: NodeClient, name: Name) -> Publication:
     """The record of a version. Raises NotFoundError if there is none."""
+    # A tracker that is cut off would resolve the tag to an earlier build. This request leaves it.
+    with contextlib.suppress(NotFoundError, DeniedError):
+        await process.history(name.name, deciding=True)
     try:
         return await process.resolve(name)
     except NotFoundError as unknown:
