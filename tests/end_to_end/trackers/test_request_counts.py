@@ -75,7 +75,8 @@ def cost_of(fleet: Members, played: PlayedNodes, *words: str) -> tuple[dict[str,
     ) as spy:
         done = fleet.call(*words)
     received, used_s = played.received - received, cpu_s(pids) - used_s
-    assert done.code == 0, (done.final, received, [t.running.errors[-1000:] for t in trackers])
+    logs = "\n".join(tracker.running.errors[-3000:] for tracker in trackers)
+    assert done.code == 0, f"{done.err}{str(done.final)[:1000]}\n{received}\n{logs}"
     own = Counter(f"{call.args[1]} {URL(call.args[2]).path}" for call in spy.call_args_list)
     # each tracker has also answered one request for its metrics
     others = played.between_requests(not_from_nodes) - answered - own.total() - len(trackers)
