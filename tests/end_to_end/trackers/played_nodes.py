@@ -126,6 +126,7 @@ class PlayedNode:
     def _install(self, names: Sequence[Publication]) -> None:
         for name in names:
             self._names[name.reference] = name
+            self._fleet.spread(gossip.Named(name))
             if name.chunk_count and name.artifact not in self._holdings:
                 chunks, swarm = name.chunk_count, swarm_key_of(name.artifact)
                 self._holdings[name.artifact] = Holding(
