@@ -177,10 +177,15 @@ class _Look:
         names = dict.fromkeys(record.name for record in records)
         self._records = {name: [r for r in records if r.name == name] for name in names}
         self._facts = {
-            name: [facts.of(h, name, records) for h in self._members if h.follows(name)]
+            name: [facts.of(h, name, records) for h in self._members if self._has_row(h, name)]
             for name in names
             if name not in unknown
         }
+
+    def _has_row(self, host: Host, name: str) -> bool:
+        """An ephemeral machine that is off has one only for the name whose hook it was running."""
+        is_gone = host.is_ephemeral and not is_running(host)
+        return host.follows(name) and (not is_gone or self._views.facts.was_cut(host, name))
 
     def _wanting(self, name: str) -> list[Fact]:
         return [fact for fact in self._facts[name] if fact.wanted]

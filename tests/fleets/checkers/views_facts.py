@@ -157,6 +157,10 @@ class Facts:
         content = self._fleet.records.contents.get(artifact)
         return content.files if content is not None else None
 
+    def was_cut(self, host: Host, name: str) -> bool:
+        """Whether a signal has ended the last hook of a name."""
+        return any(process.returncode < 0 for process in self._hooks[host.name, name][-1:])
+
     def heard_until_s(self, host: Host) -> float:
         """Until when an origin has surely got the reports of a machine that is away. Only
         trackers get them unasked, and they save them when they stop in order."""

@@ -19,9 +19,10 @@ def step(kind: str, **given: Any) -> Step:
 def scenarios(
     *steps: Step, trackers: int = 1, disk_calls_s=(0.0002,), **own: Any
 ) -> list[Scenario]:
-    """One for each speed of the disks. `own` are settings of all nodes but one that joins."""
+    """One for each speed of the disks. `own` are settings of all nodes but those that join."""
     settings = {f"node{number}": {"run": ["hook"], **own} for number in (1, 2, 3)}
     settings["node5"] = {"run": ["hook"], **FOLLOWS_CURRENT}
+    settings["instance1"] = {"run": ["hook"]}
     shape = partial(Shape, trackers, 3, layout="releases", settings=settings)
     return [
         Scenario(seed, shape(disk_call_s=call_s), dict(enumerate(steps)))
@@ -66,6 +67,14 @@ FOUND: dict[str, list[Scenario]] = {
         *(PUSH, PUSH, PUSH, step("look", at="tracker2"), step("activate", how=SECOND, pick=0.99)),
         trackers=2,
         keep=1,
+    ),
+    "a lost ephemeral machine fails a retry, but no other name or activation": scenarios(
+        *(PUSH, step("push", name="web"), step("join", machine="instance1", is_ephemeral=True)),
+        step("rest", for_s=10),  # the rate limit holds back the report of its first hooks
+        step("push", how={"loss": {"victims": ["instance1"], "way": "kill"}}, fails_if_away=True),
+        *(step("repeat"), step("activate", pick=0.0, fails_if_away=True)),
+        step("activate", name="web", pick=0.0, fails_if_away=True),
+        *(PUSH, step("rollback", fails_if_away=True)),
     ),
     "a machine that follows only the pointer gives its hook the tag": scenarios(
         PUSH, PUSH, step("join", machine="node5"), step("rollback"), PUSH, PUSH, PUSH

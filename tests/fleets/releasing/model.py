@@ -308,7 +308,7 @@ class Course:
         """Reaching none of the machines that follow the name is no success."""
         away = self._followers(tag, away=True)
         reaches_none = (listed or away) and not self._counted(listed)
-        misses_one = fails_if_away and not all(machine.is_ephemeral for machine in away)
+        misses_one = fails_if_away and _names(away) - _names(listed)
         return PARTIAL if has_failed or reaches_none or misses_one else 0
 
     # --- changes ---------------------------------------------------------------------------------

@@ -373,6 +373,8 @@ class _Author:
             self._change(name, {"loss": {"victims": victims, "way": way}})
         self._add("look")
         self._add("join", machine=replacement, is_ephemeral=True)
+        if self._maybe(0.6):  # a retry must not hide the loss
+            self._add("activate", name=name, how={}, pick=0.0, fails_if_away=True)
         self._add("push", name=name, how={}, by_guide=True)
         self._add("leave", machines=list(INSTANCES), is_orderly=True)
 

@@ -166,9 +166,7 @@ class _Waves:
         self._note_left_behind(present, waves)
         known = {node.id for node in readiness.nodes}
         has_reached_none = not any(report["active"] for report in reports)
-        away = await away_from(
-            self._process, f"{name.name}:{CURRENT}", known, returning=has_reached_none
-        )
+        away = await away_from(self._process, f"{name.name}:{CURRENT}", known, returning=True)
         has_failed = bool(away) and (request.fail_if_away or has_reached_none)
         await pointing.save_result(out, has_succeeded=not has_failed)
         facts |= {"waves": reports, "complete": waves[-1].tag == CURRENT}

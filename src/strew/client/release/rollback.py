@@ -111,9 +111,7 @@ async def run_rollback(
         if back is None:
             return await _left_already(process, request, out)
         has_reached_none = not back.progress.done
-        away = await away_from(
-            process, f"{name}:{CURRENT}", back.awaited, returning=has_reached_none
-        )
+        away = await away_from(process, f"{name}:{CURRENT}", back.awaited, returning=True)
         facts, reference, failure = back.facts(), back.reference, back.failure()
         if failure is None and not (away and (fails_if_away or has_reached_none)):
             await back.pointing.save_result(out, has_succeeded=True)

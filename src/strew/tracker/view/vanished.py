@@ -3,38 +3,59 @@
 from collections.abc import Iterable, Iterator
 from functools import cache
 
-from strew.api.formats.rows import NameRecords, RowState
+from msgspec.structs import replace
+
+from strew.api.formats.rows import NameRecords, ReleaseRow
 from strew.api.formats.values import NodeReport
-from strew.discovery.announce.patterns import name_of
+from strew.discovery.announce.patterns import follows, name_of
+from strew.protocol.history import history_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
+from strew.protocol.releases import CURRENT
 
 
 def lost_in_activations(
     nodes: Iterable[NodeReport], names: NameIndex, now_s: float
 ) -> Iterator[NodeReport]:
     """The machines that went after they were told to activate the version that is still wanted
-    there, and had not succeeded. That version may be the cause."""
-    for node, wanted, state in _states(nodes, names):
-        was_told = state != "pending" or wanted.published_s <= now_s - node.away_s
-        if was_told and state != "done":
-            yield node
+    there, and had not succeeded. That version may be the cause. Each is given as a follower of only
+    these NAMEs. A command that is repeated continues the activation, and any other one ends it."""
+    activations = cache(lambda name: history_of(names, name).activations)
+    lost: dict[str, NodeReport] = {}
+    for node, wanted, row in _rows(nodes, names):
+        gone_s, build = now_s - node.away_s, (row.wanted, row.wanted_tag)
+        entries = activations(row.name)
+        before = [entry for entry in entries if entry.activated_s + 1 <= gone_s]  # whole seconds
+        is_repeated = bool(before) and before[-1].is_of(*build) and not before[-1].partial
+        was_told = row.state != "pending" or wanted.published_s <= gone_s or is_repeated
+        has_moved_on = any(e.activated_s > gone_s and not e.is_of(*build) for e in entries)
+        if was_told and row.state != "done" and not has_moved_on:
+            others = lost[node.id].follows if node.id in lost else ()
+            lost[node.id] = replace(node, follows=(*others, *_patterns_for(node, row.name)))
+    yield from lost.values()
+
+
+def _patterns_for(node: NodeReport, name: str) -> Iterator[str]:
+    """The patterns of a machine, narrowed to one NAME."""
+    for pattern in node.follows:
+        if follows([f"{name_of(pattern)}:*"], f"{name}:{CURRENT}"):
+            yield f"{name}:{pattern.partition(':')[2] or '*'}"
 
 
 def with_failed_hooks(nodes: Iterable[NodeReport], names: NameIndex) -> Iterator[NodeReport]:
     """The machines on which the version that is still wanted there has failed."""
     suspects = (node for node in nodes if node.deployment and node.deployment.failures)
-    return (node for node, _, state in _states(suspects, names) if state == "failed")
+    return (node for node, _, row in _rows(suspects, names) if row.state == "failed")
 
 
-def _states(
+def _rows(
     nodes: Iterable[NodeReport], names: NameIndex
-) -> Iterator[tuple[NodeReport, Publication, RowState]]:
+) -> Iterator[tuple[NodeReport, Publication, ReleaseRow]]:
     """What is wanted on each machine, for each NAME that it has reported or follows by name."""
     records_of = cache(lambda name: NameRecords(name, names.records(name)))
     for node in nodes:
         releases = node.deployment.releases if node.deployment is not None else ()
-        for name in {*map(name_of, node.follows), *(release.name for release in releases)}:
+        for name in sorted({*map(name_of, node.follows), *(release.name for release in releases)}):
             wanted, row = records_of(name).wanted_on(node), records_of(name).row_of(node)
             if wanted is not None and row is not None:
-                yield node, wanted, row.state
+                yield node, wanted, row
