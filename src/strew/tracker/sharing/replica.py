@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from strew.discovery.announce.records import NodeRecord, PutNode
 from strew.discovery.announce.registry import NODES_MAX
+from strew.discovery.gossip.protocol import MemberState
 from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import PeerId
 from strew.protocol.records import Eviction
@@ -29,7 +30,8 @@ MOVES_WITHIN_S: Final = 6.0
 tracker. The others are known by gossip, and are asked."""
 
 FINDS_OUT_WITHIN_S: Final = 45.0
-"""The same for a node that gossip does not know. Its next announce fails within this time."""
+"""The same if gossip does not know the node, or says that its tracker lives: that may only be busy.
+The next announce to a dead tracker fails within this time."""
 
 
 class ReplicatingTracker(Protocol):
@@ -116,12 +118,15 @@ class Replica:
 
     def on_lost(self, tracker: PeerId) -> None:
         """Let the leases of a tracker's nodes end, unless their rows come again."""
-        now = self._tracker.clock()
+        now, member = self._tracker.clock(), self._fleet.member(tracker)
+        has_gone = member is None or member.state != MemberState.ALIVE
         for peer in self._nodes.elsewhere(tracker) if self._nodes is not None else ():
             record = self._state.node(peer)
             if record is None or not record.is_elsewhere:
                 continue
-            lease_s = MOVES_WITHIN_S if self._fleet.member(peer) else FINDS_OUT_WITHIN_S
+            lease_s = (
+                MOVES_WITHIN_S if has_gone and self._fleet.member(peer) else FINDS_OUT_WITHIN_S
+            )
             until_s = now if peer == tracker else now + lease_s
             self._state.apply([PutNode(dataclasses.replace(record, lease_until_s=until_s))])
 

@@ -384,7 +384,10 @@ class FleetView:
         return not self._is_living(member) and (record is None or self._is_late(record))
 
     def _is_late(self, record: NodeRecord) -> bool:
-        due_s = record.heard_s + interval_of_lease(record) + LATE_S
+        """Whether a node has missed an announce. One whose event stream is open may miss one more:
+        this tracker may be the one that is busy, and asking all machines would make that worse."""
+        intervals = 2 if record.stream and not record.is_silent else 1
+        due_s = record.heard_s + intervals * interval_of_lease(record) + LATE_S
         return record.announced_here and self._clock() > due_s
 
     # --- artifacts -------------------------------------------------------------------------------
