@@ -213,7 +213,8 @@ class Tracker(NodeClient):
     async def departures(self) -> Departures:
         gone = [one for one in self.machines if one.vanishes_s <= self.now_s]
         return Departures(
-            *(tuple(one.id for one in gone if one.goes == way) for way in ("stopped", "retired"))
+            *(tuple(one.id for one in gone if one.goes == way) for way in ("stopped", "retired")),
+            {one.id: self.now_s - one.silent[0] for one in self.machines if one.goes == "dead_s"},
         )
 
     async def swarm(self, artifact: ArtifactId) -> SwarmReport:

@@ -236,7 +236,7 @@ class Tracker:
         self.exchange: RowExchange = RowExchange(self.fleet, replica, clock, self._on_heard)
         self.followers.on_absent = self.exchange.on_change
         self._isolation: Isolation | None = None
-        self._leases = LeaseKeeper(state, self.feed, clock, self._shared_nodes.on_announce)
+        self._leases = LeaseKeeper(state, self.feed, clock, self._on_silence)
         self._copies = OriginCopies(state.facts, clock)
         self.metrics = CollectorRegistry()
         self.gate = Gate(key, RequestMetrics(self.metrics), guard, fleet=self.fleet)
@@ -366,6 +366,10 @@ class Tracker:
     def _on_record(self, record: NodeRecord) -> None:
         self.observer.on_announce(record)
         self._copies.on_announce(record)
+
+    def _on_silence(self, record: NodeRecord) -> None:
+        self.followers.note_silence(record)
+        self._shared_nodes.on_announce(record)
 
     def _note_change(self, artifact: ArtifactId) -> None:
         self._changed[artifact] = None

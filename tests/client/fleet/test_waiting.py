@@ -198,6 +198,12 @@ def test_no_quorum_excuses_a_canary_that_dies_in_the_pause():
     assert done.code == 8 and tracker.records["app:current"].artifact == OLD
 
 
+@pytest.mark.parametrize(("since_s", "code"), [(-1.0, 0), (1.0, 8)])
+def test_an_ephemeral_machine_that_was_dead_before_does_not_count(since_s, code):
+    dead = {"activates_s": NEVER, "silent": (since_s, NEVER), "goes": "dead_s"}
+    assert with_releases({}, dead).run("activate", "app:2").code == code
+
+
 def test_no_tolerance_excuses_all_machines():
     tracker = with_releases({"command_error": "no"})
     assert tracker.run("activate", "app:2", "--max-failed", "1").code == 8

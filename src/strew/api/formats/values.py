@@ -409,6 +409,8 @@ class Departures(msgspec.Struct, frozen=True):
 
     stopped: tuple[PeerText, ...] = ()
     retired: tuple[PeerText, ...] = ()
+    dead_s: dict[PeerText, float] = {}
+    """For how long ephemeral machines have seemed dead. A later rollout is not the cause."""
 
 
 class SwarmNode(Traffic, frozen=True, kw_only=True):

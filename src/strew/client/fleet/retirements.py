@@ -26,9 +26,12 @@ class _Listing(NamedTuple):
 
 
 class Retirements:
-    """Keeps the Departures of the machines that a command has seen."""
+    """Keeps the Departures of the machines that a command has seen. Its rollout `began_s`, by the
+    clock of the event loop; by default, with its first list."""
 
-    def __init__(self) -> None:
+    def __init__(self, began_s: float | None = None) -> None:
+        self._began_s = began_s
+        self._dead_before: set[PeerId] = set()
         self.retired: set[PeerId] = set()
         self.stopped: set[PeerId] = set()
         self._listed: dict[PeerId, _Listing] = {}
@@ -40,6 +43,7 @@ class Retirements:
         """Note the machines that the process has just listed. A retired one that is back counts
         again."""
         process, now = client.address, asyncio.get_running_loop().time()
+        self._began_s = now if self._began_s is None else self._began_s
         for machine in machines:
             self._listed[machine.id] = _Listing(process, now, address_of(machine))
             self.retired.discard(machine.id)
@@ -61,6 +65,13 @@ class Retirements:
             departures = await self._departures(client, absent)
             self._looked_s, self.stopped = now, absent.intersection(departures.stopped)
             self.retired |= absent.intersection(departures.retired)
+            age_s = asyncio.get_running_loop().time() - (self._began_s or 0.0)
+            self._dead_before = {peer for peer in absent if departures.dead_s.get(peer, 0) > age_s}
+
+    def on_given_up(self, peers: Iterable[PeerId]) -> None:
+        """Retire the ephemeral machines among these that were dead before the rollout began. They
+        were listed only because their lease had not ended."""
+        self.retired |= self._dead_before.intersection(peers)
 
     async def _departures(self, client: NodeClient, absent: set[PeerId]) -> Departures:
         if client.address not in self._released:

@@ -105,7 +105,7 @@ class FleetWait:
             has_deadline=has_deadline,
             activation=goal.wave_progress(self._publication, self._updated_s, away_s),
         )
-        self._retirements = Retirements()
+        self._retirements = Retirements(published.requested_s)
         self._rows_s = self._updated_s
         """When the rows were asked for last."""
         self._rounds_at_end = 0
@@ -315,6 +315,7 @@ class FleetWait:
         silent = nodes.activation.silent if nodes.activation is not None else ()
         answering = [n for n in listed if n.cause not in SILENT and n.id not in silent]
         await self._retirements.update(client, answering, at_once=nodes.seems_over(asked_s))
+        self._retirements.on_given_up(machine.node.id for machine in nodes.failed)
         nodes.retire(self._retirements.retired, self._retirements.stopped)
         return report
 

@@ -167,6 +167,7 @@ class Rollout:
             heard = [node for node in reports if node.follows and not node.is_silent]
             look = partial(self._retirements.update, self.client, heard, at_once=progress.is_over)
             await waiting.retrying(look, waiting.FAILOVER)
+            self._retirements.on_given_up(progress.given_up)
             progress.retire(self.retired, self._retirements.stopped)
             if progress.given_up and progress.is_over and await self._is_returning():
                 progress.restart_timeouts(now())

@@ -71,6 +71,8 @@ class NodeRecord:
     site_links: SiteLinks | None = None
     is_silent: bool = False
     """Whether its event stream has ended, or gossip has missed it, since its last announce."""
+    seems_dead: bool = False
+    """Whether a silent node is more than busy: its stream has ended, or gossip has given it up."""
 
     @property
     def is_elsewhere(self) -> bool:

@@ -59,16 +59,17 @@ class LeaseKeeper:
             if not is_alive:
                 self._suspect(record, member, before.get(member.id))
             elif not record.stream or self._feed.stream(record.stream) is not None:
-                self._set_silent(record, is_silent=False)
+                self._mark(record, is_silent=False, seems_dead=False)
 
     def _suspect(self, record: NodeRecord, member: Member, known: _Suspicion | None) -> None:
         now = clocks.monotonic_s()
         if known is None or known.incarnation != member.incarnation:
             known = _Suspicion(member.incarnation, now)
-            record = self._set_silent(record, is_silent=True)
+            record = self._mark(record, is_silent=True, seems_dead=record.seems_dead)
         self._suspected[member.id] = known
         if member.state < GONE:
             return
+        record = self._mark(record, is_silent=record.is_silent, seems_dead=record.is_silent)
         if member.id in self.resting or (record.is_silent and now - known.since_s > RECALL_AFTER_S):
             self.recall(member.id)
         if self._feed.stream(record.stream) is None and has_ended(record, member.state):
@@ -86,16 +87,17 @@ class LeaseKeeper:
         record = self._state.node(peer)
         if record is None or record.is_elsewhere or record.stream != stream:
             return False
-        self._shorten(self._set_silent(record, is_silent=True), self._clock() + UNHEARD_LEASE_S)
+        record = self._mark(record, is_silent=True, seems_dead=True)
+        self._shorten(record, self._clock() + UNHEARD_LEASE_S)
         return True
 
     def _shorten(self, record: NodeRecord, until_s: float) -> None:
         if record.lease_until_s > until_s:
             self._state.apply([PutNode(replace(record, lease_until_s=until_s))])
 
-    def _set_silent(self, record: NodeRecord, *, is_silent: bool) -> NodeRecord:
-        if record.is_silent != is_silent:
-            record = replace(record, is_silent=is_silent)
+    def _mark(self, record: NodeRecord, *, is_silent: bool, seems_dead: bool) -> NodeRecord:
+        if (record.is_silent, record.seems_dead) != (is_silent, seems_dead):
+            record = replace(record, is_silent=is_silent, seems_dead=seems_dead)
             self._state.apply([PutNode(record)])
             if record.announced_here:
                 self._on_change(record)

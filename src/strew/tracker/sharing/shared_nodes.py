@@ -61,6 +61,7 @@ class SharedNode(msgspec.Struct, frozen=True, array_like=True):
     machine: MachineFacts | None = None
     site_links: SiteLinks | None = None
     is_silent: bool = False
+    seems_dead: bool = False
 
     def as_seen(self, host: str, ahead_s: float) -> SharedNode:
         """The row for a tracker that reaches the node at `host`, and whose clock is ahead."""
@@ -126,7 +127,7 @@ class SharedNodes:
             record.deployment,
             _rounded(record.machine),
             record.site_links,
-            record.is_silent,
+            (record.is_silent, record.seems_dead),
             [
                 (artifact, t.holding.state, t.holding.complete, t.holding.reason)
                 for artifact, t in holdings
@@ -208,6 +209,7 @@ def shared_node(record: NodeRecord, host: str) -> SharedNode:
         record.machine,
         record.site_links,
         record.is_silent,
+        record.seems_dead,
     )
 
 
@@ -242,5 +244,6 @@ def _record(node: SharedNode, lease_until_s: float, now: float) -> NodeRecord:
         machine=node.machine,
         site_links=node.site_links,
         is_silent=node.is_silent,
+        seems_dead=node.seems_dead,
         announced_here=False,
     )

@@ -325,7 +325,10 @@ class FleetView:
         record = self._state.node(peer)
         if record is None:
             return True
-        return self._is_late(record) and self.member(peer) is not None
+        if not self._is_late(record) or self.member(peer) is None:
+            return False
+        # another tracker would have sent its row
+        return record.is_silent or not (record.stream and self.followers.trackers())
 
     async def followers_of_names(self, clients: Clients | None) -> list[NodeReport]:
         living = await self.deployments(clients) if clients is not None else self.nodes()
@@ -365,7 +368,9 @@ class FleetView:
         # a command may not have seen the failure before the goodbye
         retired -= {node.id for node in with_failed_hooks(followers.vanished(), self.index)}
         retired.update(followers.removed)
-        return Departures(tuple(sorted(stopped - retired)), tuple(sorted(retired)))
+        now, dead = self._clock(), followers.dead_since_s.items()
+        dead_s = {peer: now - since_s for peer, since_s in dead if peer in followers.ephemeral}
+        return Departures(tuple(sorted(stopped - retired)), tuple(sorted(retired)), dead_s)
 
     def returning_s(self, reference: str) -> float:
         return self.followers.returning_s([reference])

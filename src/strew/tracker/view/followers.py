@@ -135,6 +135,8 @@ class Followers:
         """An index of the machines that are or were known as trackers."""
         self.goodbyes: BoundedMap[PeerId, float] = BoundedMap(AWAY_MAX)
         """When machines have said goodbye, unless they have come back."""
+        self.dead_since_s: BoundedMap[PeerId, float] = BoundedMap(AWAY_MAX)
+        """When followers began to seem dead, unless they have been heard since."""
         self.removed: BoundedMap[PeerId, None] = BoundedMap(AWAY_MAX)
         """The machines that were forgotten or evicted, unless they have come back."""
         self._just_used: BoundedMap[ArtifactId, float] = BoundedMap(JUST_USED_MAX)
@@ -171,6 +173,7 @@ class Followers:
         if peer.id not in self._announcing:
             self._came.add(peer.id)
         self._announcing.add(peer.id)
+        self.note_silence(record)
         if not 0.0 < self.goodbyes.get(peer.id, 0.0) - record.heard_s < COMES_BACK_S:
             self.goodbyes.pop(peer.id, None)  # else a database has brought an earlier announce
         if peer.id in self._replaced:  # two machines behind one NAT
@@ -181,6 +184,13 @@ class Followers:
         follower = follower.reporting(record.deployment, max(0.0, record.heard_s))
         self._set_here(peer.id, follower, has_started=not record.seen)
         self._is_first &= not record.follows
+
+    def note_silence(self, record: NodeRecord) -> None:
+        """Note whether a node seems dead."""
+        if not (record.seems_dead and record.follows):
+            self.dead_since_s.pop(record.peer.id, None)
+        elif record.peer.id not in self.dead_since_s:
+            self.dead_since_s[record.peer.id] = self._clock()
 
     def on_leave(self, peer: PeerId, heard_s: float) -> None:
         """A node has left, or its lease has expired; `heard_s` as in Follower."""
@@ -230,6 +240,7 @@ class Followers:
     def set_deployment(self, peer: PeerId, deployment: Deployment | None) -> None:
         """Record what is installed on a machine, which gossip does not carry. A member was asked
         for it, or a node has reported it as it left."""
+        self.dead_since_s.pop(peer, None)
         follower, member = self._here.get(peer), self._members.get(peer)
         if follower is None and member is not None and not member.follows:
             follower = KnownFollower(member.host, member.port, (), member.zone)
@@ -397,8 +408,8 @@ class Followers:
             return
         follower = self._here.pop(peer, None)
         if follower is not None:
-            if peer in self.ephemeral:  # until now, a rollout could have put it on its list
-                heard_s = self._clock()
+            if peer in self.ephemeral:  # until then, a rollout would have counted it
+                heard_s = self.dead_since_s.get(peer, self._clock())
             self._depart(peer, msgspec.structs.replace(follower, heard_s=heard_s))
             self.on_absent(peer)
 
