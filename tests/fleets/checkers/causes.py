@@ -39,6 +39,8 @@ class At(Enum):
     OWN = "the machine on which the command runs"
     ORIGIN = "a machine that it talks to"
     FOLLOWER = "a machine that it reports as failed"
+    AWAY = "a machine that it reports as away, if it has reached none"
+    TRACKER = "one of several trackers"
     UNASKED = "a machine whose layout it could not find out"
 
 
@@ -64,6 +66,8 @@ CAUSES = (
     Cause(OUTAGES, At.ORIGIN, (UNAVAILABLE,), STARTS_S, longer_s=None),
     Cause(OUTAGES, At.ORIGIN, (DEADLINE,), longer_s=HOLDS_UP_S),
     Cause(OUTAGES, At.UNASKED, (CONFIGURATION,), STARTS_S),  # see reference/releases.md
+    Cause(OUTAGES, At.AWAY, (PARTIAL,), RECONNECTS_S),
+    Cause(OUTAGES, At.TRACKER, (UNAVAILABLE,), RECONNECTS_S, says="hears neither"),
     Cause(DISKS, At.ORIGIN, (DISK, UNAVAILABLE), RESTART_S + STARTS_S),
     Cause(OUTAGES, At.FOLLOWER, (PARTIAL,), RECONNECTS_S, longer_s=GIVEN_UP_S),
     Cause(("full_disk",), At.FOLLOWER, (PARTIAL,), longer_s=GIVEN_UP_S),
@@ -103,9 +107,14 @@ class Causes:
                 replace(cause, after_s=0.0) if cause.faults is DESTROYING else cause
                 for cause in causes
             ]
-        own, origins = command.arguments["machine"], self._origins_of(command)
-        unasked = self._reported_as_unasked(command)
-        for at, machines in ((At.OWN, [own]), (At.ORIGIN, origins), (At.UNASKED, unasked)):
+        trackers = self._fleet.shape.tracker_names
+        for at, machines in (
+            (At.OWN, [command.arguments["machine"]]),
+            (At.ORIGIN, self._origins_of(command)),
+            (At.UNASKED, self._reported_as_unasked(command)),
+            (At.AWAY, self._all_away(command)),
+            (At.TRACKER, trackers * (len(trackers) > 1)),
+        ):
             if any(self._is_felt(c, command, m) for c in causes if c.at is at for m in machines):
                 return True
         if command.kind not in ("push", "activate", "rollback"):
@@ -151,6 +160,11 @@ class Causes:
         addresses = {one["address"] for one in failed}
         return [host.name for host in self._fleet.nodes if host.address in addresses]
 
+    def _all_away(self, command: Command) -> list[str]:
+        """The machines that follow the name, if the command reports all of them as away."""
+        followers = [host.name for host in self._fleet.nodes if host.follows(command.name)]
+        return followers if len(command.last.get("away", ())) >= len(followers) else []
+
     def _reported_as_unasked(self, command: Command) -> list[str]:
         message = command.last.get("message", "")
         named = [host.name for host in self._fleet.nodes if host.address in message]
@@ -172,12 +186,13 @@ class Causes:
         other before it has recovered count as one."""
         ends = self._fleet.shape.origins
         ends = [command.arguments["machine"]] if cause.at is At.ORIGIN else ends
+        is_of_node = cause.at in (At.FOLLOWER, At.AWAY)
         spans: list[tuple[float, float]] = []
         for fault in self._records.disturbances:
             is_hit, are_hit = machine in fault.machines, [end in fault.machines for end in ends]
             if fault.kind == "partition":
                 is_hit = any(is_other != is_hit for is_other in are_hit)
-            elif fault.kind == "bad_link" or (cause.at is At.FOLLOWER and fault.kind in OUTAGES):
+            elif fault.kind == "bad_link" or (is_of_node and fault.kind in OUTAGES):
                 is_hit = is_hit or any(are_hit)
             if fault.kind not in cause.faults or not is_hit:
                 continue
