@@ -183,9 +183,11 @@ class _Look:
         }
 
     def _has_row(self, host: Host, name: str) -> bool:
-        """An ephemeral machine that is off has one only for the name whose hook it was running."""
+        """An ephemeral machine that is off has one only if it was lost in a hook or a wave."""
         is_gone = host.is_ephemeral and not is_running(host)
-        return host.follows(name) and (not is_gone or self._views.facts.was_cut(host, name))
+        has_waves = any(record.tag != "current" for record in self._pointers(name))
+        is_lost = has_waves or self._views.facts.was_cut(host, name)
+        return host.follows(name) and (not is_gone or is_lost)
 
     def _wanting(self, name: str) -> list[Fact]:
         return [fact for fact in self._facts[name] if fact.wanted]

@@ -69,7 +69,8 @@ class Fact:
     """One name on one machine. `pointer` is that of its wave.
 
     `possible` has the versions that may be reported as active, with the results of their hooks.
-    That is one of each, unless the machine is away. It is None if somebody has changed its files.
+    That is one of each, unless the machine is away. It is None if somebody has changed its files,
+    or if it is ephemeral and was lost, which is a failure whatever it has reported.
     `tags` has the tags that may be reported for them.
     """
 
@@ -95,6 +96,8 @@ class Fact:
 
     def states(self, files: Files | None) -> frozenset[str]:
         """How far the machine may be said to be with a version."""
+        if self.is_away and self.host.is_ephemeral:
+            return frozenset(("failed",))
         if self.possible is None:
             return STATES
         is_other = any(active != files for active in self.possible)
@@ -218,7 +221,8 @@ class Facts:
         self, host: Host, name: str, runs: list[Run], since_s: float
     ) -> dict[Files | None, frozenset[str]] | None:
         fleet, possible = self._fleet, {}
-        if fleet.records.has_happened(TAMPERING, [host.name]):
+        is_lost = host.is_ephemeral and not is_running(host)
+        if is_lost or fleet.records.has_happened(TAMPERING, [host.name]):
             return None
         for view in self._installed.during(host.name, name, since_s, fleet.now):
             files = view.active and view.active.files

@@ -23,6 +23,7 @@ def scenarios(
     settings = {f"node{number}": {"run": ["hook"], **own} for number in (1, 2, 3)}
     settings["node5"] = {"run": ["hook"], **FOLLOWS_CURRENT}
     settings["instance1"] = {"run": ["hook"]}
+    settings["instance2"] = {"run": ["hook"], "label": ["wave=canary"]}
     shape = partial(Shape, trackers, 3, layout="releases", settings=settings)
     return [
         Scenario(seed, shape(disk_call_s=call_s), dict(enumerate(steps)))
@@ -31,6 +32,7 @@ def scenarios(
 
 
 PUSH = step("push")
+CANARY_DIES = {"loss": {"victims": ["instance2"], "way": "kill", "in_pause": True}}
 SECOND = {"at": "tracker2"}
 
 FOUND: dict[str, list[Scenario]] = {
@@ -67,6 +69,12 @@ FOUND: dict[str, list[Scenario]] = {
         *(PUSH, PUSH, PUSH, step("look", at="tracker2"), step("activate", how=SECOND, pick=0.99)),
         trackers=2,
         keep=1,
+    ),
+    "a version that kills its only machine has failed, and so has the rollback": scenarios(
+        *(step("join", machine="instance2", is_ephemeral=True), PUSH, step("push", stages=True)),
+        step("activate", how=CANARY_DIES, pick=0.0, waves=["canary", "100%"], pause_s=10),
+        *(step("look"), step("rollback", is_prepared=False)),
+        follow=["web:*"],
     ),
     "a lost ephemeral machine fails a retry, but no other name or activation": scenarios(
         *(PUSH, step("push", name="web"), step("join", machine="instance1", is_ephemeral=True)),

@@ -111,8 +111,9 @@ class State:
         """An ephemeral machine is away only if it fell silent during the activation in force."""
         if not (machine.is_off and machine.is_ephemeral):
             return machine.is_off
-        is_due = machine.name in self.unfinished and not machine.has_said_goodbye
-        return is_due and self.wanted(machine) == self.active[machine.name]
+        is_in_wave = any(machine.name in members for _, members, _ in self.waves)
+        is_due = (machine.name in self.unfinished or is_in_wave) and not machine.has_said_goodbye
+        return is_due and self.wanted(machine) == self.active.get(machine.name)
 
     def is_removed(self, build: Build) -> bool:
         return build in self.removed | self.gone and build not in self.versions.values()
@@ -258,16 +259,18 @@ class Course:
 
     def _note_result(self) -> None:
         """An activation has failed if its hook has on at least half of the machines on which it has
-        ended. The manual does not say whether those count that have left since."""
+        ended, or that are ephemeral and were lost in it. The manual does not say whether those
+        count that have left since."""
         state = self.state
         if not state.history:
             return
         last, results = state.history[-1], {}
         running = {machine.name for machine in self._followers()}
         having = {name for name, build in state.active.items() if build == last.build}
-        having -= state.unfinished
+        lost = having & {m.name for m in self._followers(away=True) if m.is_ephemeral}
+        having, running = (having - state.unfinished) | lost, running | lost
         for counted in (having & running, having & self._conditions.machines.keys()):
-            failed = len(counted & state.failed)
+            failed = len(counted & (state.failed | lost))
             result = "failed" if 2 * failed >= len(counted) else "succeeded"
             results[result if counted else last.result] = None
         if not having & self._conditions.machines.keys():  # their reports have gone with them
@@ -574,6 +577,7 @@ class Course:
     def rollback(self, tag: str = "", *, further=False, fails_if_away=False) -> Result:
         state, words = self.state, ()
         last, listed = state.rollback, self._followers()
+        are_all_away = not listed and self._followers(away=True)
         is_active = bool(state.history) and state.history[-1].build.tag == tag
         # a return to the newer version that has succeeded has not rolled anything back
         is_from_tag = last and tag == last.left.build.tag and not is_active
@@ -596,7 +600,7 @@ class Course:
             self._go_back(target, is_return=bool(newer))
         self._point(is_last=True)
         failed = self._failed(self._counted(listed), state.current)
-        code = self._code(listed, bool(failed), fails_if_away)
+        code = self._code(listed, bool(failed or are_all_away), fails_if_away)
         state.rollback.has_succeeded |= code == 0
         left, awaited = state.rollback.left.build, _names(self._counted(listed))
         return Result(code, state.current, words, failed, left=left, awaited=awaited)

@@ -84,6 +84,9 @@ class Fleet(ManifestSource, Protocol):
         that have not reconnected to a tracker that has just started, and the ephemeral ones that
         fell silent during their activation."""
 
+    def lost(self) -> list[NodeReport]:
+        """The ephemeral machines that have fallen silent in an activation that is in force."""
+
     def departures(self) -> Departures:
         """The machines that are gone on purpose."""
 

@@ -138,6 +138,8 @@ class HistoryHandlers:
             nodes = await self._fleet.deployments(self._clients)
         elif activations:
             nodes = self._fleet.nodes()
+        if activations:
+            nodes = [*nodes, *self._fleet.lost()]
         if HELD in request.query and any(entry.is_unnamed for entry in activations):
             stored = [report.artifact for report in await self._fleet.artifacts() if report.held]
         report = history_report(name, self._gate.names(), nodes, stored)

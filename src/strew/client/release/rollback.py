@@ -107,11 +107,16 @@ async def run_rollback(
         request = Rollback(name, further=further)
         if tag:
             request = await _request_to_leave(process, Name(name, tag), out)
+        # ephemeral machines that the version has killed are not listed once the name has moved
+        current = f"{name}:{CURRENT}"
+        was_away = await waiting.retrying(lambda: away_from(process, current, returning=True))
         back = await roll_back(process, settings, request, out, limit)
         if back is None:
             return await _left_already(process, request, out)
         has_reached_none = not back.progress.done
-        away = await away_from(process, f"{name}:{CURRENT}", back.awaited, returning=True)
+        away = await away_from(process, current, back.awaited, returning=True)
+        if has_reached_none and not away:
+            away = [machine for machine in was_away if machine.id not in back.awaited]
         facts, reference, failure = back.facts(), back.reference, back.failure()
         if failure is None and not (away and (fails_if_away or has_reached_none)):
             await back.pointing.save_result(out, has_succeeded=True)

@@ -349,10 +349,14 @@ class FleetView:
         self.update_followers()  # one that left just now is not in `nodes`
         away = self.followers.away(returning=returning)
         if returning:
-            gone = (n for n in self.followers.vanished() if n.id not in self.followers.goodbyes)
-            silent = (node for node in gone if not self._has_left(node.id))
-            away += lost_in_activations(silent, self.index, self._clock())
+            away += self.lost()
         return list({node.id: node for node in away}.values())
+
+    def lost(self) -> list[NodeReport]:
+        """The ephemeral machines that have fallen silent in an activation that is in force."""
+        gone = (n for n in self.followers.vanished() if n.id not in self.followers.goodbyes)
+        silent = (node for node in gone if not self._has_left(node.id))
+        return list(lost_in_activations(silent, self.index, self._clock()))
 
     def _has_left(self, peer: PeerId) -> bool:
         """Whether a machine has said goodbye by gossip."""

@@ -7,19 +7,23 @@ from msgspec.structs import replace
 
 from strew.api.formats.rows import NameRecords, ReleaseRow
 from strew.api.formats.values import NodeReport
+from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follows, name_of
 from strew.protocol.history import history_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
-from strew.protocol.releases import CURRENT
+from strew.protocol.releases import CURRENT, RELEASES_MAX, Release
+
+FELL_SILENT = "it fell silent during the activation"
 
 
 def lost_in_activations(
     nodes: Iterable[NodeReport], names: NameIndex, now_s: float
 ) -> Iterator[NodeReport]:
     """The machines that went after they were told to activate the version that is still wanted
-    there, and had not succeeded. That version may be the cause. Each is given as a follower of only
-    these NAMEs. A command that is repeated continues the activation, and any other one ends it."""
+    there, and before they had succeeded or their wave was over. That version may be the cause, so
+    it is reported as failed there. Each machine is given as a follower of only these NAMEs. A
+    command that is repeated continues the activation, and any other one ends it."""
     activations = cache(lambda name: history_of(names, name).activations)
     lost: dict[str, NodeReport] = {}
     for node, wanted, row in _rows(nodes, names):
@@ -29,10 +33,30 @@ def lost_in_activations(
         is_repeated = bool(before) and before[-1].is_of(*build) and not before[-1].partial
         was_told = row.state != "pending" or wanted.published_s <= gone_s or is_repeated
         has_moved_on = any(e.activated_s > gone_s and not e.is_of(*build) for e in entries)
-        if was_told and row.state != "done" and not has_moved_on:
-            others = lost[node.id].follows if node.id in lost else ()
-            lost[node.id] = replace(node, follows=(*others, *_patterns_for(node, row.name)))
+        is_in_wave = wanted.reference.startswith(f"{row.name}:{CURRENT}.")
+        if was_told and (row.state != "done" or is_in_wave) and not has_moved_on:
+            known = lost.get(node.id) or replace(node, follows=())
+            patterns = *known.follows, *_patterns_for(node, row.name)
+            lost[node.id] = replace(_with_failure(known, row), follows=patterns)
     yield from lost.values()
+
+
+def _with_failure(node: NodeReport, row: ReleaseRow) -> NodeReport:
+    """The report in which the wanted version has failed. A failed hook keeps its own reason."""
+    if node.deployment is None or row.state == "failed":
+        return node
+    failure = Release(
+        name=row.name,
+        tag=row.wanted_tag or CURRENT,
+        artifact=ArtifactId(row.wanted),
+        version=row.wanted_number,
+        state="failed",
+        line=FELL_SILENT,
+        is_refused=row.state == "pending",
+    )
+    others = (release for release in node.deployment.releases if release.name != row.name)
+    releases = (*others, failure)[-RELEASES_MAX:]
+    return replace(node, deployment=replace(node.deployment, releases=releases))
 
 
 def _patterns_for(node: NodeReport, name: str) -> Iterator[str]:

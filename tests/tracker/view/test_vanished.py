@@ -1,0 +1,41 @@
+"""Which ephemeral machines count as lost in an activation, and how they are reported."""
+
+import pytest
+from msgspec.structs import replace
+
+from strew.api.formats.rows import NameRecords
+from strew.protocol.name_index import NameIndex
+from strew.protocol.releases import Deployment, Release, ReleaseState
+from strew.tracker.view.vanished import FELL_SILENT, lost_in_activations
+from tests.api.formats.test_releases import PEERS, named, node
+
+
+@pytest.mark.parametrize(
+    ("pointer", "tag", "state", "gone_s", "reason"),
+    [
+        ("current", "2", "running", 101.0, FELL_SILENT),
+        ("current", "2", "failed", 101.0, "its hook failed"),
+        ("current", "2", "done", 101.0, ""),
+        ("current.canary", "2", "done", 101.0, FELL_SILENT),
+        ("current", "1", "done", 101.0, FELL_SILENT),
+        ("current", "1", "done", 99.0, ""),
+    ],
+)
+def test_a_machine_that_is_lost_in_an_activation_has_failed_for_that_name(
+    pointer: str, tag: str, state: ReleaseState, gone_s: float, reason: str
+) -> None:
+    records = [replace(r, published_s=100.0) for r in (named("2", "2", 1), named(pointer, "2", 2))]
+    names = NameIndex()
+    names.load(records)
+    artifact = named(tag, tag, 0).artifact
+    release = Release(name="app", tag=tag, artifact=artifact, version=int(tag), state=state)
+    deployment = Deployment(layout="releases", labels=("wave=canary",), releases=(release,))
+    machine = replace(
+        node(PEERS[0], tag), follows=("*",), deployment=deployment, away_s=200.0 - gone_s
+    )
+
+    lost = list(lost_in_activations([machine], names, 200.0))
+
+    assert [one.follows for one in lost] == [("app:*",)] * bool(reason)
+    for row in map(NameRecords("app", records).row_of, lost):
+        assert (row.state, row.reason, bool(row.active)) == ("failed", reason, tag == "2")
