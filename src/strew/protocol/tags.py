@@ -157,7 +157,11 @@ class Tags:
         present = self.of_artifact(artifact)
         marks = (mark for mark in reversed(self._marks_of(artifact)) if mark.kind == "activation")
         earlier = [self.tag_of(mark, artifact) for mark in marks]
-        return next(iter([tag for tag in earlier if tag in present] or present or earlier), "")
+        if known := [tag for tag in earlier if tag in present] or present or earlier:
+            return known[0]
+        # an evident pointer has no mark, and its version may have been removed since
+        alike = (record for record in reversed(self._names) if record.artifact == artifact)
+        return next((tag_in(record) for record in alike if not is_pointer(record.reference)), "")
 
     def _marks_of(self, artifact: str) -> list[Mark]:
         return [mark for mark in self._saved.marks if mark.files == files_key(artifact)]

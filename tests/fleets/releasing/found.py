@@ -70,6 +70,9 @@ FOUND: dict[str, list[Scenario]] = {
         trackers=2,
         keep=1,
     ),
+    "the active version keeps its tag when that is removed": scenarios(
+        PUSH, PUSH, step("remove", name="app", pick=0.0), step("look")
+    ),
     "a version that kills its only machine has failed, and so has the rollback": scenarios(
         *(step("join", machine="instance2", is_ephemeral=True), PUSH, step("push", stages=True)),
         step("activate", how=CANARY_DIES, pick=0.0, waves=["canary", "100%"], pause_s=10),
