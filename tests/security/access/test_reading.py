@@ -199,9 +199,14 @@ def test_a_hidden_artifact_and_an_unknown_one_are_refused_alike(limited: Limited
 def test_every_route_for_a_role_has_a_rule_or_is_refused() -> None:
     signed_in = {row.op for row in ROUTES if not isinstance(row.admits, Pass)}
     assert RULES.keys() - signed_in == {"files"}
-    assert signed_in - RULES.keys() == {"gossip", "reading", "lease", "copy", "import-model"}, (
-        "these tell members everything"
-    )
+    assert signed_in - RULES.keys() == {
+        "gossip",
+        "reading",
+        "lease",
+        "copy",
+        "import-model",
+        "rows",
+    }, "these tell members everything"
 
 
 def test_a_name_must_be_within_the_token_and_the_certificate() -> None:
