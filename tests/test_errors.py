@@ -10,6 +10,7 @@ CODES = {
     "IntegrityError": (4, "integrity"),
     "UnavailableError": (5, "unavailable"),
     "DatabaseAwayError": (5, "database"),
+    "CutOffError": (5, "cut-off"),
     "DeniedError": (6, "denied"),
     "DiskError": (7, "disk"),
     "NoRoomError": (7, "disk"),

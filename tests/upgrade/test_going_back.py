@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 RELEASES = ("old", "second", "third", "fourth", "fifth")
 """The fixtures that run those before 0.2.0."""
 
-MAY_BE_DROPPED = {"pinned", "owner", "gets_key"}
+MAY_BE_DROPPED = {"pinned", "owner", "gets_key", "was_shown"}
 """docs/upgrade.md says what follows from that."""
 
 

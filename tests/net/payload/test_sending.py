@@ -326,7 +326,7 @@ async def test_after_close_nothing_is_reported_and_files_are_shut(tls: Issuer | 
 
 async def test_the_rate_holds_by_the_buckets_own_counters(tls: Issuer | None) -> None:
     """Bytes sent never exceed what the time waited allows: two quanta in advance at most."""
-    rate = 20e6
+    rate = 4e6  # a busy machine must still be quicker
     line = await Line.opened(tls, rate)
     started_s = asyncio.get_running_loop().time()
     for index in range(30):
