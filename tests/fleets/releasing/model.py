@@ -98,6 +98,12 @@ class State:
     def is_partial(self) -> bool:
         return bool(self.history) and self.history[-1].is_partial
 
+    @property
+    def is_rolling_back(self) -> bool:
+        """A rollback from a failed version to another failed one is over."""
+        is_open = self.rollback is not None and not self.rollback.has_succeeded
+        return is_open and not all(map(self.has_failed, self.history[-2:]))
+
     def wanted(self, machine: Machine) -> Build | None:
         if machine.is_flat and f"{self.name}:*" in machine.patterns:
             return next(reversed(self.tags.values()), None)
@@ -582,7 +588,7 @@ class Course:
         # a return to the newer version that has succeeded has not rolled anything back
         is_from_tag = last and tag == last.left.build.tag and not is_active
         is_from_tag = is_from_tag and (last.left.is_rolled_back or not last.has_succeeded)
-        if last and (is_from_tag if tag else not last.has_succeeded):
+        if last and (is_from_tag if tag else state.is_rolling_back):
             words = () if tag else ("continuing the rollback",)
             self._make_current(state.current)
         elif tag and not is_active:
@@ -607,8 +613,7 @@ class Course:
 
     def preview(self) -> Result:
         """Where a plain rollback would lead."""
-        last = self.state.rollback
-        if last and not last.has_succeeded:
+        if self.state.is_rolling_back:
             return Result(0, self.state.current)
         return Result(0, self._newer() or self._way_back())
 
