@@ -109,7 +109,8 @@ class Tags:
         is_repeated = replaced is not None and replaced.reference == record.reference
         is_evident = evident is not None and evident.artifact == artifact and not is_repeated
         expects_marks = bool(self._saved.marks) or len(self.of_artifact(artifact)) > 1
-        return Meaning(self._inferred(artifact), is_in_doubt=expects_marks and not is_evident)
+        tag = self._inferred(artifact)  # a node that has just started may know only the pointer
+        return Meaning(tag, is_in_doubt=not tag or (expects_marks and not is_evident))
 
     def evident(self) -> Publication | None:
         """The version that a pointer can mean without a mark."""
