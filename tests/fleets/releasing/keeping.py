@@ -65,7 +65,10 @@ class Kept:
         if machine.keep:
             pointers = (f"{name}:current", f"{name}:previous")
             pointed = {files for tag, files in self._named.items() if tag.startswith(pointers)}
-            good = [r for r in self._hooks.of(name) if r.machine == host.name and not r.has_failed]
+            runs = [run for run in self._hooks.of(name) if run.machine == host.name]
+            proven = {run.build.files for run in runs if run.build and not run.has_failed}
+            # a failed return to a good version does not make it a bad one
+            good = [run for run in runs if run.build and run.build.files in proven]
             builds = state.tags.get(state.pushed_last), *(run.build for run in good[-1:])
             needed &= pointed | {build.files for build in builds if build}
         if lacking := needed - present - machine.lacks - self._conditions.unsaved:
