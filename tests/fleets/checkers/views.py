@@ -557,7 +557,7 @@ class _Look:
 def _has_failed(fact: Fact, record: Record) -> bool:
     """Whether the last hook of a version has failed on a machine that runs."""
     run = fact.last_run(record.files)
-    return run is not None and run.result == "failed" and not fact.is_away
+    return run is not None and run.result == "failed" and not (run.was_cut or fact.is_away)
 
 
 def _last_results(fact: Fact) -> set[str]:

@@ -3,6 +3,7 @@
 What is wanted follows from the published names, by the rules of docs/reference/releases.md.
 """
 
+import signal
 from collections import defaultdict
 from dataclasses import dataclass
 
@@ -62,6 +63,8 @@ class Run:
     result: str
     words: tuple[str, ...]
     ended_s: float
+    was_cut: bool
+    """Whether it was killed with its node, which then knows no result."""
 
 
 @dataclass(frozen=True)
@@ -214,7 +217,8 @@ class Facts:
             words = (f"exited with code {code}",) if code and code > 0 else ()
             words += tuple(line.strip() for line in process.stdout.lines[-1:] if words)
             ended_s = self._ended_s.get(process.pid, self._fleet.now)
-            runs.append(Run(files, process.env["STREW_TAG"], result, words, ended_s))
+            was_cut = code == -signal.SIGKILL
+            runs.append(Run(files, process.env["STREW_TAG"], result, words, ended_s, was_cut))
         return runs
 
     def _possible(

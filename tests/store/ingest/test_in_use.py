@@ -96,6 +96,7 @@ def test_a_change_after_the_reading_is_found_before_it_is_sent(folder):
         assert set(source.left_out) == {"a", "twin"} and set(sent(source)) == {"run/log", "z"}
 
 
+@pytest.mark.system
 @ROOT_ONLY
 def test_an_archive_goes_on_without_a_file_that_becomes_unreadable(tmp_path):
     os.chown(top := entered_by_all(tmp_path / "open"), OTHER, OTHER)
