@@ -162,6 +162,8 @@ class Followers:
         self.on_absent: Callable[[PeerId], None] = lambda _: None
         """Called with each machine that has ceased to be here."""
         self._read()
+        self._expected = set(self._returning)
+        """The machines that were here before the start, and have not reported since."""
 
     # --- machines that are here -------------------------------------------------------------------
 
@@ -173,6 +175,7 @@ class Followers:
         if peer.id not in self._announcing:
             self._came.add(peer.id)
         self._announcing.add(peer.id)
+        self._expected.discard(peer.id)
         self.note_silence(record)
         if not 0.0 < self.goodbyes.get(peer.id, 0.0) - record.heard_s < COMES_BACK_S:
             self.goodbyes.pop(peer.id, None)  # else a database has brought an earlier announce
@@ -240,6 +243,7 @@ class Followers:
     def set_deployment(self, peer: PeerId, deployment: Deployment | None) -> None:
         """Record what is installed on a machine, which gossip does not carry. A member was asked
         for it, or a node has reported it as it left."""
+        self._expected.discard(peer)
         self.dead_since_s.pop(peer, None)
         follower, member = self._here.get(peer), self._members.get(peer)
         if follower is None and member is not None and not member.follows:
@@ -407,7 +411,11 @@ class Followers:
         if peer in self._announcing or peer in self._members:
             return
         follower = self._here.pop(peer, None)
-        if follower is not None:
+        is_starting = self._steady() - self._started_s < self._comes_back_s
+        if follower is not None and is_starting and peer in self._expected:
+            # no lease covers it yet, and gossip gives up a busy machine within seconds
+            self._returning[peer] = msgspec.structs.replace(follower, heard_s=heard_s)
+        elif follower is not None:
             if peer in self.ephemeral:  # until then, a rollout would have counted it
                 heard_s = self.dead_since_s.get(peer, self._clock())
             self._depart(peer, msgspec.structs.replace(follower, heard_s=heard_s))
