@@ -150,8 +150,13 @@ class Commands:
             second = _pick([tag for tag in tags.values() if tag != first], pick)
             lines = [self._activate(name, tag) for tag in (first, second)]
             commands = self._at_once(lines, apart_s)
+            is_ordered = len({str(command.arguments.get("at")) for command in commands}) == 1
             self._judge.follow(
-                name, lambda c: c.run_rivals(*(partial(one.expect, c) for one in lines)), commands
+                name,
+                lambda c: c.run_rivals(
+                    *(partial(one.expect, c) for one in lines), is_ordered=is_ordered
+                ),
+                commands,
             )
 
     def crash_in_hook(self, machine: str, times: int, is_orderly: bool) -> None:

@@ -628,15 +628,22 @@ class Course:
             self.results.append(self.results[-1])
         self._mix()
 
-    def run_rivals(self, first: Callable[[], Result], second: Callable[[], Result]) -> None:
-        """All machines end with the later one. The other ends with 8, unless it was done."""
+    def run_rivals(
+        self, first: Callable[[], Result], second: Callable[[], Result], *, is_ordered: bool
+    ) -> None:
+        """All machines end with the later one. The other ends with 8, unless it was done. Unless
+        one process has taken both, so that the pair `is_ordered`, the history may lack the
+        earlier."""
         is_reversed = self.maybe()
         earlier, later = (second, first) if is_reversed else (first, second)
         if any(machine.keep for machine in self._followers()) and self.maybe():
             earlier = partial(Result, PARTIAL)  # the later version has displaced its files
+        before = list(self.state.history)
         self.run(earlier)
         if self.maybe():
             self.results[-1] = replace(self.results[-1], code=PARTIAL)
+            if not is_ordered and self.maybe():
+                self.state.history[:] = before
         self.run(later)
         self._excuse_hooks()
         self._mix(is_reversed)
