@@ -9,9 +9,6 @@ A tracker gives all that only to a machine that has enrolled with a token for tr
 released versions copied the signing key by hand instead. So a machine also counts if it proves that
 key and has an address of this tracker's --join.
 
-One tracker grants all uses of join tokens, so that two cannot both give away the last one. It is
-the one that has enrolled first, among those that answer.
-
 Trackers on one database share through that, and ask each other nothing.
 """
 
@@ -24,7 +21,6 @@ import random
 import secrets
 import socket
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Never
 
 import msgspec
@@ -34,6 +30,7 @@ from msgspec.structs import replace
 from strew import clocks
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.trust.custody import Custody
+from strew.agent.trust.grants import SETTLE_WITHIN_S, SILENT_S, Fellow, Grants
 from strew.agent.trust.issuers import issuers_in
 from strew.api.client.enrolling import copy_from, has_authority, without_certificate
 from strew.api.formats.problem import HttpRefusal
@@ -75,36 +72,11 @@ AGREE_EVERY_S = 5.0
 RETRY = Backoff(1.0, 60.0)
 """Pauses after a failed request. A request from the other tracker ends the pause."""
 
-SETTLE_WITHIN_S = 2.0
-"""How long a change waits for the fellows to have it. Higher: a command takes that long just after
-a fellow has died."""
-
-SILENT_S = 2 * COPY_HELD_S
-"""A fellow that has not been heard for this long is not waited for."""
-
-GRANT_WITHIN_S = 4.0
-"""A fellow that is asked for a use is passed over after this long without any word from it. With
-twice SETTLE_WITHIN_S, this must stay below the 10 s for which a machine waits."""
-
-GRANTS_AT_ONCE = 8
-"""Open requests for uses, each of which has a connection of its own."""
-
 REQUEST_BYTES_MAX = 8192
 
 _log = Logger(__name__)
 _request_decoder = msgspec.json.Decoder(FellowRequest)
 _use_decoder = msgspec.json.Decoder(TokenUse)
-
-
-@dataclass
-class _Fellow:
-    heard_s: float = -math.inf
-    has: int = -1
-    """The revision of this tracker that the fellow has confirmed."""
-    grants_at: Address | None = None
-    """Where to ask it for the use of a token; None if it runs a released version."""
-    failed_s: float = -math.inf
-    """When such a request has last failed. It is asked again once it has been heard."""
 
 
 class Fellows:
@@ -130,18 +102,16 @@ class Fellows:
         self._address, self._is_locked, self._publish = address, is_locked, publish
         self._run = secrets.token_hex(8)
         self._revision, self._state = 0, tuple[object, ...]()
-        self._fellows: dict[str, _Fellow] = {}
+        self._fellows: dict[str, Fellow] = {}
         self._changed = asyncio.Event()
         """Set, and replaced, when the revision has changed or a fellow has asked."""
         self._called = asyncio.Event()
         """Set, and replaced, when a fellow asks for the first time since its start or since this
         tracker's."""
         self._errors: dict[Address, StrewError] = {}
-        self._untried: set[Address] = set()
-        """The fellows that have neither sent a whole copy in this run nor failed."""
-        self._caught_up = asyncio.Event()
-        """Set once no fellow is untried. Until then, this tracker may lack uses of tokens."""
-        self._granting = asyncio.Semaphore(GRANTS_AT_ONCE)
+        self._grants = Grants(
+            node, custody, vault, signing, self._fellows, merge=self._merge, settle=self.settle
+        )
         self._establishing = asyncio.Lock()
         self._is_stopped = False
 
@@ -192,7 +162,7 @@ class Fellows:
 
         def agreed(handler: Handler) -> Handler:
             async def handle(request: web.Request) -> web.StreamResponse:
-                request[USE_TOKEN] = self._use_token
+                request[USE_TOKEN] = self._grants.use_token
                 return await handler(request)
 
             return handle
@@ -223,13 +193,15 @@ class Fellows:
         applicant, source = copying.applicant_of(asked), source_of(request)
         issuer = await self._admit(asked, applicant, source)
         if asked.use:
-            copy = await self._grant(issuer, decoded(asked.use, _use_decoder, "use of a token"))
+            use = decoded(asked.use, _use_decoder, "use of a token")
+            copy = await self._grants.grant(issuer, use)
+            self._note_changes()
             return await _response(asked, applicant, issuer, copy)
         cursor = asked.cursor if asked.cursor.run == self._run else Cursor()
         if not cursor.run:
             self._tracker.gate.note(request, "tracker", node=asked.node)
             self._called = _fired(self._called)
-        fellow = self._fellows.setdefault(asked.node, _Fellow())
+        fellow = self._fellows.setdefault(asked.node, Fellow())
         fellow.heard_s, fellow.has = clocks.monotonic_s(), cursor.revision
         self._note_changes()
         self._changed = _fired(self._changed)
@@ -297,93 +269,6 @@ class Fellows:
             self._state, self._revision = state, self._revision + 1
             self._changed = _fired(self._changed)
 
-    # --- uses of join tokens ---------------------------------------------------------------------
-
-    async def _use_token(self, issuer: Issuer, use: TokenUse) -> int | None:
-        """Take a use at the oldest tracker that grants it; see Issuer.use_token. A refusal brings
-        the token's record along. So it holds here too, unless that tracker's clock is wrong."""
-        await self._catch_up()
-        for fellow in self._older_fellows(issuer):
-            async with self._granting:
-                record = self._vault.record(use.token)
-                if record is None or record.state(self._vault.now()) != "live":
-                    break
-                copy = await self._ask_while_heard(fellow, issuer, use)
-            if copy is not None:
-                await self._merge_holders(copy)
-                await self._merge_tokens(copy)
-                if copy.use is not None:
-                    return copy.use
-        number = await in_thread(issuer.use_token, self._vault, use)
-        if number is not None:
-            await self.settle()
-        return number
-
-    async def _catch_up(self) -> None:
-        """After a start, wait for what the fellows have granted in the meantime."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(SETTLE_WITHIN_S):
-                await self._caught_up.wait()
-
-    def _note_tried(self, *addresses: Address) -> None:
-        self._untried.difference_update(addresses)
-        if not self._untried:
-            self._caught_up.set()
-
-    def _older_fellows(self, issuer: Issuer) -> list[_Fellow]:
-        """The fellows that have enrolled before this tracker, the oldest first."""
-
-        def rank(node: str) -> tuple[float, str]:
-            holder = issuer.holders.get_here(node)
-            return holder.at_ms if holder is not None else math.inf, node
-
-        older = sorted((node for node in self._fellows if rank(node) < rank(self._node)), key=rank)
-        return [self._fellows[node] for node in older if not issuer.evictions.has(node)]
-
-    async def _ask_while_heard(
-        self, fellow: _Fellow, issuer: Issuer, use: TokenUse
-    ) -> copying.Copy | None:
-        """Ask a fellow for a use. Returns None if it fails or falls silent. One that is only busy
-        with other machines is waited for."""
-        address, since_s = fellow.grants_at, max(fellow.failed_s, clocks.monotonic_s() - SILENT_S)
-        if address is None or fellow.heard_s <= since_s:
-            return None
-        reason = "it does not answer"
-        async with Tasks() as tasks:
-            asking = tasks.submit(self._ask_for(use, address, issuer))
-            while not asking.done() and fellow.heard_s > since_s:
-                since_s = clocks.monotonic_s()
-                await asyncio.wait({asking}, timeout=GRANT_WITHIN_S)
-            try:
-                if asking.done():
-                    return asking.result()
-            except StrewError as error:
-                reason = error.message
-        fellow.failed_s = clocks.monotonic_s()
-        _log.warning(
-            "counting uses of tokens without a tracker", tracker=str(address), reason=reason
-        )
-        return None
-
-    async def _ask_for(self, use: TokenUse, address: Address, issuer: Issuer) -> copying.Copy:
-        key = self._custody.holding.key()
-        asked = copying.request_copy(self._node, key, Cursor(), self._signing, use)
-        async with without_certificate(address) as client:
-            answer = await client.tracker_secrets(asked)
-        if not copying.is_from(asked, answer, issuer.authority):
-            raise DeniedError("its answer is not signed by this tracker's authority")
-        return copying.open_copy(asked, key, answer)
-
-    async def _grant(self, issuer: Issuer, use: TokenUse) -> copying.Copy:
-        """Answer a fellow's request for a use, with the token and the machine as they are then."""
-        await self._catch_up()
-        number = await in_thread(issuer.use_token, self._vault, use)
-        self._note_changes()
-        record = self._vault.record(use.token)
-        holder = issuer.holders.get_here(use.holder.node) if use.holder is not None else None
-        tokens, holders = (record,) if record else (), (holder,) if holder else ()
-        return copying.Copy(self._node, Cursor(), b"", b"", tokens, holders, use=number)
-
     # --- asking ----------------------------------------------------------------------------------
 
     async def run(self) -> Never:
@@ -399,12 +284,12 @@ class Fellows:
                     await self._publish(Issuing(self._node, own))
                 if custody.agree is None:
                     for address in sorted(others - following.keys()):
-                        self._untried.add(address)
+                        self._grants.untried.add(address)
                         following[address] = tasks.start(self._follow(address))
                     for address in sorted(following.keys() - others):
                         following.pop(address).cancel()
                         self._errors.pop(address, None)
-                    self._note_tried(*self._untried - others)
+                    self._grants.note_tried(*self._grants.untried - others)
                 elif custody.issuer and clocks.monotonic_s() >= agreed_s + AGREE_EVERY_S:
                     agreed_s, known = clocks.monotonic_s(), custody.issuer.authority
                     with contextlib.suppress(DatabaseAwayError):  # the tracker reports that
@@ -431,13 +316,13 @@ class Fellows:
                         await self._take(address, copy, authority)
                         cursor, failures = copy.cursor, 0
                         if copy.is_whole:
-                            self._note_tried(address)
+                            self._grants.note_tried(address)
                         self._errors.pop(address, None)
             except StrewError as error:
                 if not failures and not isinstance(error, NotFoundError):
                     _log.info("cannot follow a tracker", tracker=str(address), reason=error.message)
                 self._errors[address], failures = error, failures + 1
-                self._note_tried(address)
+                self._grants.note_tried(address)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(RETRY.pause_s(failures, rng)):
                     await called.wait()
@@ -458,13 +343,17 @@ class Fellows:
             )
         if custody.issuer is not None and custody.issuer.evictions.has(copy.node):
             raise DeniedError(f"tracker {address} was evicted from this fleet")
-        fellow = self._fellows.setdefault(copy.node, _Fellow())
+        fellow = self._fellows.setdefault(copy.node, Fellow())
         fellow.heard_s = clocks.monotonic_s()
         fellow.grants_at = address if copy.grants_uses else None
         await self._merge_holders(copy)
         custody.adopt(authority)
         assert custody.issuer is not None
         custody.issuer.has_fellows()
+        await self._merge_tokens(copy)
+
+    async def _merge(self, copy: copying.Copy) -> None:
+        await self._merge_holders(copy)
         await self._merge_tokens(copy)
 
     async def _merge_holders(self, copy: copying.Copy) -> None:
