@@ -91,7 +91,7 @@ from strew.telemetry.view import BoardChange, BoardView
 from strew.tracker.service import Tracker
 from strew.tracker.sharing import messages as sharing
 from strew.tracker.state.state import MemoryState
-from strew.tracker.view.followers import FILE as FOLLOWERS_FILE
+from strew.tracker.view.follower_file import FILE as FOLLOWERS_FILE
 from strew.tracker.view.followers import Followers
 from strew_experiments.sim.fleet import Machine
 from strew_experiments.sim.like import like

@@ -20,7 +20,7 @@ from strew.security.trust.anchors import KeyId
 from strew.security.trust.policy import Floor
 from strew.security.vault import ADMIN_FILE, Vault
 from strew.store.disk import DiskStore
-from strew.tracker.view import followers
+from strew.tracker.view import follower_file, followers
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 from tests.agent.install.test_wanted import A, record_of, short
 from tests.support.processes import call, environment
@@ -53,7 +53,7 @@ def test_a_node_does_not_start_without_its_state(tmp_path: Path, name: str) -> N
 
 
 def test_followers_are_not_forgotten(tmp_path: Path) -> None:
-    (tmp_path / followers.FILE).mkdir()
+    (tmp_path / follower_file.FILE).mkdir()
     with pytest.raises(DiskError, match="Is a directory"):
         followers.Followers(tmp_path, time.time)
 

@@ -14,14 +14,9 @@ from strew.protocol.envelope import envelope_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.records import Forgetting
 from strew.protocol.releases import Deployment, Pods, Release
-from strew.tracker.view.followers import (
-    ASKS_AGAIN_S,
-    COMES_BACK_S,
-    FILE,
-    PODS_AWAY_S,
-    REPLACED_S,
-    Followers,
-)
+from strew.tracker.view.follower_file import FILE
+from strew.tracker.view.followers import COMES_BACK_S, PODS_AWAY_S, Followers
+from strew.tracker.view.recent_use import ASKS_AGAIN_S, REPLACED_S
 from tests.discovery.announce.makers import artifact_id, record
 from tests.tracker.members import member
 
@@ -404,7 +399,7 @@ async def test_the_file_is_shared_with_released_versions(tmp_path: Path) -> None
 async def test_those_that_left_first_lose_their_releases_if_there_are_too_many(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("strew.tracker.view.followers.RELEASES_KEPT_MAX", 25)
+    monkeypatch.setattr("strew.tracker.view.follower_file.RELEASES_KEPT_MAX", 25)
     clock = Clock()
     followers = Followers(tmp_path, clock, steady=clock)
     for number in (1, 2, 3):

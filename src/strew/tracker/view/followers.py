@@ -36,20 +36,14 @@ from strew.protocol.forgotten import is_forgotten
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.records import Forgetting
-from strew.protocol.releases import Deployment, Pods, artifacts_of
-from strew.store.system.saved import NeededFile
-from strew.tasks import in_thread
+from strew.protocol.releases import Deployment, artifacts_of
+from strew.tracker.view.follower_file import FollowerFile
 from strew.tracker.view.known_follower import KnownFollower
-
-FILE: Final = "followers"
+from strew.tracker.view.recent_use import RecentUse
 
 COMES_BACK_S: Final = 30.0
 """Longest interval at which nodes try a tracker that does not answer
 (strew.discovery.announce.announcer)."""
-
-KEPT_EVERY_S: Final = 5.0
-KEPT_S_PER_MACHINE: Final = 0.001
-"""The file is written at most this often: 100,000 machines take 0.2 s."""
 
 
 AWAY_FOR_S: Final = 7 * 86_400.0
@@ -58,36 +52,15 @@ AWAY_FOR_S: Final = 7 * 86_400.0
 AWAY_MAX: Final = 20_000
 """Machines that are remembered while they are away; those that left first are dropped."""
 
-RELEASES_KEPT_MAX: Final = 50_000
-"""Reported releases that are saved, over all machines: 7 MB. Beyond that, what is active is
-forgotten first for machines that are here and will report it again, then for those that left
-first."""
-
 PODS_AWAY_S: Final = 900.0
 """How long the pods of a machine that is away still count. Kubernetes replaces them after about six
 minutes, and the new pods need their versions. Higher: a dead machine keeps versions for longer."""
-
-REPLACED_S: Final = 15.0
-"""How long a version counts as used after a machine's last pod with it: another pod may replace
-that one. Higher: the version is removed later."""
-
-ASKS_AGAIN_S: Final = 150.0
-"""How long a version still counts as used if a pod has waited for it, or the node has just started.
-A node forgets its waiting pods when it restarts, and the kubelet pauses for up to two minutes
-between its calls."""
-
-JUST_USED_MAX: Final = 10_000
-"""Versions that count for REPLACED_S or ASKS_AGAIN_S: as many as a tracker has artifacts."""
 
 VANISHED_FOR_S: Final = 3600.0
 """How long an ephemeral machine is remembered after it has gone."""
 
 FORGET_AFTER_S: Final = 3600.0
 """No machine is forgotten in the first hour of a process: the clock may have been wrong at boot."""
-
-
-Saved = dict[PeerId, KnownFollower | tuple[str, ...]]
-"""The saved machines, by peer id. Up to version 0.1 a machine had its patterns only."""
 
 
 class Followers:
@@ -104,12 +77,12 @@ class Followers:
         *,
         comes_back_s: float = COMES_BACK_S,
     ) -> None:
-        self._file: NeededFile[Saved] = NeededFile(folder / FILE if folder else None, Saved)
+        self._file = FollowerFile(folder, steady())
         self._clock = clock
         self._away_for_s = away_for_s
         self._steady = steady
         self._comes_back_s = comes_back_s
-        self._started_s = self._kept_s = steady()
+        self._started_s = steady()
         self._here: dict[PeerId, KnownFollower] = {}
         self._away: dict[PeerId, KnownFollower] = {}
         """Machines that are away, in the order in which they left."""
@@ -139,8 +112,7 @@ class Followers:
         """When followers began to seem dead, unless they have been heard since."""
         self.removed: BoundedMap[PeerId, None] = BoundedMap(AWAY_MAX)
         """The machines that were forgotten or evicted, unless they have come back."""
-        self._just_used: BoundedMap[ArtifactId, float] = BoundedMap(JUST_USED_MAX)
-        """Until when the versions count that machines have ceased to report."""
+        self._recent_use = RecentUse()
         self._changes = 0
         """Counts the changes of machines that are here or away."""
         self._saved_changes = 0
@@ -343,7 +315,9 @@ class Followers:
             absent.pop(peer, None)
         is_tracker = last.is_tracker or follower.is_tracker
         if last.volumes != follower.volumes:
-            self._note_ended(last.volumes, follower.volumes, has_started=has_started)
+            self._recent_use.note_change(
+                last.volumes, follower.volumes, self._steady(), has_started=has_started
+            )
         if not (follower.follows or follower.volumes or is_tracker):
             if peer in self._here:
                 self._vacate(peer, self._here.pop(peer))
@@ -445,22 +419,8 @@ class Followers:
         """The artifacts that pods have mounted or wait for, or did so a moment ago."""
         self._forget_old()
         self._forget_pods()
-        now = self._steady()
-        used = {artifact for artifact, until_s in self._just_used.items() if now < until_s}
         volumes = (pods for known in self._known() for f in known.values() for pods in f.volumes)
-        return used | artifacts_of(volumes)
-
-    def _note_ended(
-        self, before: Iterable[Pods], after: Iterable[Pods], *, has_started: bool
-    ) -> None:
-        """Go on counting the versions that a machine no longer reports, for a while. A node that
-        `has_started` announces before it has read its volumes."""
-        now, reported = self._steady(), artifacts_of(after)
-        for pods in before:
-            if pods.artifact is not None and pods.artifact not in reported:
-                until_s = now + (ASKS_AGAIN_S if has_started or pods.waiting else REPLACED_S)
-                earlier_s = self._just_used.get(pods.artifact, until_s)
-                self._just_used[pods.artifact] = max(earlier_s, until_s)
+        return self._recent_use.artifacts(self._steady()) | artifacts_of(volumes)
 
     def _remember_pods(self, peer: PeerId, follower: KnownFollower) -> None:
         """Remember an ephemeral machine for its pods alone: its node may only be restarting."""
@@ -647,54 +607,28 @@ class Followers:
     # --- the file --------------------------------------------------------------------------------
 
     async def keep(self, *, last: bool = False) -> None:
-        """Save all machines every KEPT_EVERY_S and at the end, if something has changed."""
+        """Save all machines every few seconds and at the end, if something has changed."""
         now = self._steady()
         if self._has_merged:
             self._sort_absent()
         self._forget_old()
         self._forget_pods()
-        known = len(self._here) + len(self._away)
-        is_due = now - self._kept_s >= max(KEPT_EVERY_S, KEPT_S_PER_MACHINE * known)
-        if self._changes == self._saved_changes or not (last or is_due):
-            return
-        self._saved_changes, self._kept_s = self._changes, now
-        returning = {  # saved as being here, so that the next process waits for them too
-            peer: msgspec.structs.replace(follower, heard_s=0.0)
-            for peer, follower in self._returning.items()
-        }
-        saved: Saved = {**self._away, **returning, **self._here}
-        for peer in self._replaced:
-            saved.pop(peer, None)
-        room = RELEASES_KEPT_MAX
-        for peer in (*reversed(self._away), *returning, *self._here):
-            follower = saved.get(peer)
-            if isinstance(follower, KnownFollower) and (deployment := follower.deployment):
-                count = _release_count(deployment)
-                room -= count
-                if room < 0 and count:
-                    bare = Deployment(
-                        layout=deployment.layout, labels=deployment.labels, volumes=follower.volumes
-                    )
-                    saved[peer] = follower = follower.reporting(bare, 0.0)
-                    if peer in self._away:
-                        self._away[peer] = follower
-        await in_thread(self._file.save, saved)
+        is_due = last or self._file.is_due(len(self._here) + len(self._away), now)
+        if is_due and self._changes != self._saved_changes:
+            self._saved_changes = self._changes
+            await self._file.save(
+                self._away, self._returning, self._here, without=self._replaced, now=now
+            )
 
     def _read(self) -> None:
         now = self._clock()
-        for peer, known in (self._file.load() or {}).items():
-            if not isinstance(known, KnownFollower):
-                self._returning[peer] = KnownFollower("", 0, known, heard_s=now)
-            elif known.heard_s:
+        for peer, known in self._file.load().items():
+            if known.heard_s:
                 self._set_away(peer, known)
             else:
                 self._returning[peer] = msgspec.structs.replace(known, heard_s=now)
-                self._last_at[known.host, known.port] = peer
-            if isinstance(known, KnownFollower) and known.is_tracker:
+                if known.port:
+                    self._last_at[known.host, known.port] = peer
+            if known.is_tracker:
                 self._trackers.add(peer)
         self._saved_changes = self._changes
-
-
-def _release_count(deployment: Deployment) -> int:
-    lists = deployment.releases, deployment.deleted, deployment.replaced, deployment.failures
-    return sum(map(len, lists))
