@@ -424,7 +424,8 @@ def test_the_source_is_asked_whether_a_content_changed(tmp_path: Path) -> None:
             lambda: _size_bytes(node.data / "held/cache") < 5_000_000, "room to be made", WITHIN_S
         )
         source.files["/large"] = content(11, 6_000_000)
-        assert status(node, source.url("/large")) == 403
+        assert read(node, source.url("/large")) == source.files["/large"]
+        assert _size_bytes(node.data / "held/cache") < 5_000_000
 
 
 def _size_bytes(folder: Path) -> int:

@@ -24,6 +24,7 @@ from strew.mirrors.oci.evidence import Evidence
 from strew.mirrors.oci.images import Images
 from strew.mirrors.oci.prefetch import Prefetcher
 from strew.mirrors.oci.registry import RegistryHandlers
+from strew.mirrors.serving.relaying import NOT_CACHED, log_not_cached
 from strew.mirrors.serving.resumes import Resumes
 from strew.mirrors.serving.sending import Sender, read_all, refusal_of
 from strew.mirrors.sources.addresses import Sources
@@ -93,8 +94,11 @@ class MirrorParts:
     async def _page(self, location: Location) -> HubPage:
         """An answer of the hub's API, read once for the fleet. In profile strict no other node has
         a say in which digests a model has."""
-        if self.host.is_strict():
-            return await self.sources.repositories.own_page(location)
-        with self.contents.open(AtLocation(location)) as content:
-            body = await read_all(content, PAGE_BYTES_MAX)
-            return HubPage(body, (await content.described()).headers.get(hdrs.LINK, ""))
+        if not self.host.is_strict():
+            try:
+                with self.contents.open(AtLocation(location)) as content:
+                    body = await read_all(content, PAGE_BYTES_MAX)
+                    return HubPage(body, (await content.described()).headers.get(hdrs.LINK, ""))
+            except NOT_CACHED as error:
+                log_not_cached(location, error)
+        return await self.sources.repositories.own_page(location)

@@ -3,7 +3,7 @@
 | request | answered from |
 |---|---|
 | GET | the fleet, under the URL and the headers that select its content |
-| GET of what may not be shared | the source, for this program alone |
+| GET of what may not be shared, or cannot be cached | the source, for this program alone |
 | HEAD | this node's copy while that is fresh, else a HEAD at the source |
 | small ranges after such a HEAD | the source, as the program only looks into the file |
 """
@@ -27,7 +27,6 @@ from yarl import URL
 
 from strew import clocks
 from strew.api.formats.mirror_values import FRESH_S, SourceRecord
-from strew.api.handlers.files import ByteRange
 from strew.errors import InputChangedError, PeerError, StrewError, UnavailableError, UsageError
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
@@ -42,6 +41,7 @@ from strew.mirrors.engine.reading import (
 )
 from strew.mirrors.serving.body import RELAYED_BYTES_MAX, RELAYED_WITHIN_S, SMALL_RANGE_BYTES_MAX
 from strew.mirrors.serving.indexes import INDEX_BYTES_MAX, is_index, rewritten
+from strew.mirrors.serving.relaying import NOT_CACHED, log_not_cached, read_part
 from strew.mirrors.serving.sending import (
     Sender,
     for_program,
@@ -51,14 +51,13 @@ from strew.mirrors.serving.sending import (
     response_to,
 )
 from strew.mirrors.sources import caching
-from strew.mirrors.sources.description import VERSION_CHARS, Description, Expected
+from strew.mirrors.sources.description import VERSION_CHARS, Description
 from strew.mirrors.sources.passing import PASSED
 from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.retries import BRIEF, ONCE, SourceRefused, is_outage
-from strew.mirrors.sources.source import NoRanges, Source
+from strew.mirrors.sources.source import Source
 from strew.mirrors.sources.upstream import read_body, url_from
 from strew.mirrors.sources.urls import Urls
-from strew.mirrors.sources.verifier import Verifier
 from strew.mirrors.sources.web import CONTENT_BASE, Location, headers_in
 from strew.tasks import in_thread
 
@@ -179,11 +178,11 @@ class _Exchange:
             return await self._from_source()
         head = self._learnt.head
         if head is None or head.key != location.key:
-            return await self._from_fleet(self._fresh_s)
+            return await self._whole(None)
         if (response := await self._small_range(head)) is not None:
             return response
         self._learnt.head = None
-        return await self._from_fleet(self._fresh_s, head.record)
+        return await self._whole(head.record)
 
     def _learn(self, headers: Mapping[str, str]) -> None:
         """Take note of an answer. Raises _OtherVariant if it is not the one for this request."""
@@ -270,6 +269,14 @@ class _Exchange:
 
     # --- the whole content -----------------------------------------------------------------------
 
+    async def _whole(self, announced: SourceRecord | None) -> web.StreamResponse:
+        """Answer from the fleet, or from the source if this node cannot cache the content."""
+        try:
+            return await self._from_fleet(self._fresh_s, announced)
+        except NOT_CACHED as error:
+            log_not_cached(self._location, error)
+        return await self._from_source()
+
     async def _from_fleet(
         self, fresh_s: float, announced: SourceRecord | None = None
     ) -> web.StreamResponse:
@@ -332,7 +339,7 @@ class _Exchange:
             if is_index(request.headers, record.headers):
                 async with aclosing(source.read()) as pieces:
                     return await self._index(record, read_body(pieces, INDEX_BYTES_MAX))
-            read = partial(_part_of, source, description_of(record))
+            read = partial(read_part, source, location, description_of(record))
             return await self._sender.relay(request, location, record, read)
 
     async def _index(self, record: SourceRecord, coming: Awaitable[bytes]) -> web.StreamResponse:
@@ -367,45 +374,3 @@ def _record_of_index(record: SourceRecord, page: bytes | None) -> SourceRecord:
 
 async def _piece(body: bytes) -> Pieces:
     yield body
-
-
-def _part_of(source: Source, known: Description, part: ByteRange) -> Pieces:
-    is_whole = part in ((0, -1), (0, known.size_bytes))
-    return _whole_of(source, known.sha256) if is_whole else _range_of(source, known, part)
-
-
-async def _whole_of(source: Source, sha256: str) -> Pieces:
-    """All of a content. If it has a digest, the last piece follows when that is compared."""
-    verifier, withheld = Verifier([("the content", Expected(sha256=sha256))]), b""
-    async with aclosing(source.read()) as pieces:
-        async for piece in pieces:
-            if sha256:
-                await in_thread(verifier.update, piece)
-                yield withheld
-                withheld = piece
-            else:
-                yield piece
-    verifier.finish()
-    yield withheld
-
-
-async def _range_of(source: Source, known: Description, part: ByteRange) -> Pieces:
-    """A part of a content, also from a source that does not send parts."""
-    first = part.first
-    if known.has_validator:
-        try:
-            async with aclosing(source.read_range(first, part.end)) as pieces:
-                async for piece in pieces:
-                    first += len(piece)
-                    yield piece
-            return
-        except NoRanges:
-            if first != part.first:  # the rest might be of another version
-                raise
-    offset = 0
-    async with aclosing(source.read()) as pieces:
-        async for piece in pieces:
-            yield piece[max(0, first - offset) : part.end - offset]
-            offset += len(piece)
-            if offset >= part.end:
-                return

@@ -8,6 +8,8 @@ The last bytes of a file leave when all of it is verified. If it has a digest, s
 of each range: a client may put a file together from ranges. Only a small range, such as the header
 of a file, is relayed whole instead.
 
+If the cache has no space or fails, the body goes on from the source.
+
 A container runtime verifies what it gets. Unless it downloads the layer from its start, each range
 that the fleet cannot serve at once is relayed, whatever its size and place.
 """
@@ -16,16 +18,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import aclosing
 
 from aiohttp import hdrs, web
+from blake3 import blake3
 
 from strew.api.formats.mirror_values import SourceRecord
 from strew.api.handlers.files import ByteRange
 from strew.errors import InputChangedError, IntegrityError, StrewError
 from strew.mirrors.engine.content import Content, Verdict
 from strew.mirrors.engine.originals import description_of
+from strew.mirrors.serving.relaying import NOT_CACHED, log_not_cached, read_part
 from strew.mirrors.serving.resumes import Sent
 from strew.mirrors.sources.retries import ONCE
 from strew.mirrors.sources.web import Location
@@ -74,12 +78,14 @@ class Body:
     ) -> None:
         self._request, self._response, self._sent = request, response, sent
         self._content, self._location = content, location
-        self._size_bytes = record.size_bytes
+        self._record, self._size_bytes = record, record.size_bytes
         self._has_digest = bool(location.expected.digest or description_of(record).sha256)
         self._first, self._end = part.first, None if part.end < 0 else part.end
         self._offset = part.first
         """The offset of the first byte that is withheld."""
         self._withheld = b""
+        self._taken = None if content.is_stored or location.is_for_runtimes else blake3()
+        """Hashes what is sent or withheld, as long as the cache may fail."""
         self._relayed = b""
         """What came from the source, and was not compared with the content yet."""
 
@@ -87,13 +93,19 @@ class Body:
         """Write the whole body. Raises StrewError if the content is wrong or cannot be had, and
         OSError if the client is gone."""
         try:
-            await self._send_content()
+            await self._send_while(self._fill(), self._content.raise_if_failed)
+        except (IntegrityError, InputChangedError):
+            raise
         except StrewError as error:
-            is_wrong = isinstance(error, IntegrityError | InputChangedError)
-            if is_wrong or self._end is None or not self._location.is_for_runtimes:
+            if self._end is not None and self._location.is_for_runtimes:
+                self._withheld = b""
+                await self._add_from_registry(self._end)  # podman does not resume a download
+            elif isinstance(error, NOT_CACHED) and self._taken is not None:
+                log_not_cached(self._location, error)
+                taken, self._taken = self._taken.digest(), None
+                await self._send_while(self._fill_from_source(taken), lambda: None)
+            else:
                 raise
-            self._withheld = b""
-            await self._add_from_registry(self._end)  # podman does not resume a download
         await self._write(len(self._withheld))
 
     @property
@@ -101,17 +113,19 @@ class Body:
         """The offset of the first byte that is neither sent nor withheld."""
         return self._offset + len(self._withheld)
 
-    async def _send_content(self) -> None:
+    async def _send_while(
+        self, fill: Coroutine[None, None, None], check: Callable[[], None]
+    ) -> None:
         async with Tasks() as tasks:
-            filling = tasks.submit(self._fill())
-            await self._keep_alive(filling)
+            filling = tasks.submit(fill)
+            await self._keep_alive(filling, check)
             filling.result()
 
-    async def _keep_alive(self, filling: asyncio.Task[None]) -> None:
+    async def _keep_alive(self, filling: asyncio.Task[None], check: Callable[[], None]) -> None:
         """Send a little of what is withheld while nothing else is sent, until `filling` ends."""
         offset = self._offset
         while not (await asyncio.wait({filling}, timeout=KEEP_ALIVE_S / 2))[0]:
-            self._content.raise_if_failed()
+            check()
             transport = self._request.transport
             if transport is None or transport.is_closing():
                 raise ConnectionResetError("the client has disconnected")
@@ -137,6 +151,28 @@ class Body:
             await content.verified()
             if self._size_bytes not in (None, (await content.described()).size_bytes):
                 raise InputChangedError("the content has another size than was announced")
+
+    async def _fill_from_source(self, taken: bytes) -> None:
+        """Like `_fill`, without the cache. The bytes so far, whose digest is `taken`, may have come
+        from peers and were not verified. So they are read again, and compared."""
+        record, left_bytes, repeated = self._content.record, self._next - self._first, blake3()
+        source = self._location.source(description_of(record) if record is not None else None)
+        part = ByteRange(self._first, -1 if self._end is None else self._end)
+        reading = read_part(source, self._location, description_of(self._record), part)
+        try:
+            async with aclosing(source), aclosing(reading) as pieces:
+                async for piece in pieces:
+                    count = min(left_bytes, len(piece))
+                    repeated.update(piece[:count])
+                    left_bytes -= count
+                    if count and not left_bytes and repeated.digest() != taken:
+                        raise self._mismatch()
+                    await self._add(piece[count:])
+        except IntegrityError:
+            self._sent.verdict = Verdict(is_wrong=True)
+            raise
+        if left_bytes or self._end not in (None, self._next):
+            raise self._mismatch()
 
     async def _relay_range(self, end: int) -> bool:
         """Relay a range that the fleet cannot serve in time, if that is allowed. Returns whether
@@ -238,6 +274,8 @@ class Body:
         return IntegrityError("the source sent other bytes than the fleet has")
 
     async def _add(self, piece: bytes) -> None:
+        if self._taken is not None:
+            self._taken.update(piece)
         self._withheld += piece
         await self._write(len(self._withheld) - WITHHELD_BYTES)
 

@@ -35,6 +35,7 @@ from strew.errors import (
 from strew.logs import Logger
 from strew.mirrors.engine.content import Content, Verdict
 from strew.mirrors.serving.body import Body
+from strew.mirrors.serving.relaying import NOT_CACHED
 from strew.mirrors.serving.resumes import Resumes, Sent
 from strew.mirrors.sources import passing
 from strew.mirrors.sources.caching import age_s
@@ -82,7 +83,7 @@ class Sender:
         if record is None:
             record = await _record_for(request, content)
         else:
-            with contextlib.suppress(TimeoutError):
+            with contextlib.suppress(TimeoutError, *NOT_CACHED):  # the body is relayed then
                 async with asyncio.timeout(DESCRIBED_WITHIN_S):
                     await content.described()
 
