@@ -300,6 +300,25 @@ def test_unused_versions_go_before_the_kubelet_evicts_pods(
         assert release.pod_has(pod, "/model/model", V7)
 
 
+def test_a_replaced_pod_keeps_its_model_below_keep_free(cluster: Cluster, release: Release) -> None:
+    """This kubelet admits no pod below 15 % free, so `keep-free` is higher than in the chart."""
+    machine = cluster.machines[1]
+    release.install(VOLUMES | {"node": {"settings": {"keep-free": "20%"}}})
+    release.push("model:v7", V7)
+    start_pod(cluster, "first", machine, "model:v7")
+    await_pods(cluster, "first")
+    filler = machine.path("/var/lib/filler")
+    disk = shutil.disk_usage(filler.parent)
+    try:
+        with filler.open("wb") as file:
+            os.posix_fallocate(file.fileno(), 0, disk.free - disk.total * 19 // 100)
+        delete_pods(cluster, "first")
+        start_pod(cluster, "second", machine, "model:v7")
+        assert release.pod_has("second", "/model/model", V7)
+    finally:
+        filler.unlink()
+
+
 def test_a_node_whose_driver_cannot_mount_is_not_ready(cluster: Cluster, release: Release) -> None:
     """The chart has a folder that the kubelet of m2 does not use."""
     first, second = cluster.machines

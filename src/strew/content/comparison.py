@@ -39,6 +39,29 @@ class Comparison:
         self.chunks = Bitfield(new.chunk_count, new_bits.bits ^ Bitfield.full(new.chunk_count).bits)
 
 
+def chunks_in_place(new: Manifest, old: Manifest, have: Bitfield) -> list[int]:
+    """The chunks of a new version in whose places the chunks `have` of an old one lie. Files
+    correspond by path and shape, so the caller must verify their bytes."""
+    is_missing = bytearray(new.chunk_count)
+    known = {entry.path: (offset, entry) for _, offset, entry in _files_of(old)}
+    lacking = set(have.missing())
+    for _, start, entry in _files_of(new):
+        old_start, same = known.get(entry.path, (0, None))
+        gaps = [(0, entry.data_bytes)]
+        if same is not None and (same.size_bytes, same.extents) == (
+            entry.size_bytes,
+            entry.extents,
+        ):
+            gaps = [
+                (max(0, old.offset(chunk) - old_start), old.offset(chunk + 1) - old_start)
+                for chunk in lacking.intersection(old.chunks_of(old_start, entry.data_bytes))
+            ]
+        for first, end in gaps:
+            for index in new.chunks_of(start + first, min(end, entry.data_bytes) - first):
+                is_missing[index] = 1
+    return [index for index, missing in enumerate(is_missing) if not missing]
+
+
 def _files(manifest: Manifest) -> Iterator[tuple[int, int, Entry]]:
     """Index, offset of the data in the content, and entry of each file, in the order of format
     2."""

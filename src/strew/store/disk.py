@@ -14,11 +14,12 @@ downloaded one is served from its target.
 import contextlib
 import errno
 import fcntl
+import heapq
 import os
 import shutil
-from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
+from operator import attrgetter
 from pathlib import Path
 
 from strew.content.bitfield import Bitfield
@@ -52,6 +53,7 @@ from strew.store.reuse.remnants import KeptBytes, Remnants
 from strew.store.reuse.sharing import alike_copies, intact_copy, share_equal_files
 from strew.store.system import reserve, temporary
 from strew.store.system.folders import folder_of, kind_at, remove, remove_resolved, unlocked
+from strew.store.system.footprints import Footprint, Unit, footprint_of
 from strew.store.system.posix import as_disk_errors, disk_error, free_bytes_at
 from strew.store.system.private import (
     LOCK_FILE,
@@ -61,7 +63,7 @@ from strew.store.system.private import (
     remedy_for,
     shut_out_others,
 )
-from strew.store.system.room import KeepFree, Room, freed_bytes
+from strew.store.system.room import KeepFree, Room
 from strew.store.target import hidden, parts, repair, shape, user_files
 from strew.store.target.changes import Changes
 from strew.store.target.hard_links import FileLinker
@@ -552,10 +554,10 @@ class DiskStore:
             self.abandon(artifact)
 
     def mostly_here(self, manifest: Manifest) -> ArtifactId | None:
-        """A provisional artifact with the same files as this one, and half of its chunks. That may
-        be this one, if it was closed, because its seals are lost then."""
-        for row, other in incomplete.provisional_for(self._catalogue, manifest):
-            if 2 * parts.claimed_count(row.root, row.artifact) >= other.chunk_count:
+        """A provisional artifact that has written half of the files of this one. That may be this
+        one, if it was closed, because its seals are lost then."""
+        for row, _, chunks in incomplete.provisional_for(self._catalogue, manifest):
+            if 2 * len(chunks) >= manifest.chunk_count:
                 return row.artifact
         return None
 
@@ -809,30 +811,36 @@ class DiskStore:
             self.clean_up()
         return cached + stored
 
-    def candidates(self, *, cached: bool) -> Iterator[DeletionCandidate]:
-        """The artifacts that nothing in the index protects, in the order in which they are deleted
-        for their space: the `cached` ones, or all others. They may be deleted meanwhile."""
-        catalogue, index = self._catalogue, self._catalogue.index
-        own_folder = str(catalogue.own_folder)
-        rows = index.least_recently_used() if cached else collection.in_order(index.unprotected())
-        for row in rows:
+    def candidates(self, *, cached: bool, stored: bool) -> Iterator[DeletionCandidate]:
+        """The artifacts that nothing in the index protects, the least recently used first: the
+        `cached` ones, and all others if `stored`. They may be deleted meanwhile."""
+        index, last_use = self._catalogue.index, attrgetter("last_used_unix_s")
+        others = sorted(index.unprotected() if stored else (), key=last_use)
+        for row in heapq.merge(index.least_recently_used() if cached else (), others, key=last_use):
             if not row.stays:
-                size_bytes = max(row.size_bytes, CACHED_BYTES_MIN) if cached else row.size_bytes
-                folder = own_folder if row.kind == "held" else os.path.dirname(row.root)
-                facts = row.name, size_bytes, row.state, row.kind, cached, row.last_used_unix_s
-                yield DeletionCandidate(row.artifact, *facts, folder)
+                size_bytes = max(row.size_bytes, CACHED_BYTES_MIN if row.is_cached else 0)
+                folder = str(self.own_folder) if row.kind == "held" else os.path.dirname(row.root)
+                facts = row.name, size_bytes, row.state, row.kind, row.is_cached
+                yield DeletionCandidate(row.artifact, *facts, row.last_used_unix_s, folder)
 
-    def taken_bytes(self, candidate: DeletionCandidate, going: Counter[int]) -> int | None:
-        """The space that the deletion of an artifact frees; None if its files cannot be read. A
-        file that several artifacts share counts for the last of them: `going` has the links to
-        each inode that earlier calls have counted."""
-        row = self._catalogue.index.get(candidate.artifact)
-        if row is None:
+    def footprint(self, artifact: ArtifactId, unit: Unit) -> Footprint | None:
+        """What an artifact takes of its disk; None if its files cannot be read."""
+        if (row := self._catalogue.index.get(artifact)) is None:
             return None
-        if row.state == "partial":
-            return freed_bytes(parts.part_path(row.root, row.artifact), going)
-        is_folder = row.is_tree and not row.is_cached
-        return freed_bytes(row.root, going) if is_folder else candidate.size_bytes
+        is_complete = row.state == "complete"
+        return footprint_of(row.root if is_complete else parts.part_path(row.root, artifact), unit)
+
+    def resume_use(self, since_unix_s: float) -> list[ArtifactId]:
+        """Count the incomplete cached artifacts as used now. Returns the other unprotected ones
+        that are incomplete, or were held since that time."""
+        index = self._catalogue.index
+        for row in index.unfinished():
+            self.cache.touch(row.artifact)
+        return [
+            row.artifact
+            for row in index.unprotected()
+            if row.state == "partial" or row.held_unix_s >= since_unix_s
+        ]
 
     def record_use(self, artifacts: Collection[ArtifactId]) -> None:
         """Record that the holds on these artifacts have just ended, so that they are deleted after

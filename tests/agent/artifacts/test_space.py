@@ -12,6 +12,7 @@ import pytest
 from strew import clocks
 from strew.agent.artifacts import space
 from strew.agent.artifacts.targets import Followed
+from strew.agent.artifacts.unused import RECENT_S
 from strew.errors import NoRoomError
 from strew.lifecycle.holds import Hold, HoldKind, Inside
 from strew.store.disk import DiskStore
@@ -23,7 +24,7 @@ from tests.agent.gossiping_fleet import member
 UNIT = 1 << 20
 """The size of each artifact, and what the setting `keep-free` leaves."""
 
-ORDER = ["old cached", "new cached", "partial", "old stored", "new stored", "read", "downloading"]
+ORDER = ["old stored", "old cached", "partial", "new stored", "new cached", "read", "downloading"]
 """What a release may delete, from the first to the last."""
 
 PROTECTED = ["pinned", "kept", "held"]
@@ -37,11 +38,12 @@ class Disk:
 
     def __init__(self, folder):
         self.folder, self.node, self.units, self.artifacts = folder, None, 1000, {}
-        self.unnamed = []
+        self.unnamed, self.inodes = [], 100
 
     def statvfs(self, path):
         free_bytes = max(0, round(UNIT * (self.units - len(self.left()))))
-        return os.statvfs_result((1, 1, 1 << 40, free_bytes, free_bytes, 1, 1, 1, 0, 255))
+        inodes = 100, *[self.inodes - len(self.left())] * 2
+        return os.statvfs_result((1, 1, 1 << 40, free_bytes, free_bytes, *inodes, 0, 255))
 
     def left(self):
         return [name for name, one in self.artifacts.items() if self.node.store.find(one)]
@@ -208,18 +210,68 @@ async def test_the_cache_keeps_its_own_limit_and_what_is_left_of_the_stores(
         "mirror_keep_bytes": cache_units and cache_units * UNIT,
         "store_limit_bytes": store_units and store_units * UNIT,
     }
-    async with disk_with("pinned", "stored", *names, **limits) as disk:
+    async with disk_with("pinned", *names, "stored", **limits) as disk:
         await disk.node.space.check()
-        assert disk.left() == ["pinned", "stored", *names[-left:]]
+        assert disk.left() == ["pinned", *names[-left:], "stored"]
         await disk.node.space.admit_cached(UNIT)
         assert len(disk.left()) == 2 + left - 1
 
 
-async def test_the_cache_gives_back_what_is_to_stay_free(disk_with):
-    async with disk_with("old cached", "new cached", "stored") as disk:
-        disk.set_free(0)
-        await disk.node.space.keep_limits()
-        assert disk.left() == ["new cached", "stored"]
+def let_time_pass(monkeypatch):
+    later_s = clocks.unix_s() + RECENT_S + 1
+    monkeypatch.setattr(clocks, "unix_s", lambda: later_s)
+
+
+async def test_what_was_unused_for_longest_goes_first_whatever_its_kind(disk_with):
+    names = ["old stored", "cached", "partial", "new stored"]
+    async with disk_with(*names) as disk:
+        for count in range(1, len(names)):
+            disk.set_free(0)
+            await disk.node.space.check()
+            assert disk.left() == names[count:]
+
+
+@pytest.mark.parametrize("end", ["time", "less space", "release"])
+async def test_a_version_survives_the_gap_between_two_pods(disk_with, monkeypatch, end):
+    async with disk_with("stored") as disk:
+        disk.set_free(0.9)
+        disk.node.artifacts.hold(disk.artifacts["stored"]).release()
+        disk.set_free(0.88)
+        await disk.node.space.check()
+        with pytest.raises(NoRoomError):
+            await disk.node.space.admit_cached(1000)
+        assert disk.left() == ["stored"]
+        if end == "time":
+            let_time_pass(monkeypatch)
+        elif end == "less space":
+            disk.set_free(0.7)
+        else:
+            assert await disk.make_room(1)
+        await disk.node.space.check()
+        assert not disk.left()
+
+
+@pytest.mark.parametrize("free_units", [0.9, 1.2])
+async def test_what_was_in_use_survives_a_restart(disk_with, monkeypatch, free_units):
+    async with disk_with("partial", "used", "unused") as disk:
+        let_time_pass(monkeypatch)
+        disk.node.artifacts.hold(disk.artifacts["used"]).release()
+        await disk.node.space.check()
+    async with disk_with() as restarted:
+        restarted.artifacts = disk.artifacts
+        restarted.set_free(free_units)
+        await restarted.node.space._unused.resume()
+        for _ in disk.artifacts:
+            restarted.set_free(free_units)
+            await restarted.node.space.check()
+        assert restarted.left() == ["partial", "used"]
+
+
+async def test_a_tenth_of_the_inodes_stays_free(disk_with):
+    async with disk_with("pinned", "first", "second", "third") as disk:
+        disk.inodes = 12
+        await disk.node.space.check()
+        assert disk.left() == ["pinned", "third"]
 
 
 async def test_a_download_that_ends_deletes_the_oldest_beyond_the_stores_limit(disk_with):
@@ -249,7 +301,7 @@ async def test_the_headroom_is_freed_of_what_was_not_used_recently(disk_with, mo
         disk.set_free(1.2)
         await disk.node.space.check()
         assert len(disk.left()) == 3
-        later_s = clocks.unix_s() + space.RECENT_S
+        later_s = clocks.unix_s() + RECENT_S
         monkeypatch.setattr(clocks, "unix_s", lambda: later_s)
         disk.node.artifacts.hold(disk.artifacts["first stored"]).release()
         disk.set_free(1.4)

@@ -1,5 +1,7 @@
 """Whoever takes the room, a node soon has `keep-free` free and is within `store-limit`, or it has
-nothing left that nobody holds. It never deletes a version that `keep` keeps for that
+nothing left that nobody holds or has just used.
+
+It never deletes a version that `keep` keeps for that
 (docs/reference/files.md). Other checkers watch what is installed, mounted or at its origin."""
 
 from itertools import pairwise
@@ -12,6 +14,8 @@ from tests.virtual.disks import free_bytes
 
 MAKES_ROOM_S = 6.0
 LOOK_EVERY_S = 1.0
+JUST_USED_S, DRIFT = 300.0, 0.05
+"""A version may stay this long after its use, unless the disk loses this share of `keep-free`."""
 
 
 class Room:
@@ -20,6 +24,8 @@ class Room:
         self._looked_s = 0.0
         self._spare_s: dict[str, dict[tuple[str, str], float]] = {}
         """For each machine: since when a file could have been deleted for a limit."""
+        self._uses: dict[str, tuple[float, int]] = {}
+        """For each file: when it was held last on a short disk, and the least that was free."""
         self._digests: dict[str, set[str]] = {}
         """What each machine had at the last look, if it was short of room then."""
 
@@ -34,14 +40,16 @@ class Room:
         keep_bytes, limit_bytes = (size_setting(host, n) for n in ("keep-free", "store-limit"))
         before, had = self._spare_s.pop(host.name, {}), self._digests.pop(host.name, set())
         is_full = keep_bytes is not None and free_bytes(host.machine) < keep_bytes
-        if not (is_full or limit_bytes or had) or any(
+        is_near = keep_bytes is not None and free_bytes(host.machine) < (1 + DRIFT) * keep_bytes
+        if not (is_near or limit_bytes or had) or any(
             fault.kind in HINDERING and host.name in fault.machines and now <= fault.ended_s + 1.0
             for fault in fleet.records.disturbances
         ):
             return
         files = self._holders.files(host)
         self._find_kept(host, had, digests := {file.digest for file in files})
-        short: dict[str, list[Stored]] = {"keep-free": files} if is_full else {}
+        idle = [file for file in files if is_near and not self._is_just_used(host, file)]
+        short: dict[str, list[Stored]] = {"keep-free": idle} if is_full else {}
         stored = [file for file in files if file.is_in_data]
         if limit_bytes and sum(file.size_bytes for file in stored) > limit_bytes + COUNTED_BYTES:
             short["store-limit"] = stored
@@ -54,6 +62,20 @@ class Room:
                 if now - since_s >= MAKES_ROOM_S:
                     text = f"{host.name} is beyond its {limit}, and nobody holds {file.path}"
                     fleet.violated("room", text)
+
+    def _is_just_used(self, host: Host, file: Stored) -> bool:
+        """Whether a file may wait for its next use on a short disk. A start counts as a use."""
+        now, free = self._fleet.now, free_bytes(host.machine)
+        has_started = any(
+            fault.kind in HINDERING and host.name in fault.machines and now <= fault.ended_s + 3.0
+            for fault in self._fleet.records.disturbances
+        )
+        if file.is_held or has_started:
+            self._uses[file.path] = now, min(free, self._uses.get(file.path, (now, free))[1])
+        used_s, least = self._uses.get(file.path, (-JUST_USED_S, 0))
+        return now - used_s < JUST_USED_S and least - free <= DRIFT * size_setting(
+            host, "keep-free"
+        )
 
     def _find_kept(self, host: Host, had: set[str], has: set[str]) -> None:
         for content in self._kept(host) if had else ():

@@ -351,6 +351,49 @@ class TestConversion:
         assert portrait(store.finish(final.id)) == portrait(tree)
         assert (into / "tree/big").stat().st_ino == inode
 
+    @pytest.mark.parametrize("changed", [None, 0, -1])
+    def test_weights_between_changed_files_take_their_space_once(
+        self, store: DiskStore, origin: MemoryStore, tmp_path: Path, changed: int | None
+    ) -> None:
+        tree, weights, roots = tmp_path / "model", bytearray(CONTENT), []
+        tree.mkdir()
+        for revision in (b"1", b"22"):
+            for name, data in (("config", revision), ("weights", weights), ("words", revision)):
+                (tree / name).write_bytes(data)
+            early, content = of_tree(sealer := Sealer(), origin.ingest(tree), tree)
+            final = read_all(store, early, sealer, content)
+            assert store.begin(final, None, provisional=early.id).complete
+            roots.append(store.finish(final.id))
+            assert portrait(roots[-1]) == portrait(tree)
+            if changed is not None:
+                weights[changed] ^= 1
+        assert (roots[0] / "weights").samefile(roots[1] / "weights") == (changed is None)
+        assert (roots[0] / "weights").read_bytes() == CONTENT
+
+    @pytest.mark.parametrize("readme", [None, b"1", b"a longer one"])
+    @pytest.mark.parametrize("is_running", [False, True])
+    def test_its_files_serve_a_version_in_which_others_have_changed(
+        self, store: DiskStore, origin: MemoryStore, tmp_path: Path, into: Path, readme, is_running
+    ) -> None:
+        (tree := tmp_path / "model").mkdir()
+        (tree / "README").write_bytes(b"first")
+        (tree / "weights").write_bytes(CONTENT)
+        early, content = of_tree(sealer := Sealer(), origin.ingest(tree), tree)
+        store.begin(early, into / "model")
+        for index in range(12):
+            store.put(early.id, index, sealed(sealer, early, index, content))
+        if not is_running:
+            store.set_aside(early.id)
+        (tree / "README").write_bytes(readme) if readme else (tree / "README").unlink()
+        final = origin.ingest(tree)
+        assert store.mostly_here(of_tree(Sealer(), final, tree)[0]) == early.id
+        store.begin(final, into / "model")
+        store.reuse(final.id, lambda index: None)
+        inner = final.chunks_of(len(readme or b""), 12 * CHUNK - len(b"first"))[1:-1]
+        assert inner and set(store.bitfield(final.id)) >= set(inner)
+        copy_chunks(origin, store, final)
+        assert portrait(store.finish(final.id)) == portrait(tree)
+
     @pytest.mark.parametrize("failing", ["move_part", "take_over"])
     def test_after_an_error_the_next_attempt_goes_on(
         self,

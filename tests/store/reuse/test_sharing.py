@@ -4,7 +4,6 @@ import errno
 import os
 import random
 import shutil
-from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, UsageError
 from strew.store.chunks import patches
 from strew.store.disk import DiskStore
+from strew.store.system.footprints import first_that_free
 from strew.store.target import parts
 from tests.store.makers import KIB, MIB, copy_chunks, fetch, overwrite, portrait, write_file
 from tests.store.test_kill import check_recovery, fatal_call_at
@@ -237,8 +237,9 @@ def test_a_shared_file_counts_as_freed_with_the_last_version_that_has_it(
 ) -> None:
     for changed in ("1/030", "3/077"):
         fetch(store, origin, next_version(origin, tree, changed), None)
-    going: Counter[int] = Counter()
-    first, last = (store.taken_bytes(one, going) for one in store.candidates(cached=False))
+    listed = [one.artifact for one in store.candidates(cached=True, stored=True)]
+    footprints = ((artifact, store.footprint(artifact, "bytes")) for artifact in listed)
+    first, last = first_that_free(10 * MIB, "bytes", footprints).values()
     assert first < 100 * KIB and last >= (500 + 4 * COUNT) * KIB
 
 

@@ -1,13 +1,6 @@
 """The keeper of a process's disks: it alone deletes artifacts for their space.
 
-What nothing holds is a cache. It goes in this order, and only as much of it as is needed:
-
-1. cached artifacts, which came through mirrors
-2. incomplete downloads that nobody waits for
-3. complete artifacts in the store that are neither pinned nor kept
-
-Of each kind the one that was used longest ago goes first. What has the file name of a running
-download goes last, because that download may take its chunks or patches against it.
+What nothing holds is a cache (strew.agent.artifacts.unused). Only as much of it goes as is needed.
 
 Room is needed above `store-limit` and `mirror-keep`, for a download that does not fit, and when too
 little of a disk is free, whoever has taken it. The cache begins to go a third above `keep-free`, so
@@ -24,17 +17,14 @@ import asyncio
 import contextlib
 import math
 import os
-from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
-from functools import cache, partial
-from itertools import takewhile
-from typing import Literal, NamedTuple, Never
+from typing import Any, Literal, Never
 
-from strew import clocks
 from strew.agent.artifacts.deleting import CACHE_HOLDS, Deleter
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.targets import FollowedFolder
+from strew.agent.artifacts.unused import Need, Unused
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.content.sizes import format_size
@@ -44,13 +34,20 @@ from strew.logs import Logger
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.system import room
+from strew.store.system.disks import (
+    closest_existing,
+    disk_of,
+    inodes_at,
+    is_same_disk,
+    unused_bytes,
+)
+from strew.store.system.footprints import Unit
 from strew.store.system.posix import (
     as_disk_errors,
-    free_bytes_at,
     is_folder_in_memory,
     no_room_error,
 )
-from strew.store.values import DeletionCandidate, StoredArtifact
+from strew.store.values import StoredArtifact
 from strew.tasks import in_thread, next_beat_when
 
 CHECK_EVERY_S = 1.0
@@ -69,9 +66,16 @@ PAUSE_MAX_S = 30.0
 HEADROOM = 1 / 3
 """The share of `keep-free` that the cache leaves in addition."""
 
-RECENT_S = 300.0
-"""What was used within this time may stay in the headroom. Lower: a pod that is replaced, or a push
-that is repeated, downloads everything again; higher: the headroom is free less often."""
+DRIFT = 0.05
+"""The share of a limit that a disk may lose after the use of a version, before that version goes.
+Lower: a growing log takes the model of a pod that is being replaced."""
+
+INODES_KEPT = 0.1
+"""The share of a disk's inodes that stays free with `keep-free`. The kubelet evicts below 5 %."""
+
+REST_RATIO = 10
+"""After a check that found nothing to delete, the keeper rests this many times as long as that
+took. It may have walked large folders, and a disk can stay short for days."""
 
 STATE_BYTES = 16 << 20
 """What stays free on the store's disk for the index and the names, if the cache can give it.
@@ -81,32 +85,6 @@ _FOR_DOWNLOAD = "a download needs the room"
 _BELOW_KEEP_FREE = "less than keep-free is free"
 
 _log = Logger(__name__)
-
-
-class _Need(NamedTuple):
-    """Bytes that are to be freed on the disk of a folder, and what may be deleted for them."""
-
-    why: str
-    folder: str
-    size_bytes: int
-    takes: Literal["all", "cached", "stored"] = "all"
-    """Which artifacts may be deleted. `stored` is all but the mirrors' cache."""
-    is_size_limit: bool = False
-    """Whether the need counts the full sizes of the store's own artifacts, not the blocks of a
-    disk."""
-    takes_useful: bool = False
-    """Whether artifacts with the file name of a running download may be deleted too."""
-    before_unix_s: float = math.inf
-    """Only what was last used before this time may go."""
-    evicts: bool = False
-    """Whether the holds of downloaders and mirrors give way."""
-
-
-class _Spared(NamedTuple):
-    """What is needed at one moment. A thread chooses by it, and the deletion checks it again."""
-
-    held: frozenset[ArtifactId]
-    useful_names: frozenset[str]
 
 
 class Space:
@@ -130,13 +108,11 @@ class Space:
         self._artifacts = artifacts
         self._deleter = deleter
         self._followed = followed
-        self._used: set[ArtifactId] = set()
-        """The artifacts whose last hold has ended since the index was told."""
-        artifacts.on_unheld = self._used.add
+        self._unused = Unused(store, artifacts)
         self._deciding = asyncio.Lock()
         """Locked from a look at the disk until the room is freed or taken."""
         self._logged = ""
-        self._checked_s = -math.inf
+        self._checked_s = self._rests_until_s = -math.inf
         self._margin_bytes = 0
         """The distance to the closest limit at the last check."""
 
@@ -150,23 +126,27 @@ class Space:
         """Check regularly, until cancelled. `pin` first protects what has a name."""
         with contextlib.suppress(StrewError):  # its own task logs that
             await pin()
+        with contextlib.suppress(StrewError):  # the first check logs that
+            await self._unused.resume()
         while True:
             await next_beat_when(self._is_due, CHECK_EVERY_S)
             await self.check()
 
     def _is_due(self) -> bool:
         """Whether a hold has ended, or the next beat would be too late for a check."""
+        if self._driver.now() < self._rests_until_s:
+            return False
         is_alert = self._settings.keep_free is not None or self._artifacts.running
         longest_s = ALERT_PAUSE_S if is_alert else PAUSE_MAX_S
         due_s = self._checked_s + min(longest_s, self._margin_bytes / FILL_BYTES_PER_S)
-        return bool(self._used) or self._driver.now() + CHECK_EVERY_S > due_s
+        return bool(self._unused.unrecorded) or self._driver.now() + CHECK_EVERY_S > due_s
 
     async def check(self) -> None:
         """Keep all limits, also on disks that others have filled. Errors are only logged."""
 
-        def find() -> list[_Need]:
+        def find() -> list[Need]:
             folders = self._folders()
-            needs = [*self._above_limits(), *self._short_disks(folders)]
+            needs = [*self._short_disks(folders), *self._above_limits()]
             self._margin_bytes = 0 if needs else min(self._margins_bytes(folders), default=0)
             return needs
 
@@ -179,10 +159,10 @@ class Space:
         self._checked_s = -math.inf
         await self._keep(lambda: list(self._above_limits()))
 
-    async def _keep(self, find: Callable[[], list[_Need]]) -> None:
+    async def _keep(self, find: Callable[[], list[Need]]) -> None:
         """Meet the needs that `find` measures in a thread. An error is logged once."""
         try:
-            await self._record_use()
+            await self._unused.record_use()
             if await in_thread(find):  # else a long deletion would hold up those who need nothing
                 async with self._deciding:
                     await self._meet(find)
@@ -193,38 +173,44 @@ class Space:
         else:
             self._logged = ""
 
-    async def _meet(self, find: Callable[[], list[_Need]]) -> None:
+    async def _meet(self, find: Callable[[], list[Need]]) -> None:
         """Meet each need once. They are measured again after a deletion, which may meet others."""
         met: set[tuple[str, str]] = set()
         needs = await in_thread(find)
+        began_s, has_freed = self._driver.now(), False
         while need := next((one for one in needs if (one.why, one.folder) not in met), None):
             met.add((need.why, need.folder))
             if await (self._relieve if need.why == _BELOW_KEEP_FREE else self._free)(need):
-                needs = await in_thread(find)
+                needs, has_freed = await in_thread(find), True
+        if not has_freed:
+            rest_s = min(ALERT_PAUSE_S, REST_RATIO * (self._driver.now() - began_s))
+            self._rests_until_s = self._driver.now() + rest_s
 
-    def _above_limits(self, coming_bytes: int = 0) -> Iterator[_Need]:
+    def _above_limits(self, coming_bytes: int = 0) -> Iterator[Need]:
         """The needs that bring the store within its limits, if `coming_bytes` are added to the
         mirrors' cache. To be called in a thread."""
         settings, usage = self._settings, self._store.cache.usage()
         cached_bytes = usage.size_bytes + coming_bytes
         if (limit_bytes := settings.mirror_keep_bytes) is not None and cached_bytes > limit_bytes:
             why, surplus_bytes = "the cache is above mirror-keep", cached_bytes - limit_bytes
-            yield _Need(why, self._folder, surplus_bytes, "cached", is_size_limit=True)
+            yield Need(why, self._folder, surplus_bytes, "cached", is_size_limit=True)
         if (limit_bytes := settings.store_limit_bytes) is not None:
             why = "the store is above store-limit"
             if (surplus_bytes := self._store.own_bytes() + cached_bytes - limit_bytes) > 0:
                 takes: Literal["all", "cached"] = "cached" if coming_bytes else "all"
-                yield _Need(why, self._folder, surplus_bytes, takes, is_size_limit=True)
-        left_bytes, free_bytes = self._left_bytes(), _free_bytes(self._folder)
-        if usage.count and free_bytes < left_bytes:
+                yield Need(why, self._folder, surplus_bytes, takes, is_size_limit=True)
+        left_bytes, free_bytes = self._left_bytes(), unused_bytes(self._folder)
+        if settings.keep_free is None and usage.count and free_bytes < left_bytes:
             why = "the cache takes the last of the disk"
-            yield _Need(why, self._folder, left_bytes - free_bytes, "cached")
+            yield Need(why, self._folder, left_bytes - free_bytes, "cached")
         if (short_bytes := min(STATE_BYTES, left_bytes) - free_bytes) > 0:
-            yield _Need("the index and the names need room", self._folder, short_bytes)
+            need = Need("the index and the names need room", self._folder, short_bytes)
+            is_urgent = free_bytes < short_bytes
+            yield need if is_urgent else need._replace(spares_up_to=math.inf)
 
     def _folders(self) -> list[str]:
         """A folder on each mounted disk that has something to delete. To be called in a thread."""
-        folders = {_disk_of(folder): folder for folder in self._store.folders_with_candidates()}
+        folders = {disk_of(folder): folder for folder in self._store.folders_with_candidates()}
         return list(filter(os.path.isdir, folders.values()))
 
     def _aim_bytes(self, folder: str) -> int:
@@ -235,31 +221,36 @@ class Space:
     def _margins_bytes(self, folders: list[str]) -> Iterator[int]:
         """What each disk and the store can take without a deletion. To be called in a thread."""
         for folder in folders:
-            yield _free_bytes(folder) - self._aim_bytes(folder)
+            yield unused_bytes(folder) - self._aim_bytes(folder)
         if (limit_bytes := self._settings.store_limit_bytes) is not None:
             yield limit_bytes - self._store.own_bytes() - self._store.cache.usage().size_bytes
 
-    def _short_disks(self, folders: list[str]) -> Iterator[_Need]:
-        """The needs of the disks that are short of space. To be called in a thread."""
+    def _short_disks(self, folders: list[str]) -> Iterator[Need]:
+        """The needs of the disks that are short of space or inodes. To be called in a thread."""
         for folder in folders:
+            if self._settings.keep_free is not None:
+                free, total = inodes_at(folder)
+                if free < (kept := int(INODES_KEPT * total)):
+                    yield _below_limit("few inodes are free", folder, free, kept, "inodes")
             kept_bytes = self._store.keep_free_bytes(folder, cached=False)
             aim_bytes = self._aim_bytes(folder)
-            if (free_bytes := _free_bytes(folder)) >= aim_bytes:
+            if (free_bytes := unused_bytes(folder)) >= aim_bytes:
                 continue
-            if _same_disk(folder, self._folder):
+            if is_same_disk(folder, self._folder):
                 free_bytes += self._store.lent_bytes()  # the store frees them within a minute
             if free_bytes < kept_bytes:
-                yield _Need(_BELOW_KEEP_FREE, folder, kept_bytes - free_bytes, takes_useful=True)
-            why, before_unix_s = "the disk is almost full", clocks.unix_s() - RECENT_S
-            yield _Need(why, folder, aim_bytes - free_bytes, before_unix_s=before_unix_s)
+                yield _below_limit(_BELOW_KEEP_FREE, folder, free_bytes, kept_bytes, "bytes")
+            yield Need(
+                "the disk is almost full", folder, aim_bytes - free_bytes, is_precaution=True
+            )
 
-    async def _relieve(self, need: _Need) -> int:
+    async def _relieve(self, need: Need) -> int:
         """Free the bytes that a disk lacks of `keep-free`. Returns how many were freed."""
         await self._clear_records(need.folder)
         freed_bytes = await self._free(need)
-        if freed_bytes < need.size_bytes:
+        if freed_bytes < need.amount:
             freed_bytes += await self._delete_replaced(need.folder)
-        rest = need._replace(size_bytes=need.size_bytes - freed_bytes, takes="stored", evicts=True)
+        rest = need._replace(amount=need.amount - freed_bytes, takes="stored", evicts=True)
         return freed_bytes + await self._free(rest)
 
     # --- room for a new download -----------------------------------------------------------------
@@ -285,12 +276,12 @@ class Space:
         need_bytes = size_bytes + left_bytes + await self._unreserved_bytes()
         if self._settings.keep_free is not None:
             need_bytes += 2 * room.STATE_BYTES  # what the store asks for, and writes before that
-        if await self._free_if_enough(self._folder, need_bytes):
+        if await self._free_if_enough(self._folder, need_bytes, is_optional=True):
             limits = await in_thread(lambda: list(self._above_limits(size_bytes)))
             if limits := [need for need in limits if need.is_size_limit]:
-                await self._free(max(limits, key=lambda need: need.size_bytes))
+                await self._free(max(limits, key=lambda need: need.amount))
             return
-        free_bytes = await in_thread(_free_bytes, self._folder)
+        free_bytes = await in_thread(unused_bytes, self._folder)
         error = no_room_error(os.path.join(self._folder, "cache"), need_bytes, free_bytes)
         if not left_bytes:
             raise error
@@ -313,24 +304,29 @@ class Space:
         finds out how much of it lies in files that are here already."""
         need_bytes = size_bytes + await self._unreserved_bytes()
         need_bytes += min(STATE_BYTES, await in_thread(self._left_bytes))
-        if need_bytes > await in_thread(_free_bytes, self._folder):
+        if need_bytes > await in_thread(unused_bytes, self._folder):
             need_bytes -= await in_thread(shared_bytes)
             async with self._deciding:
                 await self._free_if_enough(self._folder, need_bytes)
 
-    async def _free_if_enough(self, folder: str, free_bytes: int) -> bool:
+    async def _free_if_enough(
+        self, folder: str, free_bytes: int, *, is_optional: bool = False
+    ) -> bool:
         """Delete what nothing holds until a disk has `free_bytes`, unless all of it is too little.
-        Returns whether the disk has them."""
-        need = _Need(_FOR_DOWNLOAD, folder, free_bytes - await in_thread(_free_bytes, folder))
-        if need.size_bytes <= 0:
+        Returns whether the disk has them. A download that `is_optional` takes no version that was
+        just used."""
+        need = Need(_FOR_DOWNLOAD, folder, free_bytes - await in_thread(unused_bytes, folder))
+        if need.amount <= 0:
             return True
+        if is_optional:
+            need = need._replace(spares_up_to=math.inf)
         downloaded = set(self._artifacts.readers)
         while True:  # only those that are chosen are looked at, because there may be many swarms
-            chosen = await self._choose(need, downloaded)
+            chosen = await self._unused.choose(need, downloaded)
             if not (requested := set(filter(self._swarms.is_requested, chosen))):
                 break
             downloaded |= requested
-        return sum(chosen.values()) >= need.size_bytes and await self._free(need) >= need.size_bytes
+        return sum(chosen.values()) >= need.amount and await self._free(need) >= need.amount
 
     async def _unreserved_bytes(self) -> int:
         """What running releases will still take of a store in memory, where they reserve
@@ -344,7 +340,7 @@ class Space:
             return sum(
                 stored.size_bytes - _written_bytes(stored)
                 for stored in self._listed(releases)
-                if stored.kind == "held" or _same_disk(self._folder, str(stored.path))
+                if stored.kind == "held" or is_same_disk(self._folder, str(stored.path))
             )
 
         return await in_thread(count) if releases else 0
@@ -373,22 +369,22 @@ class Space:
             if error.lacks_bytes or wish.kind is HoldKind.NOTICE:
                 return False  # the disk was full only for a moment
             async with self._deciding:  # a quota or the inodes: only the next attempt tells
-                need = _Need(_FOR_DOWNLOAD, folder, STATE_BYTES, takes_useful=True)
+                need = Need(_FOR_DOWNLOAD, folder, STATE_BYTES, takes_useful=True)
                 return await self._free(need) > 0
         if wish.kind is HoldKind.NOTICE:
             async with self._deciding:
-                return await self._free_if_enough(folder, need_bytes)
+                return await self._free_if_enough(folder, need_bytes, is_optional=True)
         await unpin()
         async with self._deciding:
             return await self._make_room_for_release(folder, need_bytes)
 
     async def _make_room_for_release(self, folder: str, need_bytes: int) -> bool:
         short_bytes = await self._short_bytes(folder, need_bytes)
-        need = _Need(_FOR_DOWNLOAD, folder, short_bytes, takes_useful=True)
-        is_store = await in_thread(_same_disk, self._folder, folder)
+        need = Need(_FOR_DOWNLOAD, folder, short_bytes, takes_useful=True)
+        is_store = await in_thread(is_same_disk, self._folder, folder)
         lent_bytes = await in_thread(self._store.lent_bytes) if is_store else 0
         if (
-            lent_bytes + sum((await self._choose(need._replace(evicts=True))).values())
+            lent_bytes + sum((await self._unused.choose(need._replace(evicts=True))).values())
             < short_bytes
         ):
             return False
@@ -397,37 +393,25 @@ class Space:
             await in_thread(self._store.free_lent, need_bytes)
             freed_bytes = short_bytes - await self._short_bytes(folder, need_bytes)
         for step in (need, need._replace(takes="stored", evicts=True), need._replace(evicts=True)):
-            freed_bytes += await self._free(step._replace(size_bytes=short_bytes - freed_bytes))
+            freed_bytes += await self._free(step._replace(amount=short_bytes - freed_bytes))
         with contextlib.suppress(StrewError):  # it is tried again the next time
             await in_thread(self._store.clean_up)
         return freed_bytes > 0 or not short_bytes
 
     async def room_bytes(self) -> int:
         """The size of the largest push that the store can take, if it deletes what it may."""
-        running = self._artifacts.running.values()
-        spared = self._spared()
-        spared = spared._replace(
-            held=spared.held - {t.artifact for t in running if t.demand.is_early}
-        )
-        need = _Need(_FOR_DOWNLOAD, self._folder, 0, "stored", takes_useful=True)
+        store, need = self._store, Need(_FOR_DOWNLOAD, self._folder, 0, "stored", takes_useful=True)
 
         def count() -> int:
-            store = self._store
-            free_bytes = _free_bytes(self._folder) + store.cache.usage().size_bytes
-            for one in self._candidates(need, spared):  # complete folders take too long to walk
-                is_complete = one.state == "complete"
-                free_bytes += (
-                    one.size_bytes if is_complete else store.taken_bytes(one, Counter()) or 0
-                )
-            return (
-                free_bytes + store.lent_bytes() - store.keep_free_bytes(self._folder, cached=False)
-            )
+            free_bytes = unused_bytes(self._folder) + store.cache.usage().size_bytes
+            kept_bytes = store.keep_free_bytes(self._folder, cached=False)
+            return free_bytes + store.lent_bytes() - kept_bytes
 
-        return max(0, await in_thread(count))
+        return max(0, await self._unused.estimate_bytes(need) + await in_thread(count))
 
     async def _short_bytes(self, folder: str, free_bytes: int) -> int:
         """What the disk of a folder lacks of `free_bytes`."""
-        return max(0, free_bytes - await in_thread(lambda: _free_bytes(_existing(folder))))
+        return max(0, free_bytes - await in_thread(lambda: unused_bytes(closest_existing(folder))))
 
     def _left_bytes(self) -> int:
         """What the mirrors' cache leaves free of the store's disk."""
@@ -438,7 +422,7 @@ class Space:
     async def _clear_records(self, folder: str) -> bool:
         """Delete the records of packed chunks, if there are any on the disk of a folder."""
         records = self._store.records
-        if records.is_empty or not await in_thread(_same_disk, str(self._store.folder), folder):
+        if records.is_empty or not await in_thread(is_same_disk, str(self._store.folder), folder):
             return False
         await in_thread(records.clear)
         return True
@@ -457,30 +441,27 @@ class Space:
         """Delete the replaced versions on the disk of a folder, and return their size."""
         size_bytes, seen_s = 0, self._driver.now()
         for stored in await in_thread(self._store.replaced):
-            if await in_thread(_same_disk, str(stored.path), folder) and await self._deleter.delete(
-                stored, seen_s, "the disk is full", cuts=True
-            ):
+            if await in_thread(
+                is_same_disk, str(stored.path), folder
+            ) and await self._deleter.delete(stored, seen_s, "the disk is full", cuts=True):
                 size_bytes += stored.size_bytes
         return size_bytes
 
-    async def _free(self, need: _Need) -> int:
-        """Delete artifacts for a need, and return the bytes that they count for. The disk is not
+    async def _free(self, need: Need) -> int:
+        """Delete artifacts for a need, and return the amount that they count for. The disk is not
         measured in between, because some file systems free blocks only after seconds."""
-        freed_bytes, tried, deleted = 0, set[ArtifactId](), list[StoredArtifact]()
-        while freed_bytes < need.size_bytes:
+        freed, tried, deleted = 0, set[ArtifactId](), dict[StoredArtifact, int]()
+        while freed < need.amount:
             seen_s = self._driver.now()
-            chosen = await self._choose(
-                need._replace(size_bytes=need.size_bytes - freed_bytes), tried
-            )
+            chosen = await self._unused.choose(need._replace(amount=need.amount - freed), tried)
             if not chosen:
                 break
             tried.update(chosen)
             found = await in_thread(self._listed, chosen)
             for stored in await self._delete(found, seen_s, evicts=need.evicts):
-                freed_bytes += chosen[stored.artifact]
-                deleted.append(stored)
-        _log_deleted(deleted, need.why)
-        return freed_bytes
+                freed += deleted.setdefault(stored, chosen[stored.artifact])
+        _log_deleted(deleted, need)
+        return freed
 
     def _listed(self, artifacts: Iterable[ArtifactId]) -> list[StoredArtifact]:
         return list(filter(None, map(self._store.find, artifacts)))
@@ -505,109 +486,24 @@ class Space:
         is_installed = stored.state == "complete" or self._followed.wants(stored.artifact)
         return stored.kind != "held" and is_installed
 
-    # --- choosing --------------------------------------------------------------------------------
 
-    async def _choose(
-        self, need: _Need, passed_over: set[ArtifactId] | None = None
-    ) -> dict[ArtifactId, int]:
-        """The first artifacts that meet a need, or all that may go, with the bytes of each."""
-        await self._record_use()
-        spared = self._spared()
-
-        def choose() -> dict[ArtifactId, int]:
-            chosen, total_bytes, going = {}, 0, Counter[int]()
-            for candidate in self._candidates(need, spared):
-                if total_bytes >= need.size_bytes:
-                    break
-                if candidate.artifact in (passed_over or ()):
-                    continue
-                size_bytes: int | None = candidate.size_bytes
-                if not need.is_size_limit:
-                    size_bytes = self._store.taken_bytes(candidate, going)
-                if size_bytes is not None:  # else its disk may not be mounted
-                    chosen[candidate.artifact] = size_bytes
-                    total_bytes += size_bytes
-            return chosen
-
-        return await in_thread(choose)
-
-    def _spared(self) -> _Spared:
-        weak = set(filter(self._artifacts.is_weakly_held, self._artifacts.running))
-        names = (
-            transfer.manifest.name
-            for transfer in self._artifacts.running.values()
-            if transfer.manifest is not None and transfer.path is None and transfer.demand.listed
-            if transfer.artifact not in weak
-        )
-        return _Spared(frozenset(self._artifacts.held - weak), frozenset(names))
-
-    def _candidates(self, need: _Need, spared: _Spared) -> Iterator[DeletionCandidate]:
-        """What may be deleted for a need, in the order of the module. To be called in a thread."""
-        is_on_disk = cache(partial(_same_disk, need.folder))
-
-        def is_old(candidate: DeletionCandidate) -> bool:
-            return candidate.used_unix_s < need.before_unix_s
-
-        if need.takes in ("all", "cached") and is_on_disk(self._folder):
-            cached = takewhile(is_old, self._store.candidates(cached=True))
-            yield from (one for one in cached if need.evicts or one.artifact not in spared.held)
-        useful = []
-        for candidate in self._store.candidates(cached=False) if need.takes != "cached" else ():
-            counts = (
-                candidate.kind == "held" if need.is_size_limit else is_on_disk(candidate.folder)
-            )
-            if not counts or candidate.artifact in spared.held or not is_old(candidate):
-                continue
-            if candidate.name not in spared.useful_names:
-                yield candidate
-            elif need.takes_useful:
-                useful.append(candidate)
-        yield from useful
-
-    async def _record_use(self) -> None:
-        if used := list(self._used):
-            self._used.clear()
-            with contextlib.suppress(StrewError):  # a full disk must not prevent deletions
-                await in_thread(self._store.record_use, used)
+def _below_limit(why: str, folder: str, free: int, kept: int, unit: Unit) -> Need:
+    """The need of a disk that has less free than it is to keep."""
+    spares_up_to = free + DRIFT * kept
+    return Need(why, folder, kept - free, unit=unit, takes_useful=True, spares_up_to=spares_up_to)
 
 
-def _log_deleted(deleted: list[StoredArtifact], why: str) -> None:
-    if cached := [stored.size_bytes for stored in deleted if stored.cached]:
-        _log.info("cached artifacts deleted", count=len(cached), bytes=sum(cached), why=why)
-    for stored in deleted:
+def _log_deleted(deleted: dict[StoredArtifact, int], need: Need) -> None:
+    def facts(freed: int) -> dict[str, Any]:
+        return {need.unit: freed, "why": need.why}
+
+    if cached := [freed for stored, freed in deleted.items() if stored.cached]:
+        _log.info("cached artifacts deleted", count=len(cached), **facts(sum(cached)))
+    for stored, freed in deleted.items():
         if not stored.cached:
-            _log.info(
-                "deleted to free disk space",
-                artifact=stored.artifact,
-                name=stored.name,
-                bytes=_written_bytes(stored) if stored.state == "partial" else stored.size_bytes,
-                why=why,
-            )
+            artifact, name = stored.artifact, stored.name
+            _log.info("deleted to free disk space", artifact=artifact, name=name, **facts(freed))
 
 
 def _written_bytes(stored: StoredArtifact) -> int:
     return stored.size_bytes * stored.have_chunks // max(1, stored.chunk_count)
-
-
-def _free_bytes(folder: str) -> int:
-    with as_disk_errors("use", folder):
-        return free_bytes_at(folder)
-
-
-def _same_disk(one: str, other: str) -> bool:
-    return _disk_of(one) == _disk_of(other)
-
-
-def _disk_of(path: str) -> int:
-    """The device of a path, or of its closest parent that exists."""
-    try:
-        return os.stat(_existing(path)).st_dev
-    except OSError:
-        return -1
-
-
-def _existing(path: str) -> str:
-    """A path, or its closest parent that exists."""
-    while not os.path.exists(path) and path != os.path.dirname(path):
-        path = os.path.dirname(path)
-    return path

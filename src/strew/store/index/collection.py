@@ -17,7 +17,7 @@ _DELETED = ".deleted"
 
 
 def in_order(rows: Iterable[IndexRow]) -> list[IndexRow]:
-    """Artifacts in the order in which they are deleted for their space: incomplete ones before
+    """Artifacts in the order in which `strew gc` deletes them: incomplete ones before
     complete ones, and of each the one that was used longest ago first."""
     return sorted(rows, key=lambda row: (row.state == "complete", row.last_used_unix_s))
 

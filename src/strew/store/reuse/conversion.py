@@ -9,6 +9,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from strew.content.comparison import chunks_in_place
 from strew.content.digest import ArtifactId, Digest, digest_of
 from strew.content.manifest import Manifest
 from strew.store.chunks.comparing import compare
@@ -18,7 +19,7 @@ from strew.store.chunks.states import CopyState
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.target import parts
-from strew.store.target.hard_links import Linker
+from strew.store.target.hard_links import FileLinker
 from strew.store.values import Kind
 
 
@@ -47,17 +48,12 @@ class Conversion:
     def _verify(self) -> list[int]:
         """The chunks of the final manifest that are in the provisional files."""
         provisional, final = self._provisional, self._final
-        have, manifest = set(provisional.have), provisional.manifest
-        written = [
-            index
-            for index in range(final.chunk_count)
-            if have.issuperset(manifest.chunks_of(final.offset(index), final.lengths[index]))
-        ]
+        written = chunks_in_place(final, provisional.manifest, provisional.have)
         if provisional.final == final.id:
             return written
         return [index for index, good in compare(provisional.placement, final, written) if good]
 
-    def move(self, root: str, kind: Kind, linker: Linker | None) -> LocalCopy | None:
+    def move(self, root: str, kind: Kind, linker: FileLinker | None) -> LocalCopy | None:
         """Make the provisional `.part` that of a download to `root`; None if it cannot be. Raises
         OSError if the moved `.part` cannot be opened."""
         catalogue, provisional, final = self._catalogue, self._provisional, self._final
@@ -71,6 +67,8 @@ class Conversion:
         if not parts.move_part(provisional, root, final.id):
             return None
         self.is_moved = True
+        if linker is not None:
+            linker.compare_ends(provisional.placement, set(self._verified))
         part = parts.take_over(catalogue.pool, provisional, final, root, linker)
         return catalogue.open_download(final, part, root, kind, linker, self._verified)
 

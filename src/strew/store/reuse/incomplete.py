@@ -4,14 +4,16 @@ A download that nobody waits for any more is *set aside*: it gives back the spac
 it lacks, and keeps the others. Each later download reads them, whether it is of the same artifact
 or of another. One that has no room beside such a download takes over its files.
 
-The chunks of a provisional download have no digests to be found by. Its final artifact takes over
-its files, and hashes what they have."""
+The chunks of a provisional download have no digests to be found by. A final artifact finds its
+files by path and size, takes them over, and hashes what they have."""
 
 import contextlib
 import os
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from strew.content.bitfield import Bitfield
+from strew.content.comparison import chunks_in_place
 from strew.content.digest import ArtifactId
 from strew.content.listing import Span
 from strew.content.manifest import Manifest
@@ -122,9 +124,9 @@ class Donors:
     def provisional(self, final: Manifest) -> Iterator[tuple[Placement, list[int]]]:
         """The files of the provisional artifacts that were not taken over, as one that still runs,
         each with the chunks of a final artifact that they may have."""
-        for row, old in provisional_for(self._catalogue, final):
+        for row, _, chunks in provisional_for(self._catalogue, final):
             part = parts.part_path(row.root, row.artifact)
-            yield Placement(self._catalogue.pool, part, row.is_tree), written_of(final, row, old)
+            yield Placement(self._catalogue.pool, part, row.is_tree), chunks
 
     def close(self) -> None:
         """Close the files of the incomplete artifacts."""
@@ -150,44 +152,46 @@ def take_over(catalogue: Catalogue, manifest: Manifest, root: str, kind: Kind) -
     return False
 
 
-def provisional_for(catalogue: Catalogue, manifest: Manifest) -> list[tuple[IndexRow, Manifest]]:
-    """The provisional artifacts with the files of a manifest, the fullest first. Left out are the
+class Overlap(NamedTuple):
+    """The `chunks` of a manifest in whose places the provisional download `old` has written."""
+
+    row: IndexRow
+    old: Manifest
+    chunks: list[int]
+
+
+def provisional_for(catalogue: Catalogue, manifest: Manifest) -> list[Overlap]:
+    """The provisional artifacts with some files of a manifest, the fullest first. Left out are the
     remnants of readings, which wait for their sources, and its own download while that is open."""
     found = []
     for row in catalogue.index.unfinished():
-        is_alike = (row.name, row.size_bytes) == (manifest.name, manifest.size_bytes)
+        is_alike = (row.name, row.is_tree) == (manifest.name, manifest.is_tree)
         is_own = row.artifact == manifest.id and manifest.id in catalogue.downloads
         if not is_alike or row.is_cached or is_own:
             continue
         with contextlib.suppress(StrewError):  # it is of no use then
-            other = catalogue.manifest_files.get(row.artifact)
-            is_remnant = kind_at(parts.journal_path(row.root, row.artifact))
-            if other.is_provisional and not is_remnant and other.has_files_of(manifest):
-                found.append((row, other))
-    return sorted(found, key=lambda one: -parts.claimed_count(one[0].root, one[0].artifact))
+            old = catalogue.manifest_files.get(row.artifact)
+            if old.is_provisional and not kind_at(parts.journal_path(row.root, row.artifact)):
+                chunks = chunks_in_place(manifest, old, _claimed(row.root, old))
+                found += [Overlap(row, old, chunks)] if chunks else []
+    return sorted(found, key=lambda one: -len(one.chunks))
 
 
 def take_over_provisional(catalogue: Catalogue, final: Manifest, root: str, kind: Kind) -> None:
-    """Like `take_over`, for a provisional download that was set aside and has the same files."""
+    """Like `take_over`, for a provisional download that was set aside, if most of what it has lies
+    in files of the final one."""
     if catalogue.is_in_cache(root) or catalogue.index.get(final.id) is not None:
         return
-    for row, old in provisional_for(catalogue, final):
+    for row, old, kept in provisional_for(catalogue, final):
         with catalogue.idle(row.artifact) as is_idle:
-            if not (is_idle and _is_plain(final) and parts.is_claimed(row.root, old)):
+            is_plain = _is_plain(final) and _is_plain(old)
+            if not (is_idle and is_plain and parts.is_claimed(row.root, old)):
                 continue
-            kept = written_of(final, row, old)
-            if kept and _move(catalogue, row, final, root, kind, kept):
+            had_bytes = sum(old.lengths[index] for index in _claimed(row.root, old))
+            is_most = 2 * sum(final.lengths[index] for index in kept) >= had_bytes
+            is_heir = is_most or old.has_files_of(final)
+            if is_heir and _move(catalogue, row, final, root, kind, kept):
                 return
-
-
-def written_of(final: Manifest, row: IndexRow, provisional: Manifest) -> list[int]:
-    """The chunks of a final artifact in whose place a provisional one has written bytes."""
-    have = set(_claimed(row.root, provisional))
-    return [
-        index
-        for index in range(final.chunk_count)
-        if have.issuperset(provisional.chunks_of(final.offset(index), final.lengths[index]))
-    ]
 
 
 def _kept_chunks(catalogue: Catalogue, row: IndexRow, new: Manifest) -> list[int]:

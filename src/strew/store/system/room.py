@@ -10,15 +10,12 @@ what it deletes, and to answer, when other programs have taken the space."""
 
 import contextlib
 import os
-import stat
 import threading
 import weakref
-from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Final, Union
 
 from strew.content.sizes import DiskShare
-from strew.store.system.folders import folder_of, opened_folder, walk
 from strew.store.system.posix import KeptFreeError, free_bytes_at
 
 KeepFree = Union[int, DiskShare, None]
@@ -154,28 +151,6 @@ UNLIMITED: Final = Room()
 def allocated_bytes(status: os.stat_result) -> int:
     """The space that a file takes on its disk."""
     return status.st_blocks * _STAT_BLOCK_BYTES
-
-
-def freed_bytes(path: str, going: Counter[int]) -> int | None:
-    """The space that the deletion of a file or folder would free; None if it cannot be read.
-    `going` counts the links to each inode that are deleted too, and gets those of this folder."""
-    size_bytes = 0
-    try:
-        with folder_of(path) as (folder_fd, name):
-            status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
-            if not stat.S_ISDIR(status.st_mode):
-                return allocated_bytes(status)
-            with opened_folder(folder_fd, name) as root_fd:
-                for _, entry, _ in walk(root_fd):
-                    status = entry.stat(follow_symlinks=False)
-                    if status.st_nlink > 1 and not stat.S_ISDIR(status.st_mode):
-                        going[status.st_ino] += 1
-                        if going[status.st_ino] != status.st_nlink:
-                            continue
-                    size_bytes += allocated_bytes(status)
-    except OSError:
-        return None
-    return size_bytes
 
 
 def block_bytes_at(folder: str) -> int:

@@ -10,10 +10,11 @@ A chunk can span files, so the manifests may not tell whether the ends of a file
 a file is shared too, and its ends are compared with what arrives (`Placement.write`).
 """
 
+import contextlib
 import os
 import stat
 from array import array
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Protocol
 
 from strew.content.bitfield import Bitfield
@@ -82,6 +83,9 @@ class FileLinker(Linker):
         self._manifest = new
         self._likely = self._find_likely(old) if self._changes else set()
         """Large files that differ at most at their ends."""
+        self._old_files = old.files
+        self._replaceable: set[int] = set()
+        """Those of the likely files whose ends agree with all that was downloaded of them."""
         self._missing = array("I")
         """Files with data that are not shared."""
         self.signatures = array("Q", bytes(8 * SIGNATURE_WORDS * len(new.entries)))
@@ -101,9 +105,29 @@ class FileLinker(Linker):
                 self._compared.chunks.update(inner)
         return likely
 
+    def compare_ends(self, files: Files, verified: Container[int]) -> None:
+        """Find the likely files that may replace those of a download with `verified` chunks."""
+        new = self._manifest
+        for index in self._likely:
+            start, chunks = new.file_offset(index), new.chunks_of_file(index)
+            end = start + new.entries[index].data_bytes
+            shift = self._old.file_offset(-self._compared.files[index] - 1) - start
+            ends = (
+                (max(start, new.offset(chunk)), min(end, new.offset(chunk + 1)))
+                for chunk in (chunks[0], chunks[-1])
+                if chunk in verified
+            )
+            with contextlib.suppress(NotFoundError):  # the download keeps its own file then
+                if all(
+                    files.read_range(new, first, last - first)
+                    == self._old_files.read_range(self._old, first + shift, last - first)
+                    for first, last in ends
+                ):
+                    self._replaceable.add(index)
+
     def link(self, index: int, entry: Entry, folder_fd: int, *, replaces: bool = False) -> bool:
         known = abs(self._compared.files[index]) - 1
-        is_same = self._compared.files[index] > 0
+        is_same = self._compared.files[index] > 0 or index in self._replaceable
         is_compared = index in self._likely or entry.size_bytes <= COMPARED_BYTES_MAX
         if (
             (is_same or (known >= 0 and not replaces and is_compared))

@@ -8,7 +8,6 @@ import contextlib
 import errno
 import os
 import stat
-from collections import Counter
 from typing import NamedTuple
 
 from strew.content.digest import ArtifactId
@@ -30,6 +29,7 @@ from strew.store.system.folders import (
     opened_folder,
     remove_in,
 )
+from strew.store.system.footprints import footprint_of
 from strew.store.system.pool import FilePool
 from strew.store.system.posix import (
     KeptFreeError,
@@ -40,7 +40,7 @@ from strew.store.system.posix import (
     no_room_error,
     preallocate,
 )
-from strew.store.system.room import Room, freed_bytes
+from strew.store.system.room import Room
 from strew.store.target import hidden, shape
 from strew.store.target.hard_links import Linker
 from strew.store.target.mark import Mark
@@ -274,7 +274,8 @@ def claimed_count(root: str, artifact: ArtifactId) -> int:
 
 def taken_bytes(root: str, artifact: ArtifactId) -> int:
     """The space that the deletion of a `.part` would free; 0 if it cannot be read."""
-    return freed_bytes(part_path(root, artifact), Counter()) or 0
+    footprint = footprint_of(part_path(root, artifact))
+    return footprint.freed_with(footprint.linked) if footprint is not None else 0
 
 
 def remove_part(root: str, artifact: ArtifactId) -> str:
