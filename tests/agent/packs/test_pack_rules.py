@@ -21,6 +21,7 @@ from strew.errors import NotFoundError
 from strew.net.payload.passing import PassingChunk
 from strew.net.sockets.limits import ByteRate
 from strew.packing.bases import Base
+from strew.packing.packer import Packer
 from strew.packing.records import BaseRange, Method, Recipe, compressor_for, encode, recipe_of
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import ChunkNotSent, Role, SendChunk, swarm_key_of
@@ -549,3 +550,14 @@ async def test_a_pack_is_kept_while_it_is_in_use_and_its_forms_for_longer(node, 
     assert not pack.bases and node.packs.by_swarm == {node.swarm: pack}
     await sweep_after(packs.KEPT_S / 2)
     assert not node.packs.by_swarm
+
+
+async def test_of_a_run_in_a_random_file_only_the_first_chunk_is_tried(node, monkeypatch):
+    node.add(random.Random(1).randbytes(3_000_000))
+    node.packs.of(node.manifest).forms[:20] = bytes([Form.COMPRESSION_TRIED]) * 20
+    tried, pack = [], Packer.pack
+    monkeypatch.setattr(Packer, "pack", lambda *given: tried.append(given[2]) or pack(*given))
+    node.send(link := node.link(), 20, count=5)
+    await node.settle()
+    assert tried == [20]
+    assert [(each.form, each.further) for each in link.headers] == [(Form.COMPRESSION_TRIED, 4)]

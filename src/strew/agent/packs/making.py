@@ -132,12 +132,22 @@ class RecordMaker:
         indexes = [index for index in run if not self.is_settled(swarm, index, bases)]
         if not indexes:  # these bases have turned out not to be here
             return
+        may_skip = not (earlier or self.is_always(swarm))
+        skipped = _skipped_after(pack, indexes[0] + 1) if may_skip else range(0)
+
+        def pack_all(packer: Packer) -> list[int]:
+            forms: list[int] = []
+            for index in indexes:
+                is_skipped = index in skipped and not forms[0] & Form.RECORD
+                forms.append(
+                    forms[0] if is_skipped else self._pack(packer, pack, index, earlier, effort)
+                )
+            return forms
+
         async with self._threads:
             packer = packs.idle_packers.pop() if packs.idle_packers else Packer(packs.compressors)
             try:
-                forms = await in_thread(
-                    lambda: [self._pack(packer, pack, each, earlier, effort) for each in indexes]
-                )
+                forms = await in_thread(pack_all, packer)
             except (StrewError, OSError):
                 return  # sending it as it is fails too, and that is handled
             packs.idle_packers.append(packer)
@@ -147,8 +157,8 @@ class RecordMaker:
             pack.forms[index] |= form
             if earlier and form & Form.PATCH_TRIED and not self.patch(swarm, index, bases):
                 pack.no_patch.add((index, earlier.base.key))
-        if not (earlier or self.is_always(swarm)):
-            _skip_ahead(pack, run.stop)
+        for index in _skipped_after(pack, run.stop) if may_skip else ():
+            pack.forms[index] |= Form.COMPRESSION_TRIED
 
     def _pack(
         self, packer: Packer, pack: Pack, index: int, earlier: Earlier | None, effort: Effort
@@ -183,16 +193,15 @@ class RecordMaker:
         return Earlier.of(pack.manifest, base) if base is not None and is_same else None
 
 
-def _skip_ahead(pack: Pack, end: int) -> None:
-    """After many chunks that did not compress, let the next few of the same file count as tried."""
-    manifest, forms = pack.manifest, pack.forms
-    recent = forms[max(0, end - RECENT_CHUNKS) : end]
+def _skipped_after(pack: Pack, end: int) -> range:
+    """The next few chunks of the same file, if many before `end` did not compress."""
+    manifest, recent = pack.manifest, pack.forms[max(0, end - RECENT_CHUNKS) : end]
     failed = recent.count(Form.COMPRESSION_TRIED)
-    if failed + recent.count(0) == len(recent):
-        of_file = manifest.chunks_of_file(manifest.spans(end - 1)[0].entry_index)
-        skipped = int(SKIPPED_RATIO * min(failed, end - of_file.start))
-        for index in range(end, min(end + skipped, of_file.stop - 1)):
-            forms[index] |= Form.COMPRESSION_TRIED
+    if failed + recent.count(0) < len(recent):
+        return range(0)
+    of_file = manifest.chunks_of_file(manifest.spans(end - 1)[0].entry_index)
+    skipped = int(SKIPPED_RATIO * min(failed, end - of_file.start))
+    return range(end, min(end + skipped, of_file.stop - 1))
 
 
 def _usable(pack: Pack, bases: Sequence[OfferedBase]) -> list[OfferedBase]:
