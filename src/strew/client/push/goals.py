@@ -70,6 +70,7 @@ class ActivationGoal(PushGoal):
         self._waits = waits
         self._is_due = True
         """Whether the version is still to be activated."""
+        self._ends_staging = False
 
     async def before_name(
         self, tracker: NodeClient, delivered: Delivered, notice: UploadNotice
@@ -82,17 +83,22 @@ class ActivationGoal(PushGoal):
             nonlocal history
             history = now
             is_refused = aborted_in(now, to.name, delivered.artifact) is not None
-            return now if is_refused else replace(now, staging=False, trial=False)
+            return now if is_refused else replace(now, trial=False)
 
         await save_history(tracker, to.name.name, change, to.signatory, to.out)
         await refuse_if_aborted(tracker, history, to.name, delivered.artifact)
         warn_if_rolled_back(history, to.name, delivered.artifact, to.out)
+        self._ends_staging = history.staging
 
     async def after_name(
         self, tracker: NodeClient, artifact: ArtifactId, checked: CheckReport
     ) -> None:
         """Activate the version, once."""
         to = self._to
+        if self._ends_staging:  # before the name, the staged version would have counted as active
+            change = partial(replace, staging=False)
+            await save_history(tracker, to.name.name, change, to.signatory, to.out)
+            self._ends_staging = False
         if self._is_due and checked.may_activate:
             try:
                 self.activation = await activate_pushed(
