@@ -413,6 +413,8 @@ async def test_only_the_very_run_that_has_come_is_sent_from_memory(node):
     for other in ({"swarm": 1}, {"index": 3}, {"count": 1}, {"slices": 2}):
         assert not is_sent(link, **other)
     assert not is_sent(node.link()), "a slow link gets it packed"
+    assert is_sent(node.link(49e6)), "compression gains nothing on a quick link that is free"
+    assert not is_sent(node.link(49e6, node.old)), "a patch may save nearly all"
 
 
 async def test_a_chunk_passes_only_in_a_form_that_suits_the_peer(node):

@@ -26,6 +26,7 @@ from strew.content.manifest import Manifest
 from strew.net.links.peer import PeerLink
 from strew.net.payload.passing import PassingChunk
 from strew.net.sockets.limits import ByteRate
+from strew.packing.packer import QUICK
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import SendChunk
 from strew.protocol.packing import (
@@ -109,8 +110,17 @@ class PackedSending:
         same = (came.swarm, came.chunk, came.further + 1, came.role, 1)
         if same != (action.swarm, action.index, action.count, action.role, action.slices):
             return False
-        header = self._header_for(link, came)
+        is_plain = not came.form and self._gains_little(link, came.swarm)
+        header = came if is_plain else self._header_for(link, came)
         return header is not None and link.data.send_at_once(header, data)
+
+    def _gains_little(self, link: PeerLink, swarm: int) -> bool:
+        """Whether compression pays on a link only while chunks wait for it. A stream has half of a
+        machine's rate, so a link that keeps up with it is measured as slower than it is."""
+        taken = self._taken_by(link, swarm)
+        if taken is None or taken.bases or link.is_far:
+            return False
+        return self._speeds.effort_at(self._rate_of(link, taken)) in (None, QUICK)
 
     def _header_for(self, link: PeerLink, header: ChunkHeader) -> ChunkHeader | None:
         """The header with which a chunk goes on as it has come; None if it needs another form."""
@@ -273,7 +283,7 @@ class PackedSending:
         action = entry.action
         first, end = action.index, action.index + action.count
         self._before_sending(link)
-        if self._are_incompressible(action):
+        if action.swarm not in self._packs.by_swarm or self._are_incompressible(action):
             self._send_as(link, entry, range(first, end), *self._form_of(link, entry, first))
             return
         forms = [self._form_of(link, entry, index) for index in range(first, end)]
