@@ -451,3 +451,21 @@ def test_a_version_counts_until_the_next_pod_can_have_asked(
     assert followers.used_by_pods() == {artifact_id("1")}
     clock.now += 1.0
     assert not followers.used_by_pods()
+
+
+@pytest.mark.parametrize("says_goodbye", [False, True])
+async def test_a_restart_remembers_the_ephemeral_machines_that_fell_silent(
+    tmp_path: Path, says_goodbye: bool
+) -> None:
+    clock, node = Clock(), record(1, **APP)
+    before = Followers(tmp_path, clock, steady=clock)
+    before.set_ephemeral({node.peer.id})
+    before.on_announce(node)
+    if says_goodbye:
+        before.goodbyes[node.peer.id] = clock.now
+    before.on_leave(node.peer.id, clock.now)
+    await before.keep(last=True)
+    after = Followers(tmp_path, clock, steady=clock)
+    after.set_ephemeral({node.peer.id})
+    assert not after.away() and len(before.vanished()) == 1
+    assert after.vanished() == ([] if says_goodbye else before.vanished())

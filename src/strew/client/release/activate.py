@@ -160,13 +160,14 @@ class _Waves:
             tell_of(progress.failed, out.warn, "failed")
             if progress.has_failed:
                 self._rollout.warn_of_unknown(out)
+                if away := await self._away_beside(readiness):
+                    out.warn(away_text(away, str(name)))  # an earlier run may have lost them
                 facts |= {"waves": reports, "complete": False}
                 raise await self._stop(wave, progress, self._count(readiness.nodes), facts)
         self._rollout.warn_of_unknown(out)
         self._note_left_behind(present, waves)
-        known = {node.id for node in readiness.nodes}
         has_reached_none = not any(report["active"] for report in reports)
-        away = await away_from(self._process, f"{name.name}:{CURRENT}", known, returning=True)
+        away = await self._away_beside(readiness)
         has_failed = bool(away) and (request.fail_if_away or has_reached_none)
         await pointing.save_result(out, has_succeeded=not has_failed)
         facts |= {"waves": reports, "complete": waves[-1].tag == CURRENT}
@@ -177,6 +178,13 @@ class _Waves:
             str(name),
             fails_if_away=request.fail_if_away,
             has_reached_none=has_reached_none,
+        )
+
+    async def _away_beside(self, readiness: Readiness) -> list[NodeReport]:
+        """The machines that are away, and were not part of this rollout."""
+        current, known = f"{self._name.name}:{CURRENT}", {node.id for node in readiness.nodes}
+        return await waiting.retrying(
+            lambda: away_from(self._process, current, known, returning=True)
         )
 
     @property
@@ -270,7 +278,7 @@ class _Waves:
             try:
                 rule.select(readiness.nodes)
             except UsageError as error:
-                if not (away := await away_from(self._process, current)):
+                if not (away := await away_from(self._process, current, returning=True)):
                     raise
                 raise UsageError(
                     f"{error.message}; {away_text(away, current)}",

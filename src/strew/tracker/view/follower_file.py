@@ -49,7 +49,7 @@ class FollowerFile:
         self,
         away: dict[PeerId, KnownFollower],
         returning: Mapping[PeerId, KnownFollower],
-        here: Mapping[PeerId, KnownFollower],
+        others: Mapping[PeerId, KnownFollower],
         *,
         without: Container[PeerId],
         now: float,
@@ -59,10 +59,10 @@ class FollowerFile:
         `away`."""
         self._saved_s = now
         waited = {peer: replace(known, heard_s=0.0) for peer, known in returning.items()}
-        everybody = {**away, **waited, **here}
+        everybody = {**away, **waited, **others}
         saved = {peer: known for peer, known in everybody.items() if peer not in without}
         room = RELEASES_KEPT_MAX
-        for peer in (*reversed(away), *waited, *here):
+        for peer in (*reversed(away), *waited, *others):
             known = saved.get(peer)
             if known is None or (deployment := known.deployment) is None:
                 continue

@@ -5,7 +5,8 @@ metrics. A machine is here while it announces to a tracker or is a living member
 that it is away, until it returns, is evicted or forgotten (strew.protocol.forgotten), or has been
 away for the time of the setting `away-for`. All are saved, so that a restart forgets nobody. Other
 trackers count too, and stay away until they are removed. An ephemeral machine is not expected back.
-When it goes, it is remembered as *vanished* for an hour.
+When it goes, it is remembered as *vanished* for an hour. Unless it has said goodbye, it is saved as
+being away, and `set_ephemeral` lets it vanish again after a restart.
 
 The pods of a machine that is away count for PODS_AWAY_S. A machine that follows no name, or is
 ephemeral, is remembered only for its pods, and no longer than they count.
@@ -616,8 +617,9 @@ class Followers:
         is_due = last or self._file.is_due(len(self._here) + len(self._away), now)
         if is_due and self._changes != self._saved_changes:
             self._saved_changes = self._changes
+            silent = {p: known for p, known in self._vanished.items() if p not in self.goodbyes}
             await self._file.save(
-                self._away, self._returning, self._here, without=self._replaced, now=now
+                self._away, self._returning, self._here | silent, without=self._replaced, now=now
             )
 
     def _read(self) -> None:
