@@ -310,10 +310,10 @@ class Commands:
         shown += [f"[{line.content.about}]"] if line.content else []
         shown += [f"[{name}={value}]" for name, value in given.items()]
         given |= {"name": line.name, "line": " ".join(shown), "content": line.content}
-        given |= {
-            "version": f"{line.name}:{line.tag}",
-            "at": given.get("at") or self._rng.sample(origins, len(origins)),
-        }
+        at = given.get("at") or self._rng.sample(origins, len(origins))
+        if not fleet.shape.trackers and any(fleet.hosts[name].layout == "flat" for name in at):
+            at = sorted(at)  # such a node can roll back only to versions that were pushed to it
+        given |= {"version": f"{line.name}:{line.tag}", "at": at}
         if line.content:
             self._installed.expect(line.name, line.content, FILE_NAME)
         fleet.log(f"TYPED {given['line']}")
