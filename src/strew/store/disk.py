@@ -952,7 +952,8 @@ class DiskStore:
             if manifest.is_provisional:  # first: no later download would find its `.part`
                 catalogue.save_download(manifest, kind, root)
             else:
-                incomplete.take_over_provisional(catalogue, manifest, root, kind)
+                linked_bytes = linker.size_bytes if linker is not None else 0
+                incomplete.take_over_provisional(catalogue, manifest, root, kind, linked_bytes)
             try:
                 return catalogue.open_part(manifest, root, kind, linker)
             except NoRoomError as error:

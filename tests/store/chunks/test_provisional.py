@@ -394,6 +394,21 @@ class TestConversion:
         copy_chunks(origin, store, final)
         assert portrait(store.finish(final.id)) == portrait(tree)
 
+    def test_an_aborted_push_does_not_keep_the_next_version_from_sharing_files(
+        self, store: DiskStore, origin: MemoryStore, tmp_path: Path
+    ) -> None:
+        (tree := tmp_path / "model").mkdir()
+        (tree / "weights").write_bytes(CONTENT)
+        first = fetch(store, origin, origin.ingest(tree), None)
+        early, content = of_tree(sealer := Sealer(), origin.ingest(tree), tree)
+        store.begin(early, None)
+        for index in range(5):
+            store.put(early.id, index, sealed(sealer, early, index, content))
+        store.set_aside(early.id)
+        (tree / "words").write_bytes(b"new")
+        second = fetch(store, origin, origin.ingest(tree), None)
+        assert (first / "weights").samefile(second / "weights")
+
     @pytest.mark.parametrize("failing", ["move_part", "take_over"])
     def test_after_an_error_the_next_attempt_goes_on(
         self,

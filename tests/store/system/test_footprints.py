@@ -24,6 +24,7 @@ def version(own, links=0):
         (MIB, [version(0, 2), version(0, 2)], {0: 0, 1: 100 * MIB}),
         (MIB, [version(0, 3), version(0, 3)], {}),
         (9 * MIB, [version(2 * MIB, 2), version(4096)], {0: 2 * MIB, 1: 4096}),
+        (2 * MIB, [version(MIB // 2, 9)] * 3, dict.fromkeys(range(3), MIB // 2)),
         (8192, [version(4096, 9)] * 3, {0: 4096, 1: 4096}),
     ],
 )
@@ -35,6 +36,11 @@ def test_nothing_is_chosen_that_frees_next_to_nothing(need, versions, freed):
 def test_the_last_one_can_be_left_unless_it_meets_the_need(need, chosen):
     versions = [version(MIB), version(0, 2), version(0, 2)]
     assert list(first_that_free(need, "bytes", enumerate(versions), leaves_last=True)) == chosen
+
+
+def test_single_files_stay_if_they_cannot_make_up_for_the_inodes_of_others():
+    versions = [version(1), version(5000), version(1)]
+    assert first_that_free(100_000, "inodes", enumerate(versions)) == {1: 5000}
 
 
 def test_an_inode_counts_once_and_only_with_all_its_links(tmp_path):

@@ -183,7 +183,7 @@ class Space:
             if await (self._relieve if need.why == _BELOW_KEEP_FREE else self._free)(need):
                 needs, has_freed = await in_thread(find), True
         if not has_freed:
-            rest_s = min(ALERT_PAUSE_S, REST_RATIO * (self._driver.now() - began_s))
+            rest_s = min(PAUSE_MAX_S, REST_RATIO * (self._driver.now() - began_s))
             self._rests_until_s = self._driver.now() + rest_s
 
     def _above_limits(self, coming_bytes: int = 0) -> Iterator[Need]:

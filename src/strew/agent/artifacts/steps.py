@@ -177,7 +177,9 @@ class Steps(StoreSteps):
         """Raise UsageError if most of the files of an early download have come with an earlier
         provisional download. Only the final artifact can tell whether those are the same bytes."""
         if (earlier := await in_thread(self._store.mostly_here, manifest)) is not None:
-            if earlier != manifest.id:
+            stored = await in_thread(self._store.find, earlier)
+            is_repeated = stored is not None and stored.size_bytes == manifest.size_bytes
+            if is_repeated and earlier != manifest.id:  # else it may be of an unrelated push
                 self._artifacts.revoke(earlier, [HoldKind.NOTICE])
             raise UsageError("most of it has come before: the rest is fetched when it is hashed")
 

@@ -171,6 +171,9 @@ class Body:
         except IntegrityError:
             self._sent.verdict = Verdict(is_wrong=True)
             raise
+        finally:
+            if left_bytes:  # a relayed range must not complete bytes that nobody has compared
+                self._sent.verdict = Verdict(is_wrong=True)
         if left_bytes or self._end not in (None, self._next):
             raise self._mismatch()
 

@@ -177,9 +177,12 @@ def provisional_for(catalogue: Catalogue, manifest: Manifest) -> list[Overlap]:
     return sorted(found, key=lambda one: -len(one.chunks))
 
 
-def take_over_provisional(catalogue: Catalogue, final: Manifest, root: str, kind: Kind) -> None:
+def take_over_provisional(
+    catalogue: Catalogue, final: Manifest, root: str, kind: Kind, linked_bytes: int
+) -> None:
     """Like `take_over`, for a provisional download that was set aside, if most of what it has lies
-    in files of the final one."""
+    in files of the final one. Its files would stand in the way of links to an earlier version, so
+    it must also have more than their `linked_bytes`."""
     if catalogue.is_in_cache(root) or catalogue.index.get(final.id) is not None:
         return
     for row, old, kept in provisional_for(catalogue, final):
@@ -188,9 +191,13 @@ def take_over_provisional(catalogue: Catalogue, final: Manifest, root: str, kind
             if not (is_idle and is_plain and parts.is_claimed(row.root, old)):
                 continue
             had_bytes = sum(old.lengths[index] for index in _claimed(row.root, old))
-            is_most = 2 * sum(final.lengths[index] for index in kept) >= had_bytes
-            is_heir = is_most or old.has_files_of(final)
-            if is_heir and _move(catalogue, row, final, root, kind, kept):
+            kept_bytes = sum(final.lengths[index] for index in kept)
+            is_heir = 2 * kept_bytes >= had_bytes or old.has_files_of(final)
+            if (
+                is_heir
+                and kept_bytes > linked_bytes
+                and _move(catalogue, row, final, root, kind, kept)
+            ):
                 return
 
 

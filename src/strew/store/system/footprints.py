@@ -15,7 +15,8 @@ Unit = Literal["bytes", "inodes"]
 NEGLIGIBLE: dict[Unit, int] = {"bytes": 1 << 20, "inodes": 256}
 NEGLIGIBLE_SHARE = 0.1
 """A deletion is negligible if it frees less than that amount, and less than this share of what is
-deleted. A model that has only its configuration for itself is the usual case."""
+deleted. A model that has only its configuration for itself is the usual case. For inodes the amount
+alone decides. Such deletions are made all the same if together they meet this share of a need."""
 
 _Key = TypeVar("_Key")
 
@@ -79,7 +80,7 @@ def first_that_free(
     """Choose the first deletions that together meet a need, and return what each of them frees.
 
     If all are too little, all are chosen, except the last one with `leaves_last`. A negligible
-    deletion is chosen only if it decides whether the need is met."""
+    deletion is left out unless it matters to the need."""
     chosen: dict[_Key, Footprint] = {}
     going, surplus = Counter[LinkedFile](), -need
     for key, footprint, freed in _in_turn(footprints if need > 0 else (), going):
@@ -88,11 +89,16 @@ def first_that_free(
             break
     if surplus < 0 and leaves_last and chosen:
         going.subtract(chosen.popitem()[1].linked)
-    for key, footprint in reversed(list(chosen.items())):
-        freed = footprint.freed_with(going)
-        is_negligible = freed < min(NEGLIGIBLE[unit], NEGLIGIBLE_SHARE * footprint.total)
-        if is_negligible and not 0 <= surplus < freed:
-            going.subtract(chosen.pop(key).linked)
+    negligible = {
+        key: freed
+        for key, footprint in reversed(chosen.items())
+        if (freed := footprint.freed_with(going)) < NEGLIGIBLE[unit]
+        if unit == "inodes" or freed < NEGLIGIBLE_SHARE * footprint.total
+    }
+    is_much = sum(negligible.values()) >= max(NEGLIGIBLE[unit], NEGLIGIBLE_SHARE * need)
+    for key, freed in negligible.items():
+        if freed <= max(0, surplus) or (surplus < 0 and not is_much):
+            del chosen[key]
             surplus -= freed
     return {key: freed for key, _, freed in _in_turn(chosen.items(), Counter())}
 
