@@ -413,8 +413,13 @@ async def test_only_the_very_run_that_has_come_is_sent_from_memory(node):
     for other in ({"swarm": 1}, {"index": 3}, {"count": 1}, {"slices": 2}):
         assert not is_sent(link, **other)
     assert not is_sent(node.link()), "a slow link gets it packed"
-    assert is_sent(node.link(49e6)), "compression gains nothing on a quick link that is free"
-    assert not is_sent(node.link(49e6, node.old)), "a patch may save nearly all"
+    for rate, bases, is_plain in ((49e6, (), True), (49e6, [node.old], False), (1e6, (), False)):
+        link = node.link(None, *bases)
+        link.delivery_rate = rate
+        is_sent(link)
+        for _ in range(SAMPLES):
+            node.sending.on_sent(link, came, is_done=True)
+        assert is_sent(link) == is_plain
 
 
 async def test_a_chunk_passes_only_in_a_form_that_suits_the_peer(node):

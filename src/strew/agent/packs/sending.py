@@ -118,7 +118,7 @@ class PackedSending:
         """Whether compression pays on a link only while chunks wait for it. A stream has half of a
         machine's rate, so a link that keeps up with it is measured as slower than it is."""
         taken = self._taken_by(link, swarm)
-        if taken is None or taken.bases or link.is_far:
+        if taken is None or taken.bases or link.is_far or self._speeds.is_limited(link, taken.rate):
             return False
         return self._speeds.effort_at(self._rate_of(link, taken)) in (None, QUICK)
 

@@ -129,6 +129,10 @@ class LinkSpeeds:
             self.fast.setdefault(link, UNMEASURED_CHUNKS)
         return rate if measured or rate <= self._slow_rate else None
 
+    def is_limited(self, link: PeerLink, peer_limit: float) -> bool:
+        """Whether a user has set a limit that applies to a link."""
+        return any((peer_limit, self._uplink.rate_bytes_per_s, link.rate_limit))
+
     def _samples_of(self, link: PeerLink) -> tuple[_Samples, ...]:
         """The samples that apply to a link. A link within this machine says nothing about the
         uplink. It is slow only if it leads into a tunnel, so its first samples do not suffice."""
