@@ -203,6 +203,10 @@ async def test_an_origin_tells_what_its_uplink_does_and_falls_silent_after_it(
 async def test_the_report_of_a_small_fleet_adds_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The nodes open their files late. Otherwise they would lose less time than the first burst of
+    their rate limits gains."""
+    begin = DiskStore.begin
+    monkeypatch.setattr(DiskStore, "begin", lambda *a, **k: time.sleep(0.5) or begin(*a, **k))
     async with small_fleet(tmp_path, monkeypatch) as fleet:
         manifest = await fleet.publish(file_in(tmp_path))
         for node in fleet.nodes:
