@@ -128,7 +128,7 @@ async def test_a_reader_does_not_keep_a_push_from_a_full_disk(tmp_path, monkeypa
         await chunk(origin, old, 0)
         await next_version(origin, tmp_path, "app:now")
         await origin.retention.check()
-        monkeypatch.setattr("strew.agent.artifacts.space._free_bytes", lambda folder: 0)
+        monkeypatch.setattr("strew.agent.artifacts.space.unused_bytes", lambda folder: 0)
         error = NoRoomError("full", need_bytes=1, folder=str(tmp_path))
         assert await origin.space.make_room(Hold(HoldKind.UPLOAD), error, origin.retention.check)
         assert not origin.store.find(old)

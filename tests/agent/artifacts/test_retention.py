@@ -72,7 +72,7 @@ async def test_a_full_disk_is_helped_by_what_no_name_names(
         files = [path for path in (tmp_path / "serve/held").rglob("*") if path.is_file()]
         return disk_bytes - sum(path.stat().st_size for path in files)
 
-    monkeypatch.setattr(space, "_free_bytes", free_bytes)
+    monkeypatch.setattr(space, "unused_bytes", free_bytes)
     monkeypatch.setattr(space, "STATE_BYTES", 20_000)
     monkeypatch.setattr("strew.store.disk.free_bytes_at", free_bytes)
     async with serving(tmp_path / "serve") as origin:
@@ -112,7 +112,7 @@ async def test_what_a_push_left_stays_until_its_room_is_needed(
             await origin.retention.check()
             virtual.here.skip(retention.UNFINISHED_S)
         assert set(stored(origin)) == {pushed.artifact, left.id}
-        monkeypatch.setattr(space, "_free_bytes", lambda folder: space.STATE_BYTES)
+        monkeypatch.setattr(space, "unused_bytes", lambda folder: space.STATE_BYTES)
         await until(lambda: set(stored(origin)) == {pushed.artifact}, 2 * space.CHECK_EVERY_S)
 
 

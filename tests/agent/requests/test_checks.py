@@ -43,7 +43,7 @@ async def test_a_push_is_refused_for_lack_of_room_with_what_may_go_counted_in(
         for content in (b"1" * 1000, b"2" * 1000):
             await push(origin, write(tmp_path / "input/app", content), "app:now")
         await origin.retention.check()
-        monkeypatch.setattr(space, "_free_bytes", lambda folder: 500)
+        monkeypatch.setattr(space, "unused_bytes", lambda folder: 500)
         assert (await client_of(origin).check(NAME, CheckRequest(1500, "app"))).free_bytes == 1500
         with pytest.raises(DiskError, match=r"1.47 KiB needed.*strew rm"):
             await client_of(origin).check(NAME, CheckRequest(1501, "app"))

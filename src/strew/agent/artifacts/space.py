@@ -240,9 +240,8 @@ class Space:
                 free_bytes += self._store.lent_bytes()  # the store frees them within a minute
             if free_bytes < kept_bytes:
                 yield _below_limit(_BELOW_KEEP_FREE, folder, free_bytes, kept_bytes, "bytes")
-            yield Need(
-                "the disk is almost full", folder, aim_bytes - free_bytes, is_precaution=True
-            )
+            why, short_bytes = "the disk is almost full", aim_bytes - free_bytes
+            yield Need(why, folder, short_bytes, is_precaution=True, leaves_last=kept_bytes > 0)
 
     async def _relieve(self, need: Need) -> int:
         """Free the bytes that a disk lacks of `keep-free`. Returns how many were freed."""

@@ -51,8 +51,10 @@ class Need(NamedTuple):
     takes_useful: bool = False
     """Whether artifacts with the file name of a running download may be deleted too."""
     is_precaution: bool = False
-    """Whether no limit is crossed yet. Then nothing goes that was just used, and the last artifact
-    of the list goes only if that meets the need."""
+    """Whether no limit is crossed yet. Then nothing goes that was just used."""
+    leaves_last: bool = False
+    """Whether the last artifact of the list goes only if that meets the need. Else a job would
+    fetch its model for each run, on a disk that others keep just above `keep-free`."""
     spares_up_to: float = -math.inf
     """A version that was just used stays if at most this much was free at the end of its use."""
     evicts: bool = False
@@ -125,7 +127,7 @@ class Unused:
                     yield artifact, footprint  # without one, its disk may not be mounted
 
         return await in_thread(
-            first_that_free, need.amount, need.unit, measured(), leaves_last=need.is_precaution
+            first_that_free, need.amount, need.unit, measured(), leaves_last=need.leaves_last
         )
 
     async def estimate_bytes(self, need: Need) -> int:
