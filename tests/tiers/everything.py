@@ -52,7 +52,8 @@ FAMILIES = {
     # In 894749 a push moves to another tracker after its version was removed.
     "tests.fleets": ("13-162,196,781,913,512342,894749", 50),
     # In 81006 two pushes at once follow a version that was only staged.
-    "tests.fleets.releasing": ("1-42,81006", 12),
+    # In 82067 all machines are away after a push has succeeded.
+    "tests.fleets.releasing": ("1-42,81006,82067", 12),
     "tests.fleets.lasting": ("1-12", 4),
 }
 """For each family: the fixed seeds that must reach its minimums, and the number of fresh seeds."""
