@@ -345,7 +345,10 @@ class Versions:
             if history.trial or active is None or active.result != "failed":
                 spare.append(history.before_rollout())  # the rollout may still undo itself
         needed = earlier[:1] + [entry for entry in spare if entry and entry.artifact in here]
-        if self._keep <= 1 and names.get(f"{name}:{PREVIOUS}") is None:
+        previous = names.get(f"{name}:{PREVIOUS}")
+        # the next activation begins by pointing `previous` at the active version
+        names_no_earlier = previous is None or (active and previous.artifact == active.artifact)
+        if self._keep <= 1 and names_no_earlier:
             # The first activation found no earlier version at its origin. Nothing was kept for a
             # rollback until then, so a version that was given up may be on no machine.
             kept = self._verdicts[name].kept if name in self._verdicts else here
