@@ -134,9 +134,9 @@ class MemoryStore:
         """See DiskStore.write_seconds."""
         return self._copy(artifact).write_s
 
-    def artifacts(self) -> list[StoredArtifact]:
+    def artifacts(self, without=()) -> list[StoredArtifact]:
         """See DiskStore.artifacts."""
-        return [copy.stored() for copy in list(self._copies.values())]
+        return [copy.stored() for key, copy in list(self._copies.items()) if key not in without]
 
     def artifacts_below(self, folder: Path) -> list[StoredArtifact]:
         """See DiskStore.artifacts_below: none has a path."""
@@ -195,7 +195,7 @@ class MemoryStore:
         """See DiskStore.lent_bytes."""
         return 0
 
-    def lost_places(self) -> list[ArtifactId]:
+    def lost_places(self, without=()) -> list[ArtifactId]:
         """See DiskStore.lost_places."""
         return []
 
@@ -234,7 +234,7 @@ class MemoryStore:
         spare: frozenset[ArtifactId] = frozenset(),
     ) -> list[StoredArtifact]:
         """See DiskStore.gc; there is no disk to free."""
-        kept = [copy.stored() for copy in list(self._copies.values())]
+        kept = [copy.stored() for key, copy in list(self._copies.items()) if key not in without]
         if limit_bytes is None:
             return []
         own_bytes = sum(stored.size_bytes for stored in kept)

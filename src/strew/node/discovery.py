@@ -112,6 +112,10 @@ ORIGINS_MAX = 8
 """An origin connects to new members for the artifacts that it opened last. For all others they
 connect to it: with a thousand artifacts it would know each member a thousand times."""
 
+SEEKING_MAX = 32
+"""An origin looks for peers only for this many of its last artifacts, so that a push does not cost
+more for each earlier one. Machines that lack an older artifact find the origin."""
+
 CONSIDERED_MAX = 2000
 """Known peers that are considered at one time: 5 ms."""
 
@@ -184,6 +188,8 @@ class Discovery:
         """The id of each tracker's own node."""
         self._origins: BoundedMap[int, None] = BoundedMap(ORIGINS_MAX)
         """Swarms of which this node is an origin and for which it connects to new members."""
+        self._seeking: dict[int, None] = {}
+        """Swarms of which this node is an origin and for which it looks for peers."""
         self._refresh_s: float | None = None
         """When to look at the fetches again; None without any."""
         self._reports_progress = False
@@ -314,7 +320,7 @@ class Discovery:
             self._listed[key] = part
             self._reports_progress |= not is_complete
             if event.origin:
-                self._origins[key] = None
+                self._note_origin(key)
         if not is_complete:
             self._refresh_s = min(self._refresh_s or math.inf, now + REFRESH_S)
         self._dialler.opened(key, event.sources, now)
@@ -327,6 +333,17 @@ class Discovery:
             if not (event.origin or self.book.known.get(key)):
                 actions += self._take(self.sources.find(event.artifact, now), now)
         return actions
+
+    def _note_origin(self, key: int) -> None:
+        """Look for the peers of a swarm, and no longer for those of the oldest idle ones."""
+        self._seeking.pop(key, None)
+        self._origins[key] = self._seeking[key] = None
+        for old in list(self._seeking)[:-SEEKING_MAX]:
+            part = self._parts[old]
+            if part.swarm.have.complete and not part.is_lacked:
+                del self._seeking[old]
+                part.stop_asking()
+                self._dialler.closed(old)
 
     @property
     def sample(self) -> list[PeerId]:
@@ -356,7 +373,7 @@ class Discovery:
         actions: list[Action] = []
         if part.origin:
             if part.listed:
-                self._origins[key] = None
+                self._note_origin(key)
             self.book.retry_all(key, now)
             actions += self._name_members(part.artifact, now)
             actions += self.look_for_peers(key, now)
@@ -409,6 +426,7 @@ class Discovery:
         self._listed.pop(key, None)
         self._inactive.pop(key, None)
         self._origins.pop(key, None)
+        self._seeking.pop(key, None)
 
     # --- links -----------------------------------------------------------------------------------
 

@@ -302,17 +302,18 @@ class Node:
         """Find out when anything but a swarm is due. Chunks and most messages do not change it."""
         self._discovery_due_s = self._discovery.deadline()
 
-    def snapshot(self, now: float) -> dict[str, Any]:
-        """Plain data for status and dashboard."""
+    def snapshot(self, now: float, only: str | None = None) -> dict[str, Any]:
+        """Plain data for status and dashboard, with all swarms or `only` that of an artifact."""
         return {
             "id": self.me,
             "zone": self.zone,
             "links": len(self._discovery.links),
-            **self._discovery.sources.snapshot(now),
+            **(self._discovery.sources.snapshot(now) if only is None else {}),
             "bans": self.book.bans(now),
             "swarms": {
                 p.artifact: {"state": p.state, "reason": p.reason, **p.swarm.snapshot()}
                 for p in self.participations.values()
+                if only is None or p.artifact == only
             },
             "inactive": {
                 holding.artifact: {"state": holding.state, "reason": holding.reason}
@@ -552,8 +553,11 @@ class Node:
         self._discovery.on_link_up(event, now)
         zone, sample = canonical(event.zone), self._discovery.sample
         self._from_sites(self.sites.on_link(event.peer, zone, event.rtt_s, now, sample), now)
+        known = self.book.known
         for key, part in self.participations.items():
             lacks = not part.swarm.have.complete
+            if not (lacks or key in known or key in self._ticking):
+                continue  # as most of an origin's swarms
             is_wanted = (lacks and part.listed) or event.peer in part.swarm.awaited
             if is_wanted or ((lacks or part.origin) and self._is_named(key, event)):
                 self._join(key, event.peer)

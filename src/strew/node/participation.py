@@ -66,6 +66,8 @@ class Participation:
         self.is_selective = False
         """It has not joined all linked peers, because it relies on a plan."""
         self._asks_until_s = now + ORIGIN_ASKS_S
+        self._holding: tuple[object, Holding] | None = None
+        """The last result of `holding`, after what it was made from."""
         self._had = swarm.have.count
         self._had_s = self.opened_s = now
         swarm.set_inviting(self.invites, now)
@@ -98,6 +100,15 @@ class Participation:
         """Make this node the origin of the swarm."""
         self.origin, self.only_sources = True, False
         self._asks_until_s = now + ORIGIN_ASKS_S
+
+    def stop_asking(self) -> None:
+        """Ask trackers for no more peers, if this node is a complete origin."""
+        self._asks_until_s = 0.0
+
+    @property
+    def is_lacked(self) -> bool:
+        """Whether a neighbour lacks some chunks."""
+        return any(not neighbour.have.complete for neighbour in self.swarm.neighbours.values())
 
     def change_notice(self, event: NoticeChanged, now: float) -> bool:
         """Set or clear the notice; False if that changes nothing."""
@@ -169,14 +180,22 @@ class Participation:
         relies on a plan needs no more, and the list would take the origin's link."""
         if self.only_sources or not self.listed:
             return False
+        if self.origin:
+            return now < self._asks_until_s or not self.swarm.have.complete
         is_pushed = self.swarm.is_pushed_to or self.is_selective
         is_connected = is_pushed or len(self.swarm.neighbours) >= PLANNED_NEIGHBOURS
         if self.relies_on_plan(now) and is_connected:
             return False
-        return not self.swarm.have.complete or (self.origin and now < self._asks_until_s)
+        return not self.swarm.have.complete
 
     def holding(self) -> Holding:
-        """The entry in an announce."""
+        """The entry in an announce. Of an origin's thousand entries, few have changed."""
+        facts = self.swarm.progress(), self.state, self.reason, self.origin, self.notice
+        if self._holding is None or self._holding[0] != facts:
+            self._holding = facts, self._new_holding()
+        return self._holding[1]
+
+    def _new_holding(self) -> Holding:
         state, have_chunks = self.reported
         return Holding(
             artifact=self.artifact,

@@ -19,6 +19,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Collection, Iterable, Sequence
+from itertools import filterfalse
 from typing import Any
 
 import msgspec
@@ -100,9 +101,9 @@ BOOTSTRAP_MAX = 12
 """Peers of the previous run that are used as bootstrap nodes of the hash table in addition to the
 seeds, to spread the load."""
 
-REPORTED_AT_ONCE, REPORT_S_PER_ARTIFACT = 16, 0.0005
+REPORTED_AT_ONCE, REPORT_S_PER_ARTIFACT = 16, 0.0001
 """Changes are reported to trackers and the hash table at once, if the node has few artifacts. With
-more there is a pause between two reports, ten times as long as making one takes."""
+more there is a pause between two reports, fifty times as long as making one takes."""
 
 FIND_EVERY_S = 5.0
 """How often the hash table is asked for one artifact while no peer is connected."""
@@ -168,9 +169,10 @@ class PeerSources:
         self._report_due_s: float | None = None
         """When to report what has changed since."""
         self._is_urgent = False
-        self._provide_s: dict[ArtifactId, float | None] = {}
-        """When this node is to be entered into the hash table for each artifact; None once it
-        is."""
+        self._provided: dict[ArtifactId, bool] = {}
+        """The artifacts for which this node belongs into the hash table."""
+        self._provide_s: dict[ArtifactId, float] = {}
+        """When it is to be entered for those for which it is not yet."""
         self._next_find_s: BoundedMap[ArtifactId, float] = BoundedMap(SEARCHED_MAX)
         self._followers: dict[tuple[ArtifactId, str], Callable[[tuple[str, ...]], bool]] = {}
         """Results of `follower_of` since the last change of a name."""
@@ -280,7 +282,7 @@ class PeerSources:
         self._parts, self._inactive = parts, inactive
         self._is_urgent |= urgent
         actions: list[Action] = []
-        pause_s = REPORT_S_PER_ARTIFACT * max(0, len(parts) - REPORTED_AT_ONCE)
+        pause_s = REPORT_S_PER_ARTIFACT * max(0, min(len(parts), HOLDINGS_MAX) - REPORTED_AT_ONCE)
         if leaving or self._reported_s is None or now >= self._reported_s + pause_s:
             actions += self._report_all(now, leaving=leaving)
         else:
@@ -355,22 +357,22 @@ class PeerSources:
         """Keep this node in the hash table for exactly the artifacts that are complete here."""
         assert self._dht is not None
         complete = {part.artifact: part.origin for part in parts if part.swarm.have.complete}
-        for artifact, is_origin in complete.items():
-            if artifact not in self._provide_s:
-                spread_s = 0.0 if is_origin else self.members / PROVIDERS_PER_S
-                self._provide_s[artifact] = now + self._rng.uniform(0.0, spread_s)
+        before, self._provided = self._provided, complete
+        for artifact in filterfalse(before.__contains__, complete):
+            spread_s = 0.0 if complete[artifact] else self.members / PROVIDERS_PER_S
+            self._provide_s[artifact] = now + self._rng.uniform(0.0, spread_s)
         actions: list[Action] = []
-        for artifact in [held for held in self._provide_s if held not in complete]:
-            del self._provide_s[artifact]
+        for artifact in filterfalse(complete.__contains__, before):
+            self._provide_s.pop(artifact, None)
             actions += self._to_dht(Withdraw(key_of(artifact)), now)
         return actions
 
     def _provide(self, now: float) -> list[Action]:
         actions: list[Action] = []
-        for artifact, due_s in self._provide_s.items():
-            if due_s is not None and due_s <= now:
+        for artifact, due_s in list(self._provide_s.items()):
+            if due_s <= now:
                 assert self._dht is not None
-                self._provide_s[artifact] = None
+                del self._provide_s[artifact]
                 actions += self._to_dht(Provide(key_of(artifact), self._me.port), now)
         return actions
 

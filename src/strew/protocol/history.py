@@ -375,7 +375,7 @@ def history_of(
     """The history of a NAME, from its records and all its tags. `stored` are artifacts that can be
     activated although their tag was pushed again. `former_tag` may know the tag of such an artifact
     if a released command has saved its activation."""
-    by_tag = {tag_in(record): record for record in sorted(names.of_name(name), key=rank)}
+    by_tag = {tag_in(record): record for record in sorted(names.current_tags(name), key=rank)}
     saved, tags = names.find(SavedHistory, name), names.tags(name)
     describe = _Describer(by_tag, tags, stored, former_tag)
     history = _with_marks(saved.record.history, tags) if saved is not None else History()

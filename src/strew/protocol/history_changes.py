@@ -60,7 +60,7 @@ def change_by(record: Publication, names: NameIndex) -> NameChange | None:
 
 def with_version(change: NameChange, tag: str, names: NameIndex, name: str) -> NameChange:
     """Add the tag that was activated or left, if the files of the change have another one too."""
-    alike = (r for r in names.of_name(name) if _short(r.artifact) == change.artifact)
+    alike = (r for r in names.current_tags(name) if _short(r.artifact) == change.artifact)
     is_needed = any(not is_pointer(r.reference) and tag_in(r) != tag for r in alike)
     return replace(change, version=tag) if is_needed else change
 

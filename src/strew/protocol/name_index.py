@@ -14,6 +14,7 @@ from typing import Final
 
 from strew.content.digest import ArtifactId
 from strew.content.reference import RECORD_NAMES, REVOKED_NAME
+from strew.protocol.current_tags import current_among
 from strew.protocol.envelope import decode, is_name, reference_for
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.publication import rank as rank
@@ -56,6 +57,8 @@ class NameIndex:
         """The last name of each artifact."""
         self._journal: list[str] = []
         """The references of the last changes."""
+        self._current: tuple[str, int, list[Publication]] = "", 0, []
+        """The last result of `current_tags`, after its NAME and its revision."""
         self.revision = 0
         """Number of changes so far."""
 
@@ -275,7 +278,8 @@ class NameIndex:
         if not names or not names[0].name:  # container images have none
             return []
         last = max(record.version for record in names)
-        same = self.of_file(names[0].name)[-limit:]
+        with self._lock:
+            same = [entry[3] for entry in self._by_file.get(names[0].name, [])[-limit:]]
         return [
             record
             for record in same
@@ -287,10 +291,24 @@ class NameIndex:
         with self._lock:
             return [entry[3] for entry in self._by_name.get(name, ())]
 
+    def current_tags(self, name: str) -> list[Publication]:
+        """Those tags of a NAME that its pointers, its history and its last changes can concern.
+        Their number does not grow with the versions."""
+        with self._lock:
+            if self._current[:2] != (name, self.revision):
+                others = (decode(entry[3]) for entry in self._others.get(name, ()))
+                self._current = name, self.revision, current_among(self.of_name(name), others)
+            return self._current[2]
+
+    def current_records(self, name: str) -> list[Publication]:
+        """The `current_tags` of a NAME, and its records that are no names."""
+        with self._lock:
+            return self.current_tags(name) + [entry[3] for entry in self._others.get(name, ())]
+
     def tags(self, name: str) -> Tags:
         """Which tags the pointers and activations of a NAME mean."""
         saved = self.find(SavedTags, name)
-        return Tags(name, self.of_name(name), saved.record if saved is not None else None)
+        return Tags(name, self.current_tags(name), saved.record if saved is not None else None)
 
     def newest(self, limit: int) -> list[ArtifactId]:
         """The artifacts that got a name last, the newest first."""

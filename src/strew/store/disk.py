@@ -585,9 +585,16 @@ class DiskStore:
         """Total time spent writing chunks, since this process opened the artifact."""
         return self._catalogue.places(artifact)[-1].write_s
 
-    def artifacts(self) -> list[StoredArtifact]:
+    def artifacts(self, without: Collection[ArtifactId] = ()) -> list[StoredArtifact]:
         """All artifacts, oldest first."""
-        return self._catalogue.stored(self._catalogue.index.all())
+        return self._catalogue.stored(self._rows(without))
+
+    def _rows(self, without: Collection[ArtifactId]) -> list[IndexRow]:
+        index = self._catalogue.index
+        if not without:
+            return index.all()
+        rows = filter(None, map(index.get, index.ids().difference(without)))
+        return sorted(rows, key=attrgetter("added_unix_s", "artifact"))
 
     def artifacts_below(self, folder: Path) -> list[StoredArtifact]:
         """The artifacts whose place is below a folder, which is given without links."""
@@ -665,9 +672,9 @@ class DiskStore:
         frees it when it is asked for space."""
         return self._repayment.lent_bytes()
 
-    def lost_places(self) -> list[ArtifactId]:
+    def lost_places(self, without: Collection[ArtifactId] = ()) -> list[ArtifactId]:
         """Complete artifacts whose file or folder is missing. Takes one lstat(2) each."""
-        rows = self._catalogue.index.all()
+        rows = self._rows(without)
         return [
             row.artifact for row in rows if row.state == "complete" and collection.vanished(row)
         ]

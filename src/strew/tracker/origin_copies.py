@@ -7,7 +7,7 @@ ask."""
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Final
 
 from strew.content.digest import ArtifactId
@@ -41,9 +41,11 @@ class OriginCopies:
         self._takers: dict[ArtifactId, set[PeerId]] = {}
         """The first TAKERS_MIN followers that took most of each artifact from an origin."""
 
-    def on_announce(self, record: NodeRecord) -> None:
-        """A node announced what it has sent and received so far."""
+    def on_announce(self, record: NodeRecord, changed: Container[ArtifactId] | None = None) -> None:
+        """A node announced what it has sent and received so far; perhaps few have `changed`."""
         for artifact, tracked in record.holdings.items():
+            if changed is not None and artifact not in changed:
+                continue
             if not tracked.holding.origin:
                 if record.follows and tracked.holding.received_origin_bytes:
                     self._took(record.peer.id, artifact, tracked.holding.received_origin_bytes)

@@ -341,7 +341,8 @@ class Tracker:
             self._changed[artifact] = None
         for write in decision.writes:
             if isinstance(write, PutNode):
-                self._on_record(write.record)
+                self.observer.on_announce(write.record)
+                self._copies.on_announce(write.record, decision.changed)
                 self._shared_nodes.on_announce(write.record)
             elif isinstance(write, DropNode):
                 self._leases.resting.discard(write.peer)

@@ -66,6 +66,10 @@ from strew.tasks import in_thread
 
 CHECK_EVERY_S = 30.0
 
+RECENT_VERSIONS = 8
+"""Of the artifacts that an origin keeps for their names, this many are looked at after each event.
+The older ones are looked at every CHECK_EVERY_S, and when they lose their names."""
+
 UNFINISHED_S = 3600.0
 """How long an incomplete download waits for the version that is to take its chunks. Lower: a
 machine that begins that version late downloads them again; higher: parts of a removed version stay
@@ -146,6 +150,9 @@ class Retention:
         self._due = asyncio.Event()
         artifacts.readers.on_released = self._due.set
         self._checking = asyncio.Lock()
+        self._settled: set[ArtifactId] = set()
+        """The artifacts that checks leave out until `_settled_until_s`; see RECENT_VERSIONS."""
+        self._settled_until_s = 0.0
         self._pushes: dict[ArtifactId, _Push] = {}
         self._unfinished_s: dict[ArtifactId, float] = {}
         """Since when nobody has downloaded an incomplete artifact."""
@@ -221,7 +228,10 @@ class Retention:
         async with self._checking:
             await in_thread(reserve.make, self._settings.data_folder)
             seen_s = self._driver.now()
-            listed = await in_thread(self._store.artifacts)
+            if seen_s >= self._settled_until_s or self._versions.is_limited:
+                self._settled, self._settled_until_s = set(), seen_s + CHECK_EVERY_S
+            self._settled = set(filter(self._names.index().has_artifact, self._settled))
+            listed = await in_thread(self._store.artifacts, self._settled)
             listed = await self._count_versions(self._names.index(), listed)
             by_id = {stored.artifact: stored for stored in listed}
             await self._look_for_lost(by_id, seen_s)
@@ -235,6 +245,8 @@ class Retention:
             for stored in listed:
                 await self._check(stored, seen_s)
                 await turns.step()
+            own = [s for s in listed if s.pinned and (s.kind, s.state) == ("held", "complete")]
+            self._settled.update(stored.artifact for stored in own[:-RECENT_VERSIONS])
             self._artifacts.readers.sweep(seen_s)
             self._deleter.withhold_replaced()
 
@@ -293,7 +305,7 @@ class Retention:
     ) -> None:
         """Download named artifacts again whose files were deleted. The follower does that for its
         own folder."""
-        for artifact in await in_thread(self._store.lost_places):
+        for artifact in await in_thread(self._store.lost_places, self._settled):
             stored = listed.get(artifact)
             if stored is None or self._folder.wants(artifact):
                 continue
@@ -313,7 +325,7 @@ class Retention:
         """Drop the old transfers of artifacts that are gone. The follower needs those of the
         artifacts that it still wants, to pause between its attempts."""
         transfers = self._artifacts.transfers
-        for artifact in transfers.keys() - listed:
+        for artifact in transfers.keys() - self._settled - set(listed):
             transfer = transfers[artifact]
             if transfer.is_running or transfer.ended_s is None or self._folder.wants(artifact):
                 continue

@@ -63,8 +63,13 @@ class SiteReporter:
 
     def added_to(self, announce: Announce) -> Announce:
         """Add the report to an announce that is about to be sent."""
-        self._announced = self.site_links()
-        holdings = tuple(map(self._with_crossed, announce.holdings))
+        self._announced, sampled = self.site_links(), self._sampler.all_stats
+        holdings = tuple(
+            [
+                self._with_crossed(held) if held.artifact in sampled else held
+                for held in announce.holdings
+            ]
+        )
         return replace(announce, site_links=self._announced, holdings=holdings)
 
     def _with_crossed(self, holding: Holding) -> Holding:

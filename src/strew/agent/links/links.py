@@ -116,9 +116,7 @@ class Links:
         pacer.is_small = self._is_small
         self.link_manifests = LinkManifests(driver, self.port.links, swarms.manifests)
         self.priorities = Priorities(driver, self.port.links, pacer.background, saves_in)
-        self.sampler = Sampler(
-            identity.node, driver, self.port, buckets, store, artifacts.transfers
-        )
+        self.sampler = Sampler(identity.node, driver, self.port, buckets, store, artifacts.running)
         self.shortcuts = Shortcuts(driver, self.port, listen, identity, finds_peers=finds_peers)
         self._zone_check = ZoneCheck(
             driver, identity.zone, self.port.links, fallbacks, self.sampler, self.shortcuts

@@ -75,8 +75,8 @@ class PendingTelemetry(NamedTuple):
 
 
 class Sampler:
-    """Records what the transfers of an agent do over time. `transfers` is a live view of them. This
-    class is not thread-safe."""
+    """Records what the transfers of an agent do over time. `transfers` is a live view of the
+    running ones. This class is not thread-safe."""
 
     def __init__(
         self,
@@ -190,7 +190,7 @@ class Sampler:
             stats = self.all_stats.get(part.artifact) if part is not None else None
             if part is None or (stats is not None and stats.ended_s is None):
                 continue  # closed, or sampled above
-            lacking = _is_lacked(part)
+            lacking = part.is_lacked
             under_way |= lacking
             if lacking or stats is not None:
                 stats = stats or self.stats_of(part.artifact, fetches=False)
@@ -203,7 +203,7 @@ class Sampler:
         self._shared = [
             key
             for key, part in node.participations.items()
-            if part.listed and (part.artifact in self.all_stats or _is_lacked(part))
+            if part.listed and (part.artifact in self.all_stats or (part.joined and part.is_lacked))
         ]
 
     def _sample_one(
@@ -461,11 +461,6 @@ def _is_sampled(transfer: Transfer) -> bool:
     """Whether an artifact is sampled. Cached artifacts are not, because they are so many that they
     would push out all others."""
     return transfer.is_running and transfer.demand.listed
-
-
-def _is_lacked(part: Participation) -> bool:
-    """Whether a peer lacks some chunks of the artifact."""
-    return any(not neighbour.have.complete for neighbour in part.swarm.neighbours.values())
 
 
 def _name(transfer: Transfer) -> str:

@@ -40,8 +40,8 @@ class Predecessors:
         if transfer.demand.lead.place is not Inside.CACHE and self._packs.mode != "never":
             followed = transfer.followed
             reference = followed.publication.reference if followed else transfer.uploaded_as
-            versions = self._names.index().of_name(reference.partition(":")[0])
-            versions.sort(key=lambda record: -record.version)
+            tags = self._names.index().current_tags(reference.partition(":")[0])
+            versions = sorted(tags, key=lambda record: -record.version)
             found = await in_thread(self._find, manifest, [record.artifact for record in versions])
             bases = [base for base, is_intact in found if is_intact]
             if found and not bases:

@@ -348,11 +348,10 @@ class NodeClient(Connection):
         reports = await self._get_json(f"/api/v1/nodes?{AWAY}=1", list[NodeReport])
         return all(report.away_s for report in reports)
 
-    async def node(self) -> NodeSnapshot:
-        """The present state of the node."""
-        body = await self._exchange(
-            "GET", "/api/v1/node", self._node, limit_bytes=LISTING_BYTES_MAX
-        )
+    async def node(self, only: ArtifactId | None = None) -> NodeSnapshot:
+        """The present state of the node. It may be limited to what concerns `only` one artifact."""
+        path = f"/api/v1/node?artifact={only}" if only else "/api/v1/node"
+        body = await self._exchange("GET", path, self._node, limit_bytes=LISTING_BYTES_MAX)
         return self._decode(body, NodeSnapshot)
 
     async def machine(self, node: PeerId) -> MachineView:

@@ -68,7 +68,7 @@ def history_report(
     name: str, names: NameIndex, nodes: Iterable[NodeReport], stored: Collection[str]
 ) -> HistoryReport:
     """The history of a NAME, with the results that `nodes` report."""
-    changes, tags = tuple(changes_of(names.records(name))), names.tags(name)
+    changes, tags = tuple(changes_of(names.current_records(name))), names.tags(name)
     history = history_of(names, name, stored, partial(former_tag, changes))
     history = history.with_results(name, (node.deployment for node in nodes))
     way = history.next_rollback()
@@ -77,7 +77,7 @@ def history_report(
         rollback=way.artifact if way is not None else "",
         record=names.get(reference_for(SavedHistory, name)),
         changes=changes,
-        state=state_of(names.of_name(name)),
+        state=state_of(names.current_tags(name)),
         tags=TagReport(
             pointers={tag_in(pointer): tags.meaning(pointer).tag for pointer in tags.pointers()},
             evident=tags.evident(),
@@ -159,7 +159,7 @@ class HistoryHandlers:
 
     def require_state(self, name: str, state: int) -> None:
         """Raises InputChangedError unless a NAME is in this state, as far as anybody can know."""
-        if state_of(self._gate.names().of_name(name)) != state:
+        if state_of(self._gate.names().current_tags(name)) != state:
             raise InputChangedError(f"{name} has changed meanwhile", hint="read its history again")
         if self._is_behind(name):
             raise InputChangedError(

@@ -16,8 +16,9 @@ from strew.discovery.gossip.protocol import EXCHANGE_BYTES_MAX
 class LocalPeer(Protocol):
     """This process, as the handlers see it. Implemented by strew.agent.requests.peers."""
 
-    def snapshot(self) -> dict[str, Any]:
-        """The present state, as strew.api.formats.values.NodeSnapshot."""
+    def snapshot(self, only: str | None = None) -> dict[str, Any]:
+        """The present state, as strew.api.formats.values.NodeSnapshot. For `only` one
+        artifact, the other swarms and the sources of peers are left out."""
 
     async def gossip(self, body: bytes, transport: asyncio.BaseTransport | None) -> bytes:
         """Answer one message of a gossip exchange."""
@@ -34,8 +35,8 @@ class PeerHandlers:
         """The handlers, by their `op` in strew.security.access.routes."""
         return {"node": self._snapshot, "gossip": self._gossip}
 
-    async def _snapshot(self, _request: web.Request) -> web.Response:
-        facts = self._node.snapshot()
+    async def _snapshot(self, request: web.Request) -> web.Response:
+        facts = self._node.snapshot(request.query.get("artifact"))
         return json_response({"id": facts["id"]} if self._gate.is_confined else facts)
 
     async def _gossip(self, request: web.Request) -> web.Response:

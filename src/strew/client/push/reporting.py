@@ -98,4 +98,4 @@ class OriginTraffic(PushStep):
 
 
 async def _sent_bytes(origin: NodeClient, artifact: ArtifactId) -> int:
-    return int((await origin.node()).swarms.get(artifact, {}).get("sent_bytes", 0))
+    return int((await origin.node(artifact)).swarms.get(artifact, {}).get("sent_bytes", 0))

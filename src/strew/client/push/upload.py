@@ -91,7 +91,7 @@ async def upload(
     InputChangedError.
     """
     manifest = source.manifest
-    known = (await client.node()).swarms.get(manifest.id, {})
+    known = (await client.node(manifest.id)).swarms.get(manifest.id, {})
     if known.get("complete") and known.get("state") != "fetching":
         if not await is_intact_at(client, manifest.id, manifest.size_bytes, notice.name, out):
             out.warn(

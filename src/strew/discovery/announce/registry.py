@@ -476,8 +476,12 @@ def _tracked(holding: Holding, known: NodeRecord | None, now: float) -> TrackedH
     """The holding with its rates and completion time."""
     if known is None:
         return TrackedHolding(holding)
-    done_at_s = now if holding.complete else None
     earlier = known.holdings.get(holding.artifact)
+    if earlier is not None and earlier.holding == holding:
+        has_rates = earlier.received_bytes_per_s or earlier.sent_bytes_per_s
+        if not has_rates:
+            return earlier
+    done_at_s = now if holding.complete else None
     if earlier is None:
         return TrackedHolding(holding, done_at_s=done_at_s)
     if holding.complete and earlier.holding.complete:
@@ -498,6 +502,7 @@ def changed_swarms(known: NodeRecord | None, record: NodeRecord) -> frozenset[Ar
     changed = {
         artifact
         for artifact, tracked in record.holdings.items()
-        if (earlier := known.holdings.get(artifact)) is None or earlier.holding != tracked.holding
+        if (earlier := known.holdings.get(artifact)) is not tracked
+        if earlier is None or earlier.holding != tracked.holding
     }
     return frozenset(changed | (known.swarms ^ record.swarms))

@@ -39,6 +39,10 @@ _CACHE_KIB = 1024
 _FIND_AT_ONCE = 500
 """Digests per query; old versions of SQLite allow 999 variables."""
 
+VERSIONS_MAX = 16
+"""The last artifacts that are found by a file name, or by a chunk. Higher: each download costs more
+in a store with many versions."""
+
 _ADD_AT_ONCE = 100
 """Chunks per statement. Lower: the thread waits for the interpreter's lock more often, as it does
 after each statement; higher: the statement takes longer to compile."""
@@ -97,6 +101,7 @@ _UNPROTECTED = "used_unix_s=0 AND (state='partial' OR kind='held') AND NOT (pinn
 
 _LATER_INDEXES = (
     f"CREATE INDEX IF NOT EXISTS artifacts_unprotected ON artifacts (number) WHERE {_UNPROTECTED}",
+    "CREATE INDEX IF NOT EXISTS artifacts_name ON artifacts (name, added_unix_s)",
     "CREATE INDEX IF NOT EXISTS artifacts_kind ON artifacts (kind, size_bytes)",
     "CREATE INDEX IF NOT EXISTS artifacts_state ON artifacts (state) WHERE state='partial'",
     "CREATE INDEX IF NOT EXISTS artifacts_used ON artifacts (used_unix_s, kind, size_bytes)",
@@ -276,12 +281,14 @@ class Index:
         return self._rows(f"WHERE {_NOT_CACHED} ORDER BY added_unix_s, number")
 
     def ids(self) -> set[ArtifactId]:
-        rows = self._run(f"SELECT artifact FROM artifacts WHERE {_NOT_CACHED}")
-        return {ArtifactId(artifact) for (artifact,) in rows}
+        # in one row, because each row releases the interpreter's lock
+        rows = self._run(f"SELECT group_concat(artifact, ' ') FROM artifacts WHERE +{_NOT_CACHED}")
+        return set((rows[0][0] or "").split())
 
     def named(self, name: str) -> list[IndexRow]:
-        """Artifacts with this file name, oldest first."""
-        return self._rows(f"WHERE name=? AND {_NOT_CACHED} ORDER BY added_unix_s, number", name)
+        """The last artifacts with this file name, oldest first."""
+        newest = f"ORDER BY added_unix_s DESC, number DESC LIMIT {VERSIONS_MAX}"
+        return self._rows(f"WHERE name=? AND +{_NOT_CACHED} {newest}", name)[::-1]
 
     def has_alike(self, name: str, size_bytes: int) -> bool:
         """Whether an artifact has this name or this size."""
@@ -496,10 +503,14 @@ class Index:
         """
         for start in range(0, len(prefixes), _FIND_AT_ONCE):
             batch = prefixes[start : start + _FIND_AT_ONCE]
-            marks = ",".join("?" * len(batch))
+            marks = ",".join(["(?)"] * len(batch))
             yield from self._run(
-                f"""SELECT prefix, artifact, chunk FROM chunks JOIN artifacts USING (number)
-                WHERE prefix IN ({marks}) ORDER BY state='partial', number DESC, chunk""",
+                f"""WITH wanted (digest) AS (VALUES {marks})
+                SELECT prefix, artifact, chunk FROM wanted CROSS JOIN chunks
+                CROSS JOIN artifacts USING (number) WHERE prefix=digest AND chunks.number IN (
+                    SELECT DISTINCT number FROM chunks WHERE prefix=digest
+                    ORDER BY number DESC LIMIT {VERSIONS_MAX}
+                ) ORDER BY state='partial', number DESC, chunk""",
                 batch,
             )
 

@@ -127,7 +127,13 @@ class NodeLeases:
         if earlier is not None:
             for artifact in earlier.swarms - record.swarms:
                 self._leave(artifact, peer)
-        for artifact in record.swarms:
+        changed = record.swarms
+        if earlier is not None and earlier.peer.zone == record.peer.zone:
+            before = earlier.holdings.get
+            changed -= {
+                artifact for artifact, held in record.holdings.items() if held is before(artifact)
+            }
+        for artifact in changed:
             self._roster(artifact).put(
                 peer, record.peer.zone, complete=record.holds_all_of(artifact)
             )
