@@ -189,7 +189,8 @@ class ReadableCopy:
 
     def _open_spans(self, manifest: Manifest, spans: list[Span], reader: FileReader) -> bool:
         """Open a chunk's files; False if one is gone or changed (its chunks are lost or unsure)."""
-        for entry_index, offset_bytes, length_bytes in spans:
+        for span in spans:
+            entry_index, offset_bytes, length_bytes = span
             try:
                 file = self.files.acquire(manifest, entry_index)
             except OSError as error:
@@ -199,6 +200,7 @@ class ReadableCopy:
                 self._lose_file(manifest, entry_index)
                 return False
             reader.add(file, offset_bytes, length_bytes)
+            self.files.note_use(manifest, span)
             # a file with loans is still written to, which changes its signature
             if self.signatures is not None and self.files.loans is None:
                 status = os.fstat(file.fd)

@@ -30,6 +30,7 @@ from strew.store.system.folders import (
     remove_in,
 )
 from strew.store.system.linking import copy_range, have_same_content
+from strew.store.system.page_cache import Trail, trail_for
 from strew.store.system.pool import FilePool, OpenFile
 from strew.store.system.posix import deallocate, write_all
 from strew.store.system.room import UNLIMITED, Promise, Room, allocated_bytes, block_bytes_at
@@ -61,6 +62,7 @@ class Files:
         "_moving",
         "_owner",
         "_pool",
+        "_trail",
         "is_tree",
         "loans",
         "patched",
@@ -75,6 +77,7 @@ class Files:
         """`follows_links`: a published folder may have links where its manifest has files."""
         self._follows_links = follows_links
         self._pool = pool
+        self._trail: Trail | None = None
         self._owner = next(_owners)
         self._moving = threading.RLock()
         self.root = root
@@ -115,6 +118,12 @@ class Files:
             yield file.fd
         finally:
             self._pool.release(file)
+
+    def note_use(self, manifest: Manifest, span: Span, *, writes: bool = False) -> None:
+        """Note that a span goes through the page cache (strew.store.system.page_cache)."""
+        self._trail = self._trail or trail_for(manifest.size_bytes)
+        if self._trail is not None:
+            self._trail.add(span, partial(self.opened, manifest), writes=writes)
 
     def acquire_lender(self, number: int) -> OpenFile:
         """Open a link of `loans`. Must be followed by `release`."""
@@ -203,6 +212,7 @@ class Files:
                 else:
                     file = self.acquire(manifest, entry_index)
                     is_whole = self.read_released(file, inside_bytes, piece)
+                    self.note_use(manifest, spans[number])
                 if not is_whole:
                     return False
                 if differences is not None:
@@ -458,6 +468,7 @@ class Placement(Files):
             else:
                 write_all(file.fd, piece, inside_bytes)
             self._pool.wrote(file, length_bytes)
+            self.note_use(manifest, span, writes=True)
         finally:
             self._pool.release(file)
 

@@ -26,13 +26,13 @@ class FileReader:
         self._memory_fds: list[int] = []
 
     @classmethod
-    def from_bytes(cls, data: bytes) -> "FileReader":
+    def from_bytes(cls, data: bytes | bytearray) -> "FileReader":
         """A reader over an anonymous file in memory."""
         reader = cls(None)
         reader.add_bytes(data)
         return reader
 
-    def add_bytes(self, data: bytes) -> None:
+    def add_bytes(self, data: bytes | bytearray) -> None:
         """Append an anonymous file in memory. After a DiskError the reader is closed."""
         try:
             self._memory_fds.append(fd := memfd_create("strew-chunk"))

@@ -79,7 +79,7 @@ class UnhashedFile(PublishedSource):
         if not self.read_into(index, memoryview(data)):
             self.lose([index])
             raise lost_chunk(self.artifact, index)
-        reader = FileReader.from_bytes(bytes(data))
+        reader = FileReader.from_bytes(data)
         reader.add_bytes(self._sealer.seal(self.artifact, index, digest_of(data)))
         return reader
 

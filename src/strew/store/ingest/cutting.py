@@ -61,7 +61,10 @@ class Cutting:
         size_bytes: int,
         params: ChunkerParams,
         on_bytes: Callable[[int], None],
+        *,
+        is_parallel: bool = True,
     ) -> None:
+        self._is_parallel = is_parallel
         self._open_at = open_at
         self._size_bytes = size_bytes
         self._params = params
@@ -81,7 +84,7 @@ class Cutting:
 
     def _extend(self, found: Chunks, until_bytes: int) -> None:
         """Add chunks until one ends at an offset, or after it."""
-        threads = readers_for(2 * self._params.max_bytes)
+        threads = readers_for(2 * self._params.max_bytes) if self._is_parallel else 1
         part_bytes = self._part_bytes(threads, until_bytes - found.ends[-1])
         while found.ends[-1] < until_bytes:
             # In content without natural ends, such as zeros, all chunks are of the longest length.

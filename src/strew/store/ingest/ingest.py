@@ -22,6 +22,10 @@ _WATCHED_BYTES_MIN = 1024 * 1024
 """The minimum size of a file that is checked for changes while it is read. Shorter files are
 compared only once, after all were read."""
 
+_PARALLEL_FILE_BYTES_MIN = 16 * 1024
+"""Files that are smaller on average are read by one thread. Several threads would spend their time
+handing over the interpreter's lock."""
+
 _LOOK_AHEAD_BYTES = 1024 * 1024
 """The files of this many bytes of content are looked up at once: some hundred small files."""
 
@@ -47,7 +51,9 @@ def read_manifest(
             # where two parts of the content meet, some chunks are read twice
             on_progress(min(done_bytes, source.size_bytes), source.size_bytes)
 
-    cutting = Cutting(partial(_reading, source, opened), source.size_bytes, params, on_bytes)
+    is_parallel = source.size_bytes >= _PARALLEL_FILE_BYTES_MIN * len(source.entries)
+    open_at = partial(_reading, source, opened)
+    cutting = Cutting(open_at, source.size_bytes, params, on_bytes, is_parallel=is_parallel)
     chunks = cutting.run(known.chunks(source, params) if known is not None else ())
     if opened is None:
         source.check_unchanged()
@@ -145,6 +151,8 @@ class SourceStream:
                 self._close_file()
                 self._open_file(index)
             if count := os.preadv(self._file[1], [view], offset_bytes):
+                if source.trail is not None:
+                    source.trail.add((index, offset_bytes, count), self._descriptor)
                 return count
             reason = CHANGED
         except IsADirectoryError:
@@ -167,6 +175,14 @@ class SourceStream:
             self._folders.close()
             os.close(self._root_fd)
             self._folders = None
+
+    @contextmanager
+    def _descriptor(self, index: int) -> Iterator[int]:
+        fd = os.open(self._source.path_of(self._source.entries[index]), os.O_RDONLY | os.O_NONBLOCK)
+        try:
+            yield fd
+        finally:
+            os.close(fd)
 
     def _open_file(self, index: int) -> None:
         source = self._source

@@ -47,6 +47,7 @@ from strew.store.ingest.own_folders import OwnFolders
 from strew.store.system import owners
 from strew.store.system.folders import NOT_THERE, join
 from strew.store.system.linux import O_PATH
+from strew.store.system.page_cache import trail_for
 from strew.store.system.posix import changed, disk_error
 from strew.store.system.signatures import SIGNATURE_WORDS, WORD, interleaved
 
@@ -152,6 +153,7 @@ class ScannedInput:
             self.listing, self.blocks = BlockListing(blocks), blocks if self.is_tree else ()
             self.entries = self.entries if is_small else self.listing
         self.size_bytes = self.listing.data_bytes
+        self.trail = trail_for(self.size_bytes)
 
     @property
     def name(self) -> str:
@@ -220,10 +222,11 @@ class ScannedInput:
     def check_unchanged(self) -> None:
         """Compare all files once more: the first may have changed while the last was read. Raises
         InputChangedError if one has changed, and DiskError if it cannot be looked at."""
-        for index, entry in enumerate(self.entries):
+        identities = zip(*[iter(self.identities)] * IDENTITY_WORDS, strict=True)
+        for entry, identity in zip(self.entries, identities, strict=True):
             if (status := self.status_of(entry)) is None:
                 raise changed(self.path_of(entry), REMOVED)
-            if not self.is_unchanged(index, status) and (
+            if identity != identity_of(status) and (
                 entry.kind != "dir" or self._has_new_names(entry)
             ):
                 raise changed(self.path_of(entry))

@@ -1,9 +1,10 @@
-"""How many processor cores this process may use, and work spread over them."""
+"""The processor cores and the memory that this process may use, and work spread over the cores."""
 
 import os
 from collections import deque
 from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -25,15 +26,28 @@ OWN_CGROUP = Path("/proc/self/cgroup")
 def available_cores() -> int:
     """Cores by affinity, and by the CPU limit of a container or service (cgroup v2)."""
     cores = len(os.sched_getaffinity(0))
+    return min([cores, *(_limit_of(folder / "cpu.max", cores) for folder in _own_groups(""))])
+
+
+@cache
+def available_memory_bytes() -> int:
+    """The memory of this machine, or the limit of a container or service."""
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    for folder in (*_own_groups(""), *_own_groups("memory")):
+        for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
+            with suppress(OSError, ValueError):  # it has no such limit
+                limits.append(int((folder / name).read_text()))
+    return min(limits)
+
+
+def _own_groups(controller: str) -> list[Path]:
+    """The control group of this process and those above it. cgroup v2 names no controller."""
     try:
-        path = OWN_CGROUP.read_text().rpartition("0::/")[2].strip("\n")
+        path = OWN_CGROUP.read_text().partition(f":{controller}:/")[2].partition("\n")[0]
     except OSError:
-        return cores
-    group = CGROUPS / path
-    for folder in (group, *group.parents):
-        if folder.is_relative_to(CGROUPS):
-            cores = min(cores, _limit_of(folder / "cpu.max", cores))
-    return cores
+        return []
+    group = CGROUPS / controller / path
+    return [folder for folder in (group, *group.parents) if folder.is_relative_to(CGROUPS)]
 
 
 def _limit_of(file: Path, cores: int) -> int:
