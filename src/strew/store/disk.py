@@ -41,6 +41,7 @@ from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import CACHED_BYTES_MIN, IndexRow
 from strew.store.ingest.ingest import read_manifest
+from strew.store.ingest.known import KnownDigests
 from strew.store.ingest.scanning import PLAIN, KeptAttributes, ScannedInput, scan
 from strew.store.ingest.snapshots import SourceFiles
 from strew.store.install import installing, recovery
@@ -137,16 +138,22 @@ class DiskStore:
         name: str | None = None,
         on_progress: ProgressCallback | None = None,
         kept: KeptAttributes = PLAIN,
+        known: KnownDigests | None = None,
     ) -> Manifest:
         """Read, cut and hash a file or folder. It is then complete, pinned, and served from its
         path. `kept` says what is published of the files beside names, content, permissions and
-        links.
+        links. Files whose digests are `known` are not read, and the new digests are saved there.
 
         Raises UsageError if the content cannot be published (FIFOs, sockets, devices, links that
         leave the folder, invalid names), InputChangedError if it changed in the meantime,
         NotFoundError if the path does not exist, and DiskError if it cannot be read."""
-        source = scan(path, name, kept)
-        return self.add_source(source, read_manifest(source, on_progress))
+        earlier = known.earlier[0].entries if known and known.earlier else ()
+        source = scan(path, name, kept, earlier=earlier)
+        manifest = read_manifest(source, on_progress, known)
+        if known is not None:
+            known.remember(source, manifest)
+            known.save()
+        return self.add_source(source, manifest)
 
     def add_source(self, source: ScannedInput, manifest: Manifest) -> Manifest:
         """Like `ingest`, for a file or folder that the caller has read."""

@@ -1,4 +1,4 @@
-"""Where `strew cp` keeps the digests of its sources: one file for each, in the data folder."""
+"""Where commands keep the digests of their sources: one file for each, in the data folder."""
 
 from __future__ import annotations
 

@@ -31,6 +31,7 @@ from strew.tasks import Step, in_thread, stoppable
 if TYPE_CHECKING:
     from strew.store.disk import DiskStore
     from strew.store.ingest.in_use import SourceInUse
+    from strew.store.ingest.known import KnownDigests
 
 
 class LocalInput(msgspec.Struct, frozen=True):
@@ -55,6 +56,7 @@ async def ingested(
     out: Listener,
     kept: KeptAttributes = PLAIN,
     read: SourceInUse | None = None,
+    known: KnownDigests | None = None,
 ) -> AsyncIterator[LocalInput]:
     """Cut and hash a file or folder, into a store in `folder`, unless it is `read` already. Raises
     UsageError, InputChangedError, NotFoundError or DiskError."""
@@ -68,7 +70,7 @@ async def ingested(
             manifest = await in_thread(store.add_source, read.scanned, read.manifest)
         else:
             manifest = await run_with_progress(
-                lambda step: store.ingest(path, on_progress=step, kept=kept),
+                lambda step: store.ingest(path, on_progress=step, kept=kept, known=known),
                 progress,
                 path.name,
                 "reading",
@@ -77,7 +79,15 @@ async def ingested(
         progress.close()
         if read is None:
             await tell_of_reading(path, manifest, store.notes(manifest.id), kept, out)
+        if known is not None and known.failure:
+            out.warn(
+                f"cannot write {str(known.path)!r}: {known.failure}; the next push reads all files"
+            )
         yield LocalInput(manifest, store)
+    except (InputChangedError, IntegrityError):
+        if known is not None:  # a file may have changed without a new time
+            known.forget()
+        raise
     finally:
         progress.close()
         await in_thread(store.close)

@@ -16,6 +16,7 @@ from strew.client.machine.temp_folder import size_of_input, temporary_folder
 from strew.client.output.listener import Listener
 from strew.client.push.destination import PushDestination, check, check_name
 from strew.client.push.head_start import LARGE_BYTES, upload_unhashed
+from strew.client.push.known_digests import known_digests
 from strew.client.push.last_push import LastPush, last_push
 from strew.client.push.local_input import LocalInput, ingested, spool_input, without_own_folders
 from strew.client.push.notice import UploadNotice
@@ -138,8 +139,11 @@ async def local_source(
     with temporary_folder(settings.data, need_bytes, settings.keep_free) as folder:
         if isinstance(source, str):
             path = expanded(source)
+            known = await in_detached_thread(
+                partial(known_digests, settings, path, reads_all=False)
+            )
         else:
-            path = folder / "input" / name.name.rpartition("/")[2]
+            path, known = folder / "input" / name.name.rpartition("/")[2], None
             await allowed(path, 0)
             await spool_input(source, path, request, settings)
         kept = await in_detached_thread(without_own_folders, request.kept, settings)
@@ -154,7 +158,7 @@ async def local_source(
         async with Tasks() as early:
             if starts_early:
                 early.start(upload_unhashed(settings, notice, path, kept, folder / "unhashed"))
-            async with ingested(path, folder / "store", out, kept) as ingest:
+            async with ingested(path, folder / "store", out, kept, known=known) as ingest:
                 await early.aclose()
                 async with last_push(settings, name.name, ingest, request, kept) as last:
                     yield partial(_deliver_local, settings, ingest, last, notice.given_s, out)

@@ -6,7 +6,8 @@ No program can set the last of these."""
 import contextlib
 import os
 from array import array
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -58,7 +59,7 @@ class KnownDigests:
         self.failure = ""
         """Why the file could not be written, if that has happened."""
         self._last = None if reads_all else self._load()
-        self.earlier = self._last[1:] if self._last else None
+        self.earlier = (self._last[1], self._last[2]()) if self._last else None
         """The manifest that was in the file, with its layout."""
         self._read_unix_ns = 0
 
@@ -67,17 +68,17 @@ class KnownDigests:
         self._read_unix_ns = clocks.unix_ns()
         if self._last is None or self._last[1].params != params:
             return []
-        saved, old, layout = self._last
+        saved, old, layout_of = self._last
         return [
             chunks
-            for run in _runs(source, layout, saved)
+            for run in _runs(source, layout_of(), saved)
             if (chunks := _chunks_in(run, old, source.size_bytes)).digests
         ]
 
     def remember(self, source: ScannedInput, manifest: Manifest) -> None:
         """Take the result of a reading."""
         saved = _Saved(manifest.raw, source.identities.tobytes(), self._read_unix_ns)
-        self._last = saved, manifest, source.layout
+        self._last = saved, manifest, lambda: source.layout
 
     def doubt(self, indexes: Iterable[int]) -> None:
         """Have these entries of the last result read again, although they look unchanged."""
@@ -108,14 +109,14 @@ class KnownDigests:
             if self.path is not None:
                 self.path.unlink()
 
-    def _load(self) -> tuple[_Saved, Manifest, Layout] | None:
+    def _load(self) -> tuple[_Saved, Manifest, Callable[[], Layout]] | None:
         with contextlib.suppress(OSError, msgspec.DecodeError, IntegrityError):
             raw = self.path.read_bytes() if self.path is not None else b""
             content = memoryview(raw)[len(digest_of(b"")) :]
             if raw.startswith(digest_of(content)):
                 saved = msgspec.msgpack.decode(content, type=_Saved)
                 manifest = Manifest.parse(saved.manifest, is_checked=True)
-                return saved, manifest, Layout(manifest.entries)
+                return saved, manifest, cache(partial(Layout, manifest.entries))
         return None
 
 

@@ -18,7 +18,7 @@ from strew.store.index.database import IndexRow
 from strew.store.install import keeping
 from strew.store.system.folders import folder_of, opened_folder, remove_in
 from strew.store.system.posix import disk_error, file_system_notes, sync_folder
-from strew.store.system.signatures import signature, unsign
+from strew.store.system.signatures import differing, unsign
 from strew.store.target import hidden, locks, parts, repair, shape, swap
 from strew.store.target.changes import Changes
 from strew.store.target.mark import Mark
@@ -118,11 +118,7 @@ def _unshare_edited(copy: LocalCopy) -> None:
     shared, found = copy.placement.shared, copy.signatures
     if shared is None or found is None:
         return
-    edited = [
-        index
-        for index in range(len(copy.manifest.entries))
-        if copy.placement.is_shared(index) and signature(shared, index) != signature(found, index)
-    ]
+    edited = [index for index in differing(shared, found) if copy.placement.is_shared(index)]
     if edited:
         shape.unshare(copy.placement, copy.manifest, edited)
         for index in edited:

@@ -3,6 +3,8 @@
 import os
 from array import array
 from collections.abc import Sequence
+from itertools import compress, count
+from operator import ne
 
 SIGNATURE_WORDS = 3
 """Words per entry in an array of signatures: modification time in ns, inode, size in bytes."""
@@ -19,7 +21,7 @@ def signature_of(status: os.stat_result) -> tuple[int, int, int]:
 def sign(words: "array[int]", entry_index: int, status: os.stat_result) -> None:
     """Store the signature of a file."""
     start = entry_index * SIGNATURE_WORDS
-    words[start : start + SIGNATURE_WORDS] = array("Q", signature_of(status))
+    words[start], words[start + 1], words[start + 2] = signature_of(status)
 
 
 def unsign(words: "array[int]", entry_index: int) -> None:
@@ -58,3 +60,8 @@ def interleaved(*columns: Sequence[int]) -> "array[int]":
         except OverflowError:
             words[start :: len(columns)] = array("Q", [value & WORD for value in column])
     return words
+
+
+def differing(one: "array[int]", other: "array[int]") -> list[int]:
+    """The files whose signatures differ."""
+    return sorted({word // SIGNATURE_WORDS for word in compress(count(), map(ne, one, other))})

@@ -22,7 +22,7 @@ import fcntl
 import os
 import signal
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import Final
 
 from strew import clocks
@@ -37,10 +37,10 @@ _ENDED: Final = (errno.ENOENT, errno.ESRCH, errno.EINVAL)
 """The errors of reading the mounts of a process that has ended; the last is that of a zombie."""
 
 
-def is_used(path: str, idle_s: float | None = None) -> bool:
+def is_used(path: str, idle_s: float | None = None, shared: Container[int] = ()) -> bool:
     """Whether a process has this file or folder, or anything below it, mounted or open. This
-    process does not count. `idle_s`: see Uses.has."""
-    return Uses(path).has(path, idle_s)
+    process does not count. For the other arguments see Uses.has."""
+    return Uses(path).has(path, idle_s, shared)
 
 
 def common_folder(path: str, others: Iterable[str]) -> str:
@@ -81,9 +81,10 @@ class Uses:
         """Whether `has` can answer for a path: it is below the folder, and on the same mount."""
         return is_below(path, self._folder) and mount_of(path) == self._mount
 
-    def has(self, path: str, idle_s: float | None = None) -> bool:
+    def has(self, path: str, idle_s: float | None = None, shared: Container[int] = ()) -> bool:
         """Whether a version is in use. `idle_s`: how long strew has not needed it, to compare with
-        UNSEEN_S; by default the time since it was renamed."""
+        UNSEEN_S; by default the time since it was renamed. `shared` are inodes that are known to
+        have several links."""
         path = os.path.realpath(path)
         if path in self._paths:
             return True
@@ -91,7 +92,7 @@ class Uses:
             idle_s = abs(clocks.unix_s() - _renamed_s(path)) if idle_s is None else idle_s
             if idle_s < UNSEEN_S:
                 return True
-        return _is_open_anywhere(path)
+        return _is_open_anywhere(path, shared)
 
     def _view(self, found: list[Mount], device: str, root: str) -> tuple[str, ...]:
         """Add what a process with these mounts has mounted of the folder, which is `root` on its
@@ -162,19 +163,23 @@ def _renamed_s(path: str) -> float:
 # --- leases --------------------------------------------------------------------------------------
 
 
-def _is_open_anywhere(path: str) -> bool:
+def _is_open_anywhere(path: str, shared: Container[int]) -> bool:
     """Whether a process has a file of this version open, mapped, or runs it."""
     own = _own_files()
-    return any(_is_open(file, own) for file in _files(path))
+    return any(_is_open(file, own) for file in _files(path, shared))
 
 
-def _files(path: str) -> Iterator[str]:
-    if not os.path.isdir(path):
+def _files(path: str, shared: Container[int]) -> Iterator[str]:
+    try:
+        with os.scandir(path) as listing:
+            entries = [entry for entry in listing if entry.inode() not in shared]
+    except OSError:  # it may be a file
         yield path
         return
-    for folder, _, names in os.walk(path):
-        for name in names:
-            yield f"{folder}/{name}"
+    for entry in entries:
+        yield from (
+            _files(entry.path, shared) if entry.is_dir(follow_symlinks=False) else [entry.path]
+        )
 
 
 def _own_files() -> set[tuple[int, int]]:

@@ -98,13 +98,15 @@ def create_files(
                 continue
             parent, _, name = entry.path.rpartition("/")
             folder_fd = folders.open(parent)
+            if entry.kind == "file" and has_file(index, entry, folder_fd):
+                continue
             with as_refusals(entry):
                 if entry.kind == "dir":
                     _create_folder(folder_fd, name, entry)
                 elif entry.kind == "link":  # one shows before the download whether there can be any
                     _make_link(folder_fd, name, entry.target)
                     has_links = True
-                elif not has_file(index, entry, folder_fd):
+                else:
                     if is_resumed:
                         _remove_linked(folder_fd, name)
                     _create_file(folder_fd, name, entry)

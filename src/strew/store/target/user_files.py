@@ -13,7 +13,8 @@ import os
 import stat
 from array import array
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Callable, Container
+from typing import Any
 
 from strew.content.manifest import Manifest
 from strew.store.system.folders import (
@@ -194,11 +195,11 @@ def delete_ours(
     folder_fd: int,
     changes: Changes,
     is_over: Callable[[], bool] = lambda: False,
-    shared: "array[int] | None" = None,
+    shared: Container[int] = (),
 ) -> None:
     """Delete strew's files from an open folder, and its folders that are empty then.
 
-    `shared` has the sorted inodes of files that the next version has too, with all edits; they are
+    `shared` has the inodes of files that the next version has too, with all edits; they are
     deleted without a look. Raises OSError if a file cannot be deleted, and InterruptedError if
     `is_over` returns true."""
     if (mode := stat.S_IMODE(os.fstat(folder_fd).st_mode)) & OWNER_FOLDER != OWNER_FOLDER:
@@ -210,7 +211,7 @@ def delete_ours(
             if entry.is_dir(follow_symlinks=False):
                 if changes.is_ours(parent_fd, entry.name, path):
                     remove_empty(parent_fd, entry.name)
-            elif _is_among(shared, entry.inode()) or changes.is_ours(parent_fd, entry.name, path):
+            elif entry.inode() in shared or changes.is_ours(parent_fd, entry.name, path):
                 os.unlink(entry.name, dir_fd=parent_fd)
 
 
@@ -287,11 +288,15 @@ def mark_as_found(root: str) -> None:
             Mark().write(folder_fd, name, name)
 
 
-def _is_among(inodes: "array[int] | None", inode: int) -> bool:
-    if not inodes:
-        return False
-    position = bisect_left(inodes, inode)
-    return position < len(inodes) and inodes[position] == inode
+class SortedInodes:
+    """A set of inodes that takes 8 bytes for each."""
+
+    def __init__(self, inodes: "array[int] | None") -> None:
+        self._inodes = inodes or array("Q")
+
+    def __contains__(self, inode: Any) -> bool:
+        position = bisect_left(self._inodes, inode)
+        return position < len(self._inodes) and self._inodes[position] == inode
 
 
 def _has_path(manifest: Manifest, path: str) -> bool:
