@@ -78,6 +78,10 @@ MEASUREMENTS = {
     "updating": Measurement(
         "bench.networks.updating --files 50000 --rounds 9", "--files 200 --rounds 1"
     ),
+    "large-push": Measurement(
+        f"bench.networks.large_push --size 5G --rate 5Gbit --memory 1G --rounds {ROUNDS}",
+        "--size 16M --rounds 1",
+    ),
     "push": _lab("--rate 50Mbit --way push-outside"),
     "model": _lab("--rate 50Mbit --way push-hf"),
     "url": _lab("--rate 50Mbit --way mirror-url"),

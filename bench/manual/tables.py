@@ -118,6 +118,21 @@ def _updating(samples: Samples) -> str:
     return _table(("case", "CPU over rsync's", *columns), rows)
 
 
+def _large_push(samples: Samples) -> str:
+    facts = {name: median(series.values) for name, series in samples.items()}
+    case = f"{facts['size'] / 2**30:.3g} GiB to 1 machine at {facts['rate'] * 8e-9:.3g} Gbit/s"
+    times = ("link", "disk", "processor", "push")
+    limited = f"push with {facts['memory'] / 2**30:.3g} GiB of memory"
+    row = (
+        case,
+        *(_quantity(samples, name) for name in times),
+        f"**{facts['over the slowest']:.2f}**",
+    )
+    return _table(
+        ("case", *times, "over the slowest", limited), [(*row, _quantity(samples, "limited push"))]
+    )
+
+
 def _sites(samples: Samples) -> str:
     run = _Transfer(samples)
     return _paragraph(
@@ -178,6 +193,7 @@ SECTIONS = {
     "transfers": Section(_transfers, tuple(_COMMANDS)),
     "rivals": Section(_rivals, ("copy", "small-copy")),
     "updating": Section(_updating, ("updating",)),
+    "large-push": Section(_large_push, ("large-push",)),
     "sites": Section(_sites, ("sites",)),
     "packing": Section(_packing, ("packing",)),
     "startup": Section(_medians, ("startup",)),
