@@ -6,6 +6,7 @@ from itertools import product
 import msgspec
 import pytest
 
+from strew.api.handlers.history import history_report
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.naming import withdrawal_of
 from strew.protocol.envelope import decode, text_of
@@ -255,3 +256,18 @@ def test_saving_changes_nothing_and_fits_a_record(seed: int) -> None:
 def test_another_text_is_no_history(text: str) -> None:
     damaged = Unknown(f"app:{HISTORY}", text)
     assert decode(withdrawal_of(damaged, 0, 0.0)) == damaged
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_few_tags_give_the_same_history_as_all(seed: int, monkeypatch) -> None:
+    rng, names = random.Random(seed), Names()
+    for number in range(200):
+        names.give(str(number), number if rng.random() < 0.9 else rng.randrange(200))
+        if number % 16 == 0 and seed:
+            names.activate(str(rng.randint(0, number)), rng.choice(["current", "previous"]))
+        if rng.random() < 0.2 * seed:
+            names.withdraw(str(rng.randint(0, number)))
+    assert len(names.index().current_tags("app")) < 150
+    from_few = history_report("app", names.index(), (), ())
+    monkeypatch.setattr(NameIndex, "current_tags", NameIndex.of_name)
+    assert from_few == history_report("app", names.index(), (), ())

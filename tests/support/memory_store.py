@@ -234,7 +234,7 @@ class MemoryStore:
         spare: frozenset[ArtifactId] = frozenset(),
     ) -> list[StoredArtifact]:
         """See DiskStore.gc; there is no disk to free."""
-        kept = [copy.stored() for key, copy in list(self._copies.items()) if key not in without]
+        kept = [copy.stored() for copy in list(self._copies.values())]
         if limit_bytes is None:
             return []
         own_bytes = sum(stored.size_bytes for stored in kept)

@@ -50,8 +50,9 @@ from strew.store.reuse import incomplete
 from strew.store.reuse.borrowing import Repayment
 from strew.store.reuse.conversion import Conversion, converting
 from strew.store.reuse.copying import LocalFilling, OnContent, reuse
+from strew.store.reuse.lookup import LocalContent
 from strew.store.reuse.remnants import KeptBytes, Remnants
-from strew.store.reuse.sharing import alike_copies, intact_copy, share_equal_files
+from strew.store.reuse.sharing import share_equal_files
 from strew.store.system import reserve, temporary
 from strew.store.system.folders import folder_of, kind_at, remove, remove_resolved, unlocked
 from strew.store.system.footprints import Footprint, Unit, footprint_of
@@ -393,9 +394,8 @@ class DiskStore:
         after `finish` (strew.store.reuse.borrowing)."""
         if (copy := self._reusing(artifact)) is None:
             return 0
-        index = self._catalogue.index
-        with contextlib.closing(incomplete.Donors(self._catalogue, copy)) as donors:
-            return reuse(copy, index, donors, on_chunk, on_content, borrows=borrows)
+        with contextlib.closing(LocalContent(self._catalogue, copy.manifest)) as content:
+            return reuse(copy, content, on_chunk, on_content, borrows=borrows)
 
     def reuse_again(
         self, artifact: ArtifactId, on_chunk: Callable[[int], None]
@@ -406,8 +406,8 @@ class DiskStore:
         if (copy := self._reusing(artifact)) is None:
             return 0, {}
         filling = LocalFilling(copy, on_chunk)
-        with contextlib.closing(incomplete.Donors(self._catalogue, copy)) as donors:
-            filling.from_index(self._catalogue.index, donors.open, None)
+        with contextlib.closing(LocalContent(self._catalogue, copy.manifest)) as content:
+            filling.from_index(content, None)
         return filling.filled_bytes, filling.awaited
 
     def _reusing(self, artifact: ArtifactId) -> LocalCopy | None:
@@ -563,9 +563,9 @@ class DiskStore:
     def mostly_here(self, manifest: Manifest) -> ArtifactId | None:
         """A provisional artifact that has written half of the files of this one. That may be this
         one, if it was closed, because its seals are lost then."""
-        for row, _, chunks in incomplete.provisional_for(self._catalogue, manifest):
-            if 2 * len(chunks) >= manifest.chunk_count:
-                return row.artifact
+        for overlap in LocalContent(self._catalogue, manifest).overlaps(provisional=True):
+            if 2 * len(overlap.chunks) >= manifest.chunk_count and not overlap.is_remnant:
+                return overlap.row.artifact
         return None
 
     def named(self, name: str) -> list[ArtifactId]:
@@ -967,7 +967,7 @@ class DiskStore:
                 catalogue.save_download(manifest, kind, root)
             else:
                 linked_bytes = linker.size_bytes if linker is not None else 0
-                incomplete.take_over_provisional(catalogue, manifest, root, kind, linked_bytes)
+                incomplete.take_over(catalogue, manifest, root, kind, linked_bytes)
             try:
                 return catalogue.open_part(manifest, root, kind, linker)
             except NoRoomError as error:
@@ -979,25 +979,15 @@ class DiskStore:
                 return catalogue.open_part(manifest, root, kind, linker)
 
     def _linker_for(self, manifest: Manifest, root: str, kind: Kind) -> FileLinker | None:
-        """Share files with the version that is replaced, or in the store with the most similar
-        one."""
+        """Share files with the version that is replaced, or in the store with any folder."""
         catalogue = self._catalogue
         if not manifest.is_tree or manifest.is_provisional or catalogue.is_in_cache(root):
             return None
-        if kind == "held":
-            old = next(alike_copies(catalogue, manifest), None)
-        else:
-            rows = [
-                row
-                for row in catalogue.index.rooted_at(root)
-                if row.artifact != manifest.id and row.state == "complete" and row.kind == kind
-                if row.is_tree and row.name == manifest.name
-            ]
-            old = intact_copy(catalogue, rows[-1]) if rows and not rows[-1].stays else None
-        if old is None:
+        content = LocalContent(catalogue, manifest)
+        if (old := next(content.folders(root, kind), None)) is None:
             return None
         try:
-            return FileLinker(old, manifest)
+            return FileLinker(old, manifest, content.files() if kind == "held" else ())
         except OSError:
             return None
 

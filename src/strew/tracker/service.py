@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
@@ -341,8 +341,7 @@ class Tracker:
             self._changed[artifact] = None
         for write in decision.writes:
             if isinstance(write, PutNode):
-                self.observer.on_announce(write.record)
-                self._copies.on_announce(write.record, decision.changed)
+                self._on_record(write.record, decision.changed)
                 self._shared_nodes.on_announce(write.record)
             elif isinstance(write, DropNode):
                 self._leases.resting.discard(write.peer)
@@ -364,9 +363,9 @@ class Tracker:
             return now  # it says that it leaves
         return max(record.heard_s, record.lease_until_s - UNHEARD_LEASE_S if record.stream else 0.0)
 
-    def _on_record(self, record: NodeRecord) -> None:
+    def _on_record(self, record: NodeRecord, changed: Container[ArtifactId] | None = None) -> None:
         self.observer.on_announce(record)
-        self._copies.on_announce(record)
+        self._copies.on_announce(record, changed)
 
     def _on_silence(self, record: NodeRecord) -> None:
         self.followers.note_silence(record)

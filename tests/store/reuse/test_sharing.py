@@ -384,3 +384,23 @@ def test_a_download_that_waits_disturbs_no_other_version(
     (into / "app/a").write_text("edited")
     if kept is not None:
         assert portrait(store.path_of(manifests[kept].id)) == portraits[kept]
+
+
+@pytest.mark.parametrize("changed_at", [None, 0, MIB // 4, MIB - 1])
+def test_the_store_links_renamed_files_of_several_folders(
+    store: DiskStore, origin: MemoryStore, tmp_path: Path, changed_at: int | None
+) -> None:
+    (both := tmp_path / "both").mkdir()
+    held = {}
+    for name in ("one", "two"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "weights").write_bytes(random.Random(name).randbytes(MIB))
+        held[name] = fetch(store, origin, origin.ingest(tmp_path / name), None)
+        shutil.copy(tmp_path / name / "weights", both / name)
+    if changed_at is not None:
+        overwrite(both / "two", changed_at, b"x")
+    new = fetch(store, origin, origin.ingest(both), None)
+    assert portrait(new) == portrait(both)
+    assert (new / "one").samefile(held["one"] / "weights")
+    assert (new / "two").samefile(held["two"] / "weights") == (changed_at is None)
+    assert portrait(held["two"]) == portrait(tmp_path / "two")

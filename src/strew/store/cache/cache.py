@@ -7,7 +7,6 @@ each chunk is hashed before it is first read from an artifact that was opened fr
 without an entry are deleted."""
 
 import contextlib
-import itertools
 import os
 from collections.abc import Iterable
 from functools import partial
@@ -26,9 +25,6 @@ from strew.store.system.folders import remove
 from strew.store.system.posix import as_disk_errors, free_bytes_at
 from strew.store.target import hidden, shape
 from strew.store.values import CacheEntry, CacheUsage, StoredArtifact
-
-KEYS_AT_ONCE = 2000
-"""The number of keys saved in one transaction, for which all other use of the index waits."""
 
 
 class Cache:
@@ -63,9 +59,7 @@ class Cache:
 
     def remember_all(self, artifact: ArtifactId, records: Iterable[tuple[str, bytes]]) -> None:
         """Let many keys name an artifact, each with its record."""
-        remaining = iter(records)
-        while batch := list(itertools.islice(remaining, KEYS_AT_ONCE)):
-            self._index.set_keys(CacheEntry(key, artifact, record) for key, record in batch)
+        self._index.set_keys(CacheEntry(key, artifact, record) for key, record in records)
 
     def look_up(self, key: str) -> CacheEntry | None:
         """The entry of a key, whose artifact then counts as used. That artifact may be partial."""

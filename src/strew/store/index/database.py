@@ -43,6 +43,9 @@ VERSIONS_MAX = 16
 """The last artifacts that are found by a file name, or by a chunk. Higher: each download costs more
 in a store with many versions."""
 
+_KEYS_AT_ONCE = 2000
+"""Keys per transaction, for which all other use of the index waits."""
+
 _ADD_AT_ONCE = 100
 """Chunks per statement. Lower: the thread waits for the interpreter's lock more often, as it does
 after each statement; higher: the statement takes longer to compile."""
@@ -364,10 +367,12 @@ class Index:
         rows = self._run("SELECT key, artifact, record FROM keys WHERE key=?", (key,))
         return CacheEntry(*rows[0]) if rows else None
 
-    def keys(self, keys: Sequence[str]) -> list[CacheEntry]:
-        """Look up at most 999 keys, and return the entries of those that are saved."""
-        query = f"SELECT key, artifact, record FROM keys WHERE key IN ({','.join('?' * len(keys))})"
-        return [CacheEntry(*row) for row in self._run(query, keys)]
+    def keys(self, keys: Sequence[str]) -> Iterator[CacheEntry]:
+        """The entries of those keys that are saved."""
+        for start in range(0, len(keys), _FIND_AT_ONCE):
+            marks = ",".join("?" * len(batch := keys[start : start + _FIND_AT_ONCE]))
+            query = f"SELECT key, artifact, record FROM keys WHERE key IN ({marks})"
+            yield from (CacheEntry(*row) for row in self._run(query, batch))
 
     def keys_of(self, artifact: ArtifactId) -> list[CacheEntry]:
         rows = self._run("SELECT key, artifact, record FROM keys WHERE artifact=?", (artifact,))
@@ -384,11 +389,13 @@ class Index:
 
     def set_keys(self, entries: Iterable[CacheEntry]) -> None:
         """Save keys, except those whose artifact has just been deleted."""
-        with self._transaction():
-            self._db.executemany(
-                "INSERT OR REPLACE INTO keys SELECT ?, artifact, ? FROM artifacts WHERE artifact=?",
-                ((entry.key, entry.record, entry.artifact) for entry in entries),
-            )
+        statement = (
+            "INSERT OR REPLACE INTO keys SELECT ?, artifact, ? FROM artifacts WHERE artifact=?"
+        )
+        rows = ((entry.key, entry.record, entry.artifact) for entry in entries)
+        while batch := list(islice(rows, _KEYS_AT_ONCE)):
+            with self._transaction():
+                self._db.executemany(statement, batch)
 
     def delete_key(self, key: str) -> None:
         self._run("DELETE FROM keys WHERE key=?", (key,))

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from strew.content.comparison import chunks_in_place
-from strew.content.digest import ArtifactId, Digest, digest_of
+from strew.content.digest import ArtifactId, Digest
 from strew.content.manifest import Manifest
 from strew.store.chunks.comparing import compare
 from strew.store.chunks.copy import LocalCopy
@@ -18,6 +18,7 @@ from strew.store.chunks.provisional import ProvisionalCopy
 from strew.store.chunks.states import CopyState
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
+from strew.store.reuse.copying import LocalFilling
 from strew.store.target import parts
 from strew.store.target.hard_links import FileLinker
 from strew.store.values import Kind
@@ -79,15 +80,8 @@ class Conversion:
     def copy_into(self, copy: LocalCopy) -> None:
         """Copy chunks into a download that has other files. Raises DiskError if a chunk cannot be
         written."""
-        final, placement = self._final, self._provisional.placement
-        buffer = memoryview(bytearray(max(final.lengths, default=0)))
-        for index in self._verified:
-            data = buffer[: final.lengths[index]]
-            with contextlib.suppress(OSError):  # then it is downloaded
-                if index in copy.have or not placement.read_into(final, index, data):
-                    continue
-                if digest_of(data) == final.digest(index):
-                    copy.put_verified(index, data)
+        filling = LocalFilling(copy, lambda index: None)
+        filling.from_listed(self._final, self._provisional.placement, self._verified)
 
     def result(self) -> Converted:
         """What readers of the provisional artifact need after the conversion."""

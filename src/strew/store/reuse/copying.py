@@ -12,27 +12,24 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from itertools import chain, groupby
 from pathlib import Path
-from typing import NamedTuple
 
 from strew.content.bitfield import Bitfield
 from strew.content.chunker import cut
 from strew.content.digest import ArtifactId, digest_of
 from strew.content.manifest import Manifest
-from strew.errors import CallerError, DiskError, NotFoundError, PeerError
+from strew.errors import CallerError, DiskError
 from strew.store.chunks.comparing import runs_of
 from strew.store.chunks.copy import LocalCopy, ReadableCopy
-from strew.store.chunks.placement import Placement
-from strew.store.index.database import Index, prefix_of
+from strew.store.chunks.placement import Files
+from strew.store.index.database import prefix_of
 from strew.store.ingest.ingest import SourceStream, manifest_of
 from strew.store.ingest.scanning import IsWanted, scan
 from strew.store.reuse.borrowing import Borrower, can_borrow
-from strew.store.reuse.incomplete import Donors
+from strew.store.reuse.lookup import FoundChunk, LocalContent
 from strew.store.system.cores import in_order, readers_for
-from strew.store.system.folders import kind_at
 
 OnChunk = Callable[[int], None]
 OnContent = Callable[[Manifest, Path], None]
-OpenCopy = Callable[[ArtifactId], ReadableCopy]
 
 THREADS_MAX = 4
 """The most threads that copy. Only one at a time can write to a file, which takes about half of the
@@ -42,18 +39,9 @@ SOURCES_TRIED_MAX = 3
 """Damaged copies of a chunk that are read before it is left to the download."""
 
 
-class _Source(NamedTuple):
-    """A chunk of another artifact. The reference keeps its manifest in memory."""
-
-    copy: ReadableCopy
-    manifest: Manifest
-    chunk: int
-
-
 def reuse(
     copy: LocalCopy,
-    index: Index,
-    donors: Donors,
+    content: LocalContent,
     on_chunk: OnChunk,
     on_content: OnContent,
     *,
@@ -68,14 +56,12 @@ def reuse(
         copy.recheck_all(unsure, lambda length_bytes: on_chunk(next(hashed)))
     filling = LocalFilling(copy, on_chunk)
     if not copy.have.complete:
-        filling.from_index(
-            index, donors.open, Borrower(copy) if borrows and can_borrow(copy) else None
-        )
+        filling.from_index(content, Borrower(copy) if borrows and can_borrow(copy) else None)
     if not copy.have.complete and not copy.is_cached:
-        for placement, written in donors.provisional(copy.manifest):
-            filling.from_listed(copy.manifest, placement, written)
+        for overlap in content.overlaps(provisional=True):
+            filling.from_listed(copy.manifest, overlap.files, overlap.chunks)
     if not copy.have.complete:
-        for root in _roots_to_cut(copy, index, donors.open):
+        for root in content.uncut(copy.root):
             if (old := filling.from_content(root)) is not None:
                 on_content(old, Path(root))
     return filling.filled_bytes
@@ -104,39 +90,30 @@ class LocalFilling:
             self._table = _DigestTable(self._manifest, self._copy.have.missing())
         return self._table
 
-    def from_index(self, index: Index, open_copy: OpenCopy, borrower: Borrower | None) -> None:
+    def from_index(self, content: LocalContent, borrower: Borrower | None) -> None:
         """Copy chunks of other artifacts, also of this one at another place."""
-        if not index.has_chunks():
+        if not content.has_chunks():
             return
         for _ in range(SOURCES_TRIED_MAX):
-            sources = self._find_sources(index, open_copy)
+            sources = self._find_sources(content)
             self._copy_all(sources, borrower)
             if all(wanted in self._copy.have for wanted in sources):
                 return
 
-    def _find_sources(self, index: Index, open_copy: OpenCopy) -> dict[int, _Source]:
+    def _find_sources(self, content: LocalContent) -> dict[int, FoundChunk]:
         """A source for each missing chunk that has one, from the newest artifact."""
-        sources: dict[int, _Source] = {}
+        sources: dict[int, FoundChunk] = {}
         found: set[int] = set()
-        opened: dict[ArtifactId, tuple[ReadableCopy, Manifest] | None] = {}
         lacking: dict[ArtifactId, dict[int, int]] = {}
-        for prefix, artifact, source_index in index.find(self._missing.different()):
-            if prefix in found or not self._is_wanted(prefix):
-                continue
-            if artifact not in opened:
-                try:
-                    opened[artifact] = (copy := open_copy(artifact)), copy.manifest
-                except (NotFoundError, DiskError, PeerError):
-                    opened[artifact] = None
-            if (known := opened[artifact]) is None:
-                continue
-            if source_index not in known[0].have:
-                if known[0].is_hidden:
-                    lacking.setdefault(artifact, {})[prefix] = known[1].lengths[source_index]
+        prefixes = array("q", filter(self._is_wanted, self._missing.different()))
+        for prefix, source in content.chunks(prefixes):
+            copy, old, chunk = source
+            digest, length_bytes = old.digest(chunk), old.lengths[chunk]
+            if chunk not in copy.have:
+                if copy.is_hidden:
+                    lacking.setdefault(copy.artifact, {})[prefix] = length_bytes
                 continue
             found.add(prefix)
-            source, digest = _Source(*known, source_index), known[1].digest(source_index)
-            length_bytes = source.manifest.lengths[source_index]
             for wanted in self._missing.indexes(prefix):
                 if wanted not in self._copy.have and self._is_chunk(wanted, digest, length_bytes):
                     sources[wanted] = source
@@ -145,7 +122,7 @@ class LocalFilling:
             self.awaited[artifact] = sum(lengths[prefix] for prefix in lengths.keys() - found)
         return sources
 
-    def _copy_all(self, sources: dict[int, _Source], borrower: Borrower | None) -> None:
+    def _copy_all(self, sources: dict[int, FoundChunk], borrower: Borrower | None) -> None:
         """Copy chunks in the order of the content, so that disks read ahead and write long pieces
         while the copying goes on. One thread hashes while another writes."""
         lengths = self._manifest.lengths
@@ -169,7 +146,7 @@ class LocalFilling:
     def _copy_run(
         self,
         run: list[int],
-        sources: dict[int, _Source],
+        sources: dict[int, FoundChunk],
         buffer: memoryview,
         borrower: Borrower | None,
     ) -> list[int]:
@@ -194,7 +171,7 @@ class LocalFilling:
                 copy.lose(indexes)
         return added
 
-    def from_listed(self, old: Manifest, placement: Placement, indexes: Iterable[int]) -> None:
+    def from_listed(self, old: Manifest, placement: Files, indexes: Iterable[int]) -> None:
         """Copy those of the given chunks of a version that are missing, and still in its files."""
         buffer = memoryview(bytearray(max(old.lengths, default=0)))
         try:
@@ -281,22 +258,3 @@ class _DigestTable:
         while position < len(self._prefixes) and self._prefixes[position] == prefix:
             yield self._indexes[position]
             position += 1
-
-
-def _roots_to_cut(copy: LocalCopy, index: Index, open_copy: OpenCopy) -> Iterator[str]:
-    """Paths with old content that the index cannot search by digest.
-
-    Either the target itself, if it is unknown, or the newest artifact of the same name, if it was
-    cut with other parameters."""
-    params = copy.manifest.params
-    candidates = [row for row in index.rooted_at(copy.root) if row.state == "complete"]
-    if not candidates and kind_at(copy.root) in ("file", "dir"):
-        yield copy.root
-    same_name = [row for row in index.named(copy.manifest.name) if row.state == "complete"]
-    for row in (candidates + same_name[::-1])[:1]:
-        try:
-            known = open_copy(row.artifact)
-            if known.manifest.params != params and kind_at(row.root) in ("file", "dir"):
-                yield row.root
-        except (NotFoundError, DiskError, PeerError):
-            continue

@@ -24,16 +24,13 @@ from strew.store.chunks.provisional import ProvisionalCopy
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import IndexRow
-from strew.store.reuse.incomplete import FREED_BYTES_MIN
+from strew.store.reuse.incomplete import free_between
 from strew.store.system.folders import OWNER_FOLDER, folder_of, kind_at, remove
 from strew.store.system.linking import copy_range
 from strew.store.system.posix import as_disk_errors
 from strew.store.system.room import allocated_bytes
 from strew.store.target import parts
 from strew.store.values import CacheEntry, SourceKeys
-
-KEYS_AT_ONCE = 500
-"""The number of keys looked up or saved in one step, for which all other use of the index waits."""
 
 _ADDRESS, _FILE = "read address ", "read file "
 """The beginnings of the keys in the index."""
@@ -161,14 +158,12 @@ class Remnants:
         """The provisional artifacts that have this address, or any of these files."""
         files: defaultdict[ArtifactId, list[_Heir]] = defaultdict(list)
         places = {key: (offset, size) for key, offset, size in _placed(keys)}
-        names = list(places)
-        for start in range(0, len(names), KEYS_AT_ONCE):
-            for entry in self._index.keys(names[start : start + KEYS_AT_ONCE]):
-                offset_bytes, size_bytes = places[entry.key]
-                old_offset_bytes, old_size_bytes = _OFFSET_AND_SIZE.unpack(entry.record)
-                if old_size_bytes == size_bytes:
-                    heir = _Heir(entry.key, offset_bytes, old_offset_bytes, size_bytes)
-                    files[entry.artifact].append(heir)
+        for entry in self._index.keys(list(places)):
+            offset_bytes, size_bytes = places[entry.key]
+            old_offset_bytes, old_size_bytes = _OFFSET_AND_SIZE.unpack(entry.record)
+            if old_size_bytes == size_bytes:
+                heir = _Heir(entry.key, offset_bytes, old_offset_bytes, size_bytes)
+                files[entry.artifact].append(heir)
         found = {artifact: Remnant(heirs, is_replaced=False) for artifact, heirs in files.items()}
         if (same := self._index.key(_ADDRESS + keys.address)) is not None:
             found[same.artifact] = Remnant(files[same.artifact], is_replaced=True)
@@ -294,8 +289,7 @@ class Remnants:
             CacheEntry(key, artifact, _OFFSET_AND_SIZE.pack(*place))
             for key, *place in _placed(keys)
         )
-        for start in range(0, len(entries), KEYS_AT_ONCE):
-            self._index.set_keys(entries[start : start + KEYS_AT_ONCE])
+        self._index.set_keys(entries)
 
     def set_aside(self, artifact: ArtifactId) -> bool:
         """Close the download of a provisional artifact, and free the space of all that its journal
@@ -346,15 +340,9 @@ class Remnants:
 
 
 def _free_unwritten(download: ProvisionalCopy) -> None:
-    manifest, first = download.manifest, 0
     path = parts.journal_path(download.root, download.artifact)
-    end = WrittenRange(manifest.size_bytes, 0, b"")
-    for written in (*WrittenRanges.load(path, manifest.size_bytes).all, end):
-        if written.offset_bytes - first >= FREED_BYTES_MIN:
-            for span in manifest.spans_of(first, written.offset_bytes - first):
-                if span.length_bytes >= FREED_BYTES_MIN:
-                    download.placement.free(manifest, span)
-        first = written.end_bytes
+    written = WrittenRanges.load(path, download.manifest.size_bytes).all
+    free_between(download, ((one.offset_bytes, one.end_bytes) for one in written))
 
 
 def _placed(keys: SourceKeys) -> Iterator[tuple[str, int, int]]:

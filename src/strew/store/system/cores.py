@@ -26,21 +26,21 @@ OWN_CGROUP = Path("/proc/self/cgroup")
 def available_cores() -> int:
     """Cores by affinity, and by the CPU limit of a container or service (cgroup v2)."""
     cores = len(os.sched_getaffinity(0))
-    return min([cores, *(_limit_of(folder / "cpu.max", cores) for folder in _own_groups(""))])
+    return min([cores, *(_limit_of(folder / "cpu.max", cores) for folder in own_groups(""))])
 
 
 @cache
 def available_memory_bytes() -> int:
     """The memory of this machine, or the limit of a container or service."""
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
-    for folder in (*_own_groups(""), *_own_groups("memory")):
+    for folder in (*own_groups(""), *own_groups("memory")):
         for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
             with suppress(OSError, ValueError):  # it has no such limit
                 limits.append(int((folder / name).read_text()))
     return min(limits)
 
 
-def _own_groups(controller: str) -> list[Path]:
+def own_groups(controller: str) -> list[Path]:
     """The control group of this process and those above it. cgroup v2 names no controller."""
     try:
         path = OWN_CGROUP.read_text().partition(f":{controller}:/")[2].partition("\n")[0]

@@ -73,9 +73,11 @@ class Linker(Protocol):
 class FileLinker(Linker):
     """Links files of an old version into the folder of a new one; must be closed."""
 
-    def __init__(self, old: LocalCopy, new: Manifest) -> None:
-        """`old` must have all its chunks for sure. Raises OSError if its folder cannot be
-        opened."""
+    def __init__(
+        self, old: LocalCopy, new: Manifest, elsewhere: Iterable[tuple[int, LocalCopy, int]] = ()
+    ) -> None:
+        """`old` must have all its chunks for sure. `elsewhere` are files that other folders or
+        paths may have (`LocalContent.files`). Raises OSError if `old` cannot be opened."""
         self.old_artifact = old.artifact
         self._old, self._is_stored = old.manifest, old.kind == "held"
         self._compared = Comparison(self._old, new)
@@ -83,7 +85,11 @@ class FileLinker(Linker):
         self._manifest = new
         self._likely = self._find_likely(old) if self._changes else set()
         """Large files that differ at most at their ends."""
-        self._old_files = old.files
+        self._elsewhere: dict[int, tuple[LocalCopy, int]] = {}
+        """Like `_likely`, for the files that are not at the same path of the old version."""
+        for found in elsewhere:
+            self._add_elsewhere(*found)
+        self._old_copy = old
         self._replaceable: set[int] = set()
         """Those of the likely files whose ends agree with all that was downloaded of them."""
         self._missing = array("I")
@@ -105,57 +111,71 @@ class FileLinker(Linker):
                 self._compared.chunks.update(inner)
         return likely
 
+    def _add_elsewhere(self, index: int, other: LocalCopy, known: int) -> None:
+        new, chunks = self._manifest, self._compared.chunks
+        if not self.expects(index) and (inner := equal_inner_chunks(other, known, new, index)):
+            self._elsewhere[index] = other, known
+            for chunk in new.chunks_of_file(index):
+                (chunks.add if chunk in inner else chunks.discard)(chunk)
+
     def compare_ends(self, files: Files, verified: Container[int]) -> None:
         """Find the likely files that may replace those of a download with `verified` chunks."""
-        new = self._manifest
         for index in self._likely:
-            start, chunks = new.file_offset(index), new.chunks_of_file(index)
-            end = start + new.entries[index].data_bytes
-            shift = self._old.file_offset(-self._compared.files[index] - 1) - start
-            ends = (
-                (max(start, new.offset(chunk)), min(end, new.offset(chunk + 1)))
-                for chunk in (chunks[0], chunks[-1])
-                if chunk in verified
-            )
+            known = -self._compared.files[index] - 1
             with contextlib.suppress(NotFoundError):  # the download keeps its own file then
-                if all(
-                    files.read_range(new, first, last - first)
-                    == self._old_files.read_range(self._old, first + shift, last - first)
-                    for first, last in ends
-                ):
+                if has_equal_ends(self._old_copy, known, files, self._manifest, index, verified):
                     self._replaceable.add(index)
 
     def link(self, index: int, entry: Entry, folder_fd: int, *, replaces: bool = False) -> bool:
-        known = abs(self._compared.files[index]) - 1
-        is_same = self._compared.files[index] > 0 or index in self._replaceable
-        is_compared = index in self._likely or entry.size_bytes <= COMPARED_BYTES_MAX
-        if (
-            (is_same or (known >= 0 and not replaces and is_compared))
-            and entry.owner is None
-            and not entry.attributes
-        ):
-            parent, _, name = entry.path.rpartition("/")
-            try:
-                old_fd = self._folders.open(parent)
-                status = os.stat(name, dir_fd=old_fd, follow_symlinks=False)
-                if (
-                    self._changes.is_known_intact(known, entry.size_bytes, status)
-                    and stat.S_IMODE(status.st_mode) == entry.mode & MODE_MASK
-                    and status.st_uid == self._user
-                    and (replace_by_link if replaces else link_same)(
-                        old_fd, name, folder_fd, status
-                    )
-                ):
-                    sign(self.signatures, index, status)
-                    return True
-            except OSError:
-                pass  # gone, or the file system has no hard links
+        link = self._link_elsewhere if index in self._elsewhere else self._link_old
+        try:
+            is_plain = entry.owner is None and not entry.attributes
+            if is_plain and (status := link(index, entry, folder_fd, replaces)) is not None:
+                sign(self.signatures, index, status)
+                return True
+        except (OSError, NotFoundError):
+            pass  # gone, or the file system has no hard links
         if entry.data_bytes:
             self._missing.append(index)
         return False
 
+    def _link_old(
+        self, index: int, entry: Entry, folder_fd: int, replaces: bool
+    ) -> os.stat_result | None:
+        known = self._compared.files[index]
+        if known <= 0 and index not in self._replaceable:
+            is_compared = index in self._likely or entry.size_bytes <= COMPARED_BYTES_MAX
+            if not known or replaces or not is_compared:
+                return None
+        parent, _, name = entry.path.rpartition("/")
+        old_fd, link = self._folders.open(parent), replace_by_link if replaces else link_same
+        status = os.stat(name, dir_fd=old_fd, follow_symlinks=False)
+        is_intact = self._changes.is_known_intact(abs(known) - 1, entry.size_bytes, status)
+        may_link = is_intact and self._fits(entry, status)
+        return status if may_link and link(old_fd, name, folder_fd, name) else None
+
+    def _link_elsewhere(
+        self, index: int, entry: Entry, folder_fd: int, replaces: bool
+    ) -> os.stat_result | None:
+        other, known = self._elsewhere[index]
+        if (
+            replaces
+            or (status := other.intact_file(known)) is None
+            or not self._fits(entry, status)
+        ):
+            return None
+        with other.files.folder_of(other.manifest.entries[known].path) as (old_fd, old_name):
+            name = entry.path.rpartition("/")[2]
+            return status if link_same(old_fd, old_name, folder_fd, name) else None
+
+    def _fits(self, entry: Entry, status: os.stat_result) -> bool:
+        return (
+            stat.S_IMODE(status.st_mode) == entry.mode & MODE_MASK and status.st_uid == self._user
+        )
+
     def expects(self, index: int) -> bool:
-        return bool(self._changes) and (self._compared.files[index] > 0 or index in self._likely)
+        is_in_old = self._compared.files[index] > 0 or index in self._likely
+        return (is_in_old and bool(self._changes)) or index in self._elsewhere
 
     @property
     def size_bytes(self) -> int:
@@ -223,6 +243,25 @@ def equal_inner_chunks(old: LocalCopy, known: int, new: Manifest, index: int) ->
     return inner
 
 
+def has_equal_ends(
+    old: LocalCopy, known: int, files: Files, new: Manifest, index: int, have: Container[int]
+) -> bool:
+    """Whether the file `index` of a new version equals the file `known` of an old copy in its first
+    and last chunk, as far as it has these. Raises NotFoundError if one cannot be read."""
+    manifest, start, chunks = old.manifest, new.file_offset(index), new.chunks_of_file(index)
+    end, shift = start + new.entries[index].data_bytes, manifest.file_offset(known) - start
+    ends = {
+        (max(start, new.offset(chunk)), min(end, new.offset(chunk + 1)))
+        for chunk in (chunks[0], chunks[-1])
+        if chunk in have
+    }
+    return all(
+        files.read_range(new, first, last - first)
+        == old.files.read_range(manifest, first + shift, last - first)
+        for first, last in ends
+    )
+
+
 def chunks_without(chunks: Bitfield, manifest: Manifest, files: Iterable[int]) -> Bitfield:
     """Those of the chunks that have no data of these files."""
     missing = Bitfield(chunks.size)
@@ -230,9 +269,9 @@ def chunks_without(chunks: Bitfield, manifest: Manifest, files: Iterable[int]) -
     return Bitfield(chunks.size, chunks.bits & ~missing.bits)
 
 
-def replace_by_link(old_fd: int, name: str, folder_fd: int, status: os.stat_result) -> bool:
+def replace_by_link(old_fd: int, old_name: str, folder_fd: int, name: str) -> bool:
     """Replace a file by a link in one step, because it may be read meanwhile."""
-    os.link(name, _NEW_NAME, src_dir_fd=old_fd, dst_dir_fd=folder_fd, follow_symlinks=False)
+    os.link(old_name, _NEW_NAME, src_dir_fd=old_fd, dst_dir_fd=folder_fd, follow_symlinks=False)
     try:
         os.rename(_NEW_NAME, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
     except OSError:
@@ -241,10 +280,10 @@ def replace_by_link(old_fd: int, name: str, folder_fd: int, status: os.stat_resu
     return True
 
 
-def link_same(old_fd: int, name: str, folder_fd: int, status: os.stat_result) -> bool:
+def link_same(old_fd: int, old_name: str, folder_fd: int, name: str) -> bool:
     """Link a file into another folder; False if another file has its name there."""
     try:
-        os.link(name, name, src_dir_fd=old_fd, dst_dir_fd=folder_fd, follow_symlinks=False)
+        os.link(old_name, name, src_dir_fd=old_fd, dst_dir_fd=folder_fd, follow_symlinks=False)
     except FileExistsError:  # from an earlier run
-        return os.path.samestat(os.stat(name, dir_fd=folder_fd, follow_symlinks=False), status)
+        return os.path.samestat(os.lstat(name, dir_fd=folder_fd), os.lstat(old_name, dir_fd=old_fd))
     return True
