@@ -195,7 +195,7 @@ class MemoryStore:
         """See DiskStore.lent_bytes."""
         return 0
 
-    def lost_places(self, without=()) -> list[ArtifactId]:
+    def lost_places(self, among=None) -> list[ArtifactId]:
         """See DiskStore.lost_places."""
         return []
 

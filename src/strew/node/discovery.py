@@ -295,7 +295,7 @@ class Discovery:
             if part.is_filling and any(source not in known for source in part.sources):
                 actions += self.dial_sources(part, now)  # however often that has failed
         for part in self._listed.values():
-            if part.swarm.have.complete or part.only_sources:
+            if part.settled or part.swarm.have.complete or part.only_sources:
                 continue
             if part.is_selective and not part.relies_on_plan(now):
                 part.is_selective = False
@@ -372,6 +372,7 @@ class Discovery:
         key = part.swarm.key
         actions: list[Action] = []
         if part.origin:
+            part.settled = None
             if part.listed:
                 self._note_origin(key)
             self.book.retry_all(key, now)

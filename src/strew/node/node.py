@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any, get_args
 
 from strew.content.bitfield import Bitfield
+from strew.content.digest import ArtifactId
 from strew.discovery.gossip.gossip import Gossip
 from strew.discovery.gossip.protocol import Member
 from strew.errors import ProtocolError
@@ -302,8 +303,9 @@ class Node:
         """Find out when anything but a swarm is due. Chunks and most messages do not change it."""
         self._discovery_due_s = self._discovery.deadline()
 
-    def snapshot(self, now: float, only: str | None = None) -> dict[str, Any]:
+    def snapshot(self, now: float, only: ArtifactId | None = None) -> dict[str, Any]:
         """Plain data for status and dashboard, with all swarms or `only` that of an artifact."""
+        parts = self.participations
         return {
             "id": self.me,
             "zone": self.zone,
@@ -312,8 +314,7 @@ class Node:
             "bans": self.book.bans(now),
             "swarms": {
                 p.artifact: {"state": p.state, "reason": p.reason, **p.swarm.snapshot()}
-                for p in self.participations.values()
-                if only is None or p.artifact == only
+                for p in filter(None, [parts.get(swarm_key_of(only))] if only else parts.values())
             },
             "inactive": {
                 holding.artifact: {"state": holding.state, "reason": holding.reason}
@@ -385,7 +386,7 @@ class Node:
         """The runs of a stream are relayed without a decision."""
         key = event.swarm
         part = self.participations.get(key)
-        if part is None or event.role != Role.STREAMED:
+        if part is None or event.role != Role.STREAMED or part.settled:
             self._to_swarm(key, event, now)
             return
         self._pass_on(key, part.swarm.handle(event, now), now)
@@ -400,7 +401,7 @@ class Node:
             if isinstance(event, ChunkArriving):
                 self._out.append(Discard(event.peer, event.swarm, event.index))
             return
-        self._undecided[key] = None
+        self._undecided[key] = part.settled = None
         self._pass_on(key, part.swarm.handle(event, now), now)
 
     def _note_deadline(self, key: int, part: Participation) -> None:
@@ -553,11 +554,10 @@ class Node:
         self._discovery.on_link_up(event, now)
         zone, sample = canonical(event.zone), self._discovery.sample
         self._from_sites(self.sites.on_link(event.peer, zone, event.rtt_s, now, sample), now)
-        known = self.book.known
         for key, part in self.participations.items():
+            if part.settled:
+                continue
             lacks = not part.swarm.have.complete
-            if not (lacks or key in known or key in self._ticking):
-                continue  # as most of an origin's swarms
             is_wanted = (lacks and part.listed) or event.peer in part.swarm.awaited
             if is_wanted or ((lacks or part.origin) and self._is_named(key, event)):
                 self._join(key, event.peer)
@@ -592,6 +592,8 @@ class Node:
         self.sites.on_lost(event.peer)
         self._from_discovery(self._discovery.on_link_lost(event.peer, now), now)
         for key, part in self.participations.items():
+            if part.settled and event.peer not in part.joined:
+                continue
             part.joined.pop(event.peer, None)
             part.ignored.discard(event.peer)
             if event.peer in part.swarm.neighbours:

@@ -66,8 +66,9 @@ class Participation:
         self.is_selective = False
         """It has not joined all linked peers, because it relies on a plan."""
         self._asks_until_s = now + ORIGIN_ASKS_S
-        self._holding: tuple[object, Holding] | None = None
-        """The last result of `holding`, after what it was made from."""
+        self.settled: Holding | None = None
+        """The entry in an announce, if this is an old version at its origin. Any change of the
+        swarm must clear it. Loops over thousands of swarms pass over those that have one."""
         self._had = swarm.have.count
         self._had_s = self.opened_s = now
         swarm.set_inviting(self.invites, now)
@@ -104,6 +105,7 @@ class Participation:
     def stop_asking(self) -> None:
         """Ask trackers for no more peers, if this node is a complete origin."""
         self._asks_until_s = 0.0
+        self.holding()
 
     @property
     def is_lacked(self) -> bool:
@@ -114,7 +116,7 @@ class Participation:
         """Set or clear the notice; False if that changes nothing."""
         if (self.notice, self.reference) == (event.notice, event.reference):
             return False
-        self.notice, self.reference = event.notice, event.reference
+        self.notice, self.reference, self.settled = event.notice, event.reference, None
         self._asks_until_s = now + ORIGIN_ASKS_S
         self.swarm.set_inviting(self.invites, now)
         return True
@@ -124,7 +126,7 @@ class Participation:
         if (self.state, self.reason) == (event.state, event.reason):
             return False
         self.state = state_of(event)
-        self.reason = event.reason
+        self.reason, self.settled = event.reason, None
         return True
 
     def is_starved(self, now: float) -> bool:
@@ -189,15 +191,9 @@ class Participation:
         return not self.swarm.have.complete
 
     def holding(self) -> Holding:
-        """The entry in an announce. Of an origin's thousand entries, few have changed."""
-        facts = self.swarm.progress(), self.state, self.reason, self.origin, self.notice
-        if self._holding is None or self._holding[0] != facts:
-            self._holding = facts, self._new_holding()
-        return self._holding[1]
-
-    def _new_holding(self) -> Holding:
+        """The entry in an announce."""
         state, have_chunks = self.reported
-        return Holding(
+        holding = Holding(
             artifact=self.artifact,
             have_chunks=have_chunks,
             chunk_count=self.chunk_count,
@@ -206,6 +202,9 @@ class Participation:
             reason=self.reason[:REASON_CHARS_MAX],
             **self.swarm.traffic(),
         )
+        if not self._asks_until_s and self.swarm.have.complete and not self.is_lacked:
+            self.settled = holding
+        return holding
 
     def missed_haves(self, peer: PeerId) -> list[Have]:
         """The chunks that were stored after this node sent the peer its Join, and before the peer's

@@ -302,8 +302,10 @@ class PeerSources:
             zone=self._me.zone,
             host=self._host,
             follows=self._follows,
-            holdings=(*others, *(part.holding() for part in newest)),
-            wants=tuple(part.artifact for part in newest if part.wants_peers(now))[-WANTS_MAX:],
+            holdings=(*others, *[part.settled or part.holding() for part in newest]),
+            wants=tuple(
+                part.artifact for part in newest if not part.settled and part.wants_peers(now)
+            )[-WANTS_MAX:],
             leaving=leaving,
             manifest_format=NEWEST_FORMAT,
             deployment=self.deployment,
@@ -356,7 +358,9 @@ class PeerSources:
     def _keep_provided(self, parts: Iterable[Participation], now: float) -> list[Action]:
         """Keep this node in the hash table for exactly the artifacts that are complete here."""
         assert self._dht is not None
-        complete = {part.artifact: part.origin for part in parts if part.swarm.have.complete}
+        complete = {
+            part.artifact: part.origin for part in parts if part.settled or part.swarm.have.complete
+        }
         before, self._provided = self._provided, complete
         for artifact in filterfalse(before.__contains__, complete):
             spread_s = 0.0 if complete[artifact] else self.members / PROVIDERS_PER_S

@@ -594,14 +594,11 @@ class DiskStore:
 
     def artifacts(self, without: Collection[ArtifactId] = ()) -> list[StoredArtifact]:
         """All artifacts, oldest first."""
-        return self._catalogue.stored(self._rows(without))
-
-    def _rows(self, without: Collection[ArtifactId]) -> list[IndexRow]:
         index = self._catalogue.index
         if not without:
-            return index.all()
+            return self._catalogue.stored(index.all())
         rows = filter(None, map(index.get, index.ids().difference(without)))
-        return sorted(rows, key=attrgetter("added_unix_s", "artifact"))
+        return self._catalogue.stored(sorted(rows, key=attrgetter("added_unix_s", "artifact")))
 
     def artifacts_below(self, folder: Path) -> list[StoredArtifact]:
         """The artifacts whose place is below a folder, which is given without links."""
@@ -679,9 +676,10 @@ class DiskStore:
         frees it when it is asked for space."""
         return self._repayment.lent_bytes()
 
-    def lost_places(self, without: Collection[ArtifactId] = ()) -> list[ArtifactId]:
+    def lost_places(self, among: Collection[ArtifactId] | None = None) -> list[ArtifactId]:
         """Complete artifacts whose file or folder is missing. Takes one lstat(2) each."""
-        rows = self._rows(without)
+        index = self._catalogue.index
+        rows = index.all() if among is None else filter(None, map(index.get, among))
         return [
             row.artifact for row in rows if row.state == "complete" and collection.vanished(row)
         ]

@@ -299,11 +299,6 @@ class Swarm:
             found["sending"] += subscriber.sending.bit_count()
         return found
 
-    def progress(self) -> tuple[int, int]:
-        """Two numbers of which one changes with the number of chunks, and with `traffic`."""
-        state = self._state
-        return state.have.bits, state.received_bytes + state.duplicate_bytes + state.sent_bytes
-
     def traffic(self) -> dict[str, int]:
         """Payload in bytes since the swarm was opened, by where it came from and went."""
         state = self._state

@@ -42,7 +42,7 @@ from strew.discovery.announce.naming import (
     renewed,
 )
 from strew.discovery.announce.patterns import follower_of
-from strew.discovery.announce.protocol import PEERS_MAX, Announce, Handout, Peer, spread_of
+from strew.discovery.announce.protocol import PEERS_MAX, Announce, Handout, Holding, Peer, spread_of
 from strew.discovery.announce.records import (
     ArtifactFacts,
     Decision,
@@ -219,6 +219,8 @@ class Tracker:
         self.observer = Observer(self.fleet, self.feed, clock, on_change=self._note_change)
         self.takes_over = False
         """Whether names that were published at other members are kept here too."""
+        self.own_holdings: Callable[[], tuple[Holding, ...]] = tuple
+        """Gives the holdings that the node in this process leaves out of its announces."""
         self.on_renewal: Callable[[Publication], None] = lambda record: None
         """Called with each name that has got new signatures."""
         self._gossip_read = 0, False
@@ -442,6 +444,8 @@ class Tracker:
             raise HttpRefusal(
                 503, UnavailableError.code, "database unreachable; use another tracker"
             )
+        if announce.node == self._registry.own and not announce.holdings:
+            announce = msgspec.structs.replace(announce, holdings=self.own_holdings())
         host = address_of(source, announce.host, reached)
         is_gone = await self._is_gone(announce, host)
         is_new = self.state.node(announce.node) is None and not announce.leaving

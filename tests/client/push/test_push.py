@@ -1,6 +1,7 @@
 """`push` as release scripts use it: what it waits for, what it says, and what it leaves."""
 
 import hashlib
+import os
 import random
 import subprocess
 import sys
@@ -197,3 +198,18 @@ def test_a_machine_that_dies_on_the_way_is_named(tmp_path: Path) -> None:
         assert (listed["done"], listed["total"]) == (1, 2)
     finally:
         fleet.stop()
+
+
+def test_a_second_push_takes_the_digests_of_unchanged_files(fleet: Fleet) -> None:
+    (fleet.folder / "many").mkdir()
+    for number in range(5):
+        make(fleet, f"many/{number}", number, 1 << 20)
+    data = ("--data", str(fleet.folder / "publisher"))
+    first = fleet.json("push", "many", "many:1", *data)["artifact"]
+    (digests,) = (fleet.folder / "publisher/scanned").iterdir()
+    before = (fleet.folder / "many/2").stat()
+    make(fleet, "many/2", 9, 1 << 20)
+    os.utime(fleet.folder / "many/2", ns=(before.st_atime_ns, before.st_mtime_ns))
+    second = fleet.json("push", "many", "many:2", *data)["artifact"]
+    digests.unlink()
+    assert first != second == fleet.json("push", "many", "many:3", *data)["artifact"]

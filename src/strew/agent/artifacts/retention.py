@@ -305,7 +305,8 @@ class Retention:
     ) -> None:
         """Download named artifacts again whose files were deleted. The follower does that for its
         own folder."""
-        for artifact in await in_thread(self._store.lost_places, self._settled):
+        among = listed if self._settled else None
+        for artifact in await in_thread(self._store.lost_places, among):
             stored = listed.get(artifact)
             if stored is None or self._folder.wants(artifact):
                 continue

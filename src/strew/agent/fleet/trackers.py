@@ -28,7 +28,14 @@ from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, Nudge, SendAnnounce
 from strew.discovery.announce.patterns import follows, name_of
-from strew.discovery.announce.protocol import LIVES_THERE, Handout, MachineFacts, decoded
+from strew.discovery.announce.protocol import (
+    LIVES_THERE,
+    Announce,
+    Handout,
+    Holding,
+    MachineFacts,
+    decoded,
+)
 from strew.discovery.announce.redirects import REFERRED_WITHIN_S
 from strew.discovery.announce.registry import IDLE_INTERVAL_S
 from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, UnavailableError
@@ -39,6 +46,7 @@ from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.node import Published, PublishedHere, Remembered
 from strew.node.dialling import MESH_MEMBERS_MAX
 from strew.protocol.addresses import is_loopback
+from strew.protocol.envelope import is_name
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import CURRENT, is_active_name, is_pointer
@@ -149,6 +157,9 @@ class Trackers:
         self.addresses = tuple(Address(*address) for address in addresses)
         """The configured trackers, and the one in this process."""
         self._own: Address | None = None
+        self.own_holdings: tuple[Holding, ...] = ()
+        """The holdings of the last announce to the tracker in this process, which takes them from
+        here. To encode and decode a thousand would double the cost of a small push."""
         self._clients: dict[tuple[str, bool], NodeClient] = {}
         self._announcing: dict[str, asyncio.Task[None]] = {}
         """The latest announce to each tracker."""
@@ -270,7 +281,7 @@ class Trackers:
         )
         self._resting_with = announce.machine if announce.rests else None
         try:
-            handout = await self.client(action.tracker).announce(announce)
+            handout = await self._send(action.tracker, announce)
         except StrewError as error:
             # NotFoundError is normal: an address of --join may be a node without a tracker
             log = _log.debug if isinstance(error, NotFoundError) else _log.info
@@ -297,6 +308,12 @@ class Trackers:
             self._heard_of_readers(action.tracker, handout.readers)
             self._site.interval_s = IDLE_INTERVAL_S if announce.rests else handout.interval_s
             self._driver.tell(AnnounceAnswered(action.tracker, handout))
+
+    async def _send(self, tracker: str, announce: Announce) -> Handout:
+        if tracker != str(self._own):
+            return await self.client(tracker).announce(announce)
+        self.own_holdings = announce.holdings
+        return await self.client(tracker).announce(msgspec.structs.replace(announce, holdings=()))
 
     async def _on_denied(self, tracker: str, error: DeniedError) -> None:
         """Handle a denied announce. The node goes on announcing, because an old lease expires and a
@@ -421,7 +438,8 @@ class Trackers:
                 if is_pointer(published.reference):  # first all machines activate it
                     is_active = is_active_name(published.reference)
                     spread_s = max(spread_s, REPORT_WITHIN_S if is_active else PREVIOUS_WITHIN_S)
-                self._driver.tell(Nudge(spread_s))
+                if is_name(published) or name != str(self._own):
+                    self._driver.tell(Nudge(spread_s))
             elif follows(self._settings.follow, published.reference):
                 self._driver.tell(Published(published, news.spread_s))
             elif follows(self._settings.follow, f"{name_of(published.reference)}:{CURRENT}"):

@@ -203,7 +203,8 @@ class Sampler:
         self._shared = [
             key
             for key, part in node.participations.items()
-            if part.listed and (part.artifact in self.all_stats or (part.joined and part.is_lacked))
+            if not part.settled and part.listed
+            if part.artifact in self.all_stats or part.is_lacked
         ]
 
     def _sample_one(

@@ -137,10 +137,11 @@ class NodeRequests:
         own = names.get(reference)
         if own is None or not own.name:
             return []
+        prefix = f"{name_of(reference)}:"
         return [
             other.reference
             for other in names.of_file(own.name)
-            if name_of(other.reference) != name_of(reference) and other.artifact != own.artifact
+            if not other.reference.startswith(prefix) and other.artifact != own.artifact
         ]
 
     def signing_keys(self) -> tuple[str | None, tuple[str, ...]]:

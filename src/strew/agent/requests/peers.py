@@ -45,13 +45,13 @@ class PeerRequests:
         """Take over new settings."""
         self._settings = settings
 
-    def snapshot(self, only: str | None = None) -> dict[str, Any]:
+    def snapshot(self, only: ArtifactId | None = None) -> dict[str, Any]:
         node = self._driver.node
         assert node is not None
         facts = node.snapshot(self._driver.now(), only)
-        for part in node.participations.values():
+        for part in [node.participations[swarm_key_of(artifact)] for artifact in facts["swarms"]]:
             if not part.listed:  # else a push of these files would take the cache for its origin
-                facts["swarms"].pop(part.artifact, None)
+                del facts["swarms"][part.artifact]
         facts["follows"] = self._settings.follow
         facts["fallbacks"] = list(self._fallbacks)
         facts["site_links"] = self._site.site_links()

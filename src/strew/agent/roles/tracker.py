@@ -71,6 +71,7 @@ async def open_tracker_process(
     connections = ClientConnections(CLIENTS_TRACKER_MAX)
     async with process.listening(process.application(pages), connections):
         process.trackers.add(process.address)
+        tracker.own_holdings = lambda: process.trackers.own_holdings
         tracker.adopt(core.peer)
         tracker.followers.joins_others = bool(process.seeds)
         await process.join(process.membership(limited=False))

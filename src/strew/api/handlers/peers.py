@@ -10,13 +10,14 @@ from aiohttp import web
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Gate, Handler
 from strew.api.server.responses import json_response
+from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.discovery.gossip.protocol import EXCHANGE_BYTES_MAX
 
 
 class LocalPeer(Protocol):
     """This process, as the handlers see it. Implemented by strew.agent.requests.peers."""
 
-    def snapshot(self, only: str | None = None) -> dict[str, Any]:
+    def snapshot(self, only: ArtifactId | None = None) -> dict[str, Any]:
         """The present state, as strew.api.formats.values.NodeSnapshot. For `only` one
         artifact, the other swarms and the sources of peers are left out."""
 
@@ -36,7 +37,8 @@ class PeerHandlers:
         return {"node": self._snapshot, "gossip": self._gossip}
 
     async def _snapshot(self, request: web.Request) -> web.Response:
-        facts = self._node.snapshot(request.query.get("artifact"))
+        only = request.query.get("artifact")
+        facts = self._node.snapshot(parse_artifact_id(only) if only else None)
         return json_response({"id": facts["id"]} if self._gate.is_confined else facts)
 
     async def _gossip(self, request: web.Request) -> web.Response:

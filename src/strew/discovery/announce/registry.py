@@ -445,7 +445,15 @@ def record_after(
 ) -> NodeRecord:
     """The node's new record after an announce. `has_news`: the response has publications, which
     refill the node's rate limit."""
-    holdings = {holding.artifact: _tracked(holding, known, now) for holding in announce.holdings}
+    before = (known.holdings if known else {}).get
+    holdings = {
+        holding.artifact: earlier
+        if (earlier := before(holding.artifact))
+        and (earlier.holding is holding or earlier.holding == holding)
+        and not (earlier.received_bytes_per_s or earlier.sent_bytes_per_s)
+        else _tracked(holding, known, now)
+        for holding in announce.holdings
+    }
     allowance = known.allowance if known and not has_news else full_bucket(now, slack=TRACKER_SLACK)
     if not (has_news or allowance.wait_s(now)):
         allowance = allowance.spent(now)
@@ -477,10 +485,6 @@ def _tracked(holding: Holding, known: NodeRecord | None, now: float) -> TrackedH
     if known is None:
         return TrackedHolding(holding)
     earlier = known.holdings.get(holding.artifact)
-    if earlier is not None and earlier.holding == holding:
-        has_rates = earlier.received_bytes_per_s or earlier.sent_bytes_per_s
-        if not has_rates:
-            return earlier
     done_at_s = now if holding.complete else None
     if earlier is None:
         return TrackedHolding(holding, done_at_s=done_at_s)

@@ -47,7 +47,7 @@ def _share(catalogue: Catalogue, copy: LocalCopy, index: int, other: LocalCopy, 
         return False
     inner = equal_inner_chunks(other, known, copy.manifest, index)
     if inner is None or not has_equal_ends(
-        other, known, copy.files, copy.manifest, index, copy.have
+        other, known, copy.files, copy.manifest, index, range(copy.have.size)
     ):
         return False
     if other.recheck_all(other.manifest.chunks_of_file(known)):  # damaged without a new time
