@@ -119,18 +119,18 @@ def _updating(samples: Samples) -> str:
 
 
 def _large_push(samples: Samples) -> str:
-    facts = {name: median(series.values) for name, series in samples.items()}
-    case = f"{facts['size'] / 2**30:.3g} GiB to 1 machine at {facts['rate'] * 8e-9:.3g} Gbit/s"
+    size, rate, memory, ratio = (
+        median(samples[name].values) for name in ("size", "rate", "memory", "over the slowest")
+    )
     times = ("link", "disk", "processor", "push")
-    limited = f"push with {facts['memory'] / 2**30:.3g} GiB of memory"
     row = (
-        case,
+        f"{size / 2**30:.3g} GiB to 1 machine at {rate * 8e-9:.3g} Gbit/s",
         *(_quantity(samples, name) for name in times),
-        f"**{facts['over the slowest']:.2f}**",
+        f"**{ratio:.2f}**",
+        _quantity(samples, "limited push"),
     )
-    return _table(
-        ("case", *times, "over the slowest", limited), [(*row, _quantity(samples, "limited push"))]
-    )
+    limited = f"push with {memory / 2**30:.3g} GiB of memory"
+    return _table(("case", *times, "over the slowest", limited), [row])
 
 
 def _sites(samples: Samples) -> str:

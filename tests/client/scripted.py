@@ -248,7 +248,7 @@ class Tracker(NodeClient):
         raise NotFoundError("no events")
         yield
 
-    async def node(self) -> NodeSnapshot:
+    async def node(self, only: ArtifactId | None = None) -> NodeSnapshot:
         return NodeSnapshot(id="0" * 32)
 
     async def check(self, *_: Any) -> CheckReport:

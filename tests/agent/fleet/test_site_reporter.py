@@ -43,7 +43,7 @@ def test_the_bytes_of_a_far_link_count_for_the_artifact_of_its_last_chunk() -> N
 def test_a_node_announces_early_only_what_changes_the_map() -> None:
     sites, links = Sites(""), {}
     driver: Any = SimpleNamespace(node=SimpleNamespace(me=peer_id(0), zone="", sites=sites))
-    sampler: Any = SimpleNamespace(crossed_bytes={ONE: (7, 3)}.get)
+    sampler: Any = SimpleNamespace(all_stats={ONE}, crossed_bytes={ONE: (7, 3)}.get)
     reporter = SiteReporter(driver, links, sampler, 5000)
 
     def link(number: int, rtt_s: float) -> bool:

@@ -200,16 +200,22 @@ def test_a_machine_that_dies_on_the_way_is_named(tmp_path: Path) -> None:
         fleet.stop()
 
 
-def test_a_second_push_takes_the_digests_of_unchanged_files(fleet: Fleet) -> None:
+@pytest.mark.slow
+def test_a_second_push_finds_a_change_that_kept_the_time(fleet: Fleet) -> None:
+    def push(tag: int) -> str:
+        done = fleet.run("push", "many", f"many:{tag}", "--json", STREW_DATA=str(data))
+        assert done.code == 0, done.err
+        return done.final["artifact"]
+
+    data = fleet.folder / "publisher"
     (fleet.folder / "many").mkdir()
     for number in range(5):
         make(fleet, f"many/{number}", number, 1 << 20)
-    data = ("--data", str(fleet.folder / "publisher"))
-    first = fleet.json("push", "many", "many:1", *data)["artifact"]
-    (digests,) = (fleet.folder / "publisher/scanned").iterdir()
+    first = push(1)
+    (digests,) = data.rglob("scanned/*")
     before = (fleet.folder / "many/2").stat()
     make(fleet, "many/2", 9, 1 << 20)
     os.utime(fleet.folder / "many/2", ns=(before.st_atime_ns, before.st_mtime_ns))
-    second = fleet.json("push", "many", "many:2", *data)["artifact"]
+    second = push(2)
     digests.unlink()
-    assert first != second == fleet.json("push", "many", "many:3", *data)["artifact"]
+    assert first != second == push(3)

@@ -210,7 +210,11 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
         "One machine: its transfers, neighbours, bans and events.", MachineView
     ),
     "events": DescribedOperation("Server-sent events.", EVENTS, query=("kinds",)),
-    "node": DescribedOperation("The present state of this node.", NodeSnapshot),
+    "node": DescribedOperation(
+        "The present state of this node, or only of the swarm of one artifact.",
+        NodeSnapshot,
+        query=("artifact",),
+    ),
     "transfers": DescribedOperation(
         "Transfers that run or ended, newest first.", list[TransferSummary]
     ),
