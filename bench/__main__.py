@@ -26,6 +26,7 @@ from bench.cases import (
     tiny,
     trees,
     update,
+    versions,
 )
 from bench.harness.figures import Figure, surroundings, table
 from bench.harness.processes import Ended
@@ -54,6 +55,8 @@ CASES: dict[str, Callable[[Bench], Iterable[Figure]]] = {
     "tiny": tiny.run,
     "trees": trees.run,
     "update": update.run,
+    "one_changed": versions.run_folder,
+    "many_versions": versions.run_series,
     "memory": memory.run,
     "python": python.run,
     "fallback": _fallback,
@@ -124,7 +127,7 @@ def parse() -> argparse.Namespace:
         action="append",
         default=[],
         metavar="PYTHON",
-        help="relay, secured, startup: also measure the strew of this interpreter, in turns",
+        help="one_changed, relay, secured, startup: also measure the strew of this interpreter",
     )
     options = parser.parse_args()
     for path in options.against:

@@ -82,14 +82,14 @@ def wait_for_deletion(nodes: list[Node]) -> None:
         time.sleep(0.5)
 
 
-def make(tree: Path, count: int) -> None:
+def make(tree: Path, count: int, file_bytes: int = FILE_BYTES) -> None:
     """Make a tree with `count` files, the same for equal counts."""
     rng = random.Random(count)
     for number in range(count):
         folder = tree / f"{number // IN_A_FOLDER:05}"
         if number % IN_A_FOLDER == 0:
             folder.mkdir(parents=True)
-        (folder / f"file-{number:07}").write_bytes(rng.randbytes(FILE_BYTES))
+        (folder / f"file-{number:07}").write_bytes(rng.randbytes(file_bytes))
 
 
 def change(tree: Path) -> None:
