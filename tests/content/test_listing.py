@@ -111,6 +111,27 @@ def test_what_breaks_a_rule_is_refused(entries: list[Entry], rule: str) -> None:
         manifest_of(entries)
 
 
+@pytest.mark.parametrize("place", [1, 3, 5, 7])
+@pytest.mark.parametrize(
+    "entry",
+    [
+        *(Entry(path, "file", 0) for path in ("d/3", "d/3/a", "d/", "d/..", "e/3", "/3", "3")),
+        Entry("d/3" + "a" * 255, "file", 0),
+        Entry("d/3a", "file", 0o10000),
+        Entry("d/3a", "file", 0, target="a"),
+        Entry("d/3a", "link", 0),
+        Entry("d/3a", "hard", 0, target="d/4"),
+        Entry("d/3a", "file", 0, 5, extents=((0, 6),)),
+    ],
+)
+def test_a_broken_entry_is_found_among_plain_files(entry: Entry, place: int) -> None:
+    entries = [Entry("d", "dir", 0), *(Entry(f"d/{number}", "file", 0) for number in range(9))]
+    manifest_of(entries)
+    entries.insert(place, entry)
+    with pytest.raises(UsageError):
+        manifest_of(entries)
+
+
 def _repacked(change: Callable[[dict[str, object]], None]) -> bytes:
     """A good manifest, its map changed."""
     good = manifest_of([Entry("a", "file", 0o644, 5)])

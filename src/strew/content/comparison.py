@@ -25,15 +25,12 @@ class Comparison:
                 key = order_of(entry.path)
                 while known is not None and order_of(known[2].path) < key:
                     known = next(old_files, None)
-            if known is None or known[2].path != entry.path:
-                content.add(offset, entry.data_bytes)
-                continue
-            if known[2] == entry:
+            if known is not None and known[2] == entry:
                 is_same = content.compare(known[1], offset, entry.data_bytes)
                 self.files[index] = known[0] + 1 if is_same else -known[0] - 1
+                known = next(old_files, None)
             else:
                 content.add(offset, entry.data_bytes)
-            known = next(old_files, None)
         new_bits = Bitfield(new.chunk_count)
         new_bits.update(index for index, is_new in enumerate(content.is_new) if is_new)
         self.chunks = Bitfield(new.chunk_count, new_bits.bits ^ Bitfield.full(new.chunk_count).bits)
@@ -75,7 +72,7 @@ def _files_of(manifest: Manifest) -> Iterator[tuple[int, int, Entry]]:
     for index, entry in enumerate(manifest.entries):
         if entry.kind == "file":
             yield index, offset, entry
-            offset += entry.data_bytes
+            offset += entry.size_bytes if entry.extents is None else entry.data_bytes
 
 
 class _Content:
@@ -86,8 +83,9 @@ class _Content:
         self._new = new
         self._starts_old = array("Q", map(old.offset, range(old.chunk_count)))
         self._starts_new = array("Q", map(new.offset, range(new.chunk_count)))
-        self._compared = (-1, -1, False)
-        """The last two chunks: consecutive files lie in the same."""
+        self._equal = (0, 0, 0)
+        """The last chunk that is equal in both: its start and end in the new content, and how far
+        it has moved. Consecutive small files lie in the same chunk."""
         self.is_new = bytearray(new.chunk_count)
         """1 for each chunk with bytes that are not known to be in the old file."""
 
@@ -98,7 +96,9 @@ class _Content:
 
     def compare(self, old_offset: int, new_offset: int, length_bytes: int) -> bool:
         """Whether two ranges are equal for sure: they begin at the same place of equal chunks."""
-        if not length_bytes:
+        start, end, shift = self._equal
+        is_inside = start <= new_offset <= end - length_bytes and new_offset - old_offset == shift
+        if is_inside or not length_bytes:
             return True
         old_index = bisect_right(self._starts_old, old_offset) - 1
         new_index = bisect_right(self._starts_new, new_offset) - 1
@@ -123,9 +123,9 @@ class _Content:
         return is_same
 
     def _are_equal(self, old_index: int, new_index: int) -> bool:
-        if self._compared[:2] != (old_index, new_index):
-            is_equal = old_index < self._old.chunk_count and self._old.digest(
-                old_index
-            ) == self._new.digest(new_index)
-            self._compared = (old_index, new_index, is_equal)
-        return self._compared[2]
+        old, new = self._old, self._new
+        if old_index >= old.chunk_count or old.digest(old_index) != new.digest(new_index):
+            return False
+        start = self._starts_new[new_index]
+        self._equal = start, start + new.lengths[new_index], start - self._starts_old[old_index]
+        return True

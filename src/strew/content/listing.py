@@ -9,6 +9,7 @@ The content of an artifact is the data of its regular files in this order. Holes
 no data: `Entry.extents` says where the data lies.
 """
 
+import re
 import sys
 import zlib
 from array import array
@@ -66,6 +67,9 @@ ATTRIBUTES_BYTES_MAX = 65_536
 """Attribute bytes of one entry: Linux allows 64 KiB for a value, most disks 4 KiB for all."""
 
 MODE_MASK = 0o7777
+
+_USUAL_PATH = re.compile(r"(.*/|)[\w-][\w.-]{0,200}", re.ASCII)
+"""A folder, and a name that breaks no rule."""
 
 _LETTERS: dict[Kind, int] = {"file": ord("f"), "dir": ord("d"), "link": ord("l"), "hard": ord("h")}
 _KINDS: dict[int, Kind] = {letter: kind for kind, letter in _LETTERS.items()}
@@ -367,6 +371,27 @@ class _Open:
             found[index] = self.entry(index)
         return found
 
+    def decisive_entries(self) -> Iterable[Entry]:
+        """The entries that `EntryRules` must see. A plain file with a usual name, in order between
+        two such files of its folder, breaks a rule only if these do."""
+        names, last = self._paths, len(self) - 1
+        is_short = 4 * max(map(len, names)) < paths.LINUX_PATH_BYTES_MAX
+        is_in_range = max(self._modes) <= MODE_MASK and max(self._sizes) <= SIZE_BYTES_MAX
+        if not (is_short and is_in_range) or 2 * len(self._more) > last:
+            return self.entries()
+        matches = map(_USUAL_PATH.fullmatch, names)
+        folders: list[str | int] = [
+            found[1] if found and kind == _LETTERS["file"] and index not in self._more else index
+            for index, (kind, found) in enumerate(zip(self._kinds, matches, strict=True))
+        ]
+        return (
+            self.entry(index)
+            for index, folder in enumerate(folders)
+            if index in (0, last)
+            or not folders[index - 1] == folder == folders[index + 1]
+            or not names[index - 1] < names[index] < names[index + 1]
+        )
+
     def find(self, path: str) -> int:
         """Index of a path, -1 if it is not here."""
         try:
@@ -495,9 +520,9 @@ class BlockListing(Sequence[Entry]):
         for number, block in enumerate(self.blocks):
             opened = _Open(block, min(left_bytes, BLOCK_BYTES_MAX))
             left_bytes += BLOCKS_BYTES_PER_ENTRY * len(opened) - opened.unpacked_bytes
-            for index, entry in enumerate(opened.entries()):
-                if index == 0 and encoded(entry.path) != block.first:
-                    return f"block {number} does not begin with the path in its header"
+            if encoded(opened.entry(0).path) != block.first:
+                return f"block {number} does not begin with the path in its header"
+            for entry in opened.decisive_entries():
                 if rule := checker.broken(entry):
                     return f"path {entry.path[:200]!r}: {rule}"
         return ""

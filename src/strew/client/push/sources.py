@@ -32,7 +32,7 @@ from strew.content.reference import Name
 from strew.errors import NotFoundError
 from strew.security.trust.signing import Signatory
 from strew.settings.settings import Settings
-from strew.store.ingest.scanning import size_of
+from strew.store.ingest.scanning import SIZED_MAX, size_of
 from strew.store.system.textfile import expanded
 from strew.tasks import Tasks, in_detached_thread
 
@@ -160,6 +160,8 @@ async def local_source(
                 early.start(upload_unhashed(settings, notice, path, kept, folder / "unhashed"))
             async with ingested(path, folder / "store", out, kept, known=known) as ingest:
                 await early.aclose()
+                if len(ingest.manifest.entries) > SIZED_MAX:
+                    await allowed(path.absolute(), ingest.manifest.size_bytes)
                 async with last_push(settings, name.name, ingest, request, kept) as last:
                     yield partial(_deliver_local, settings, ingest, last, notice.given_s, out)
 

@@ -51,7 +51,7 @@ _READER_TRIES = 3
 
 
 class OldVersion(NamedTuple):
-    """A replaced version beside its target. `name`: the hidden one; `shared`: sorted inodes of the
+    """A replaced version beside its target. `name`: the hidden one; `shared`: the inodes of the
     files that the next version has too."""
 
     name: str

@@ -37,6 +37,7 @@ from strew.store.system.room import UNLIMITED, Promise, Room, allocated_bytes, b
 from strew.store.system.signatures import (
     SIGNATURE_WORDS,
     is_signed,
+    sign,
     signature_of,
     unsign,
 )
@@ -46,9 +47,6 @@ _owners = itertools.count()
 _READ = os.O_RDONLY | OPEN_SAFELY
 _WRITE = os.O_RDWR | OPEN_SAFELY
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
-
-
-_NO_SIGNATURE = (0,) * SIGNATURE_WORDS
 
 
 class Files:
@@ -283,18 +281,15 @@ class Files:
         """The current signatures of all files, to detect later changes."""
         if not self.is_tree:
             return array("Q", signature_of(self.stat_root()))
-        words = array("Q")
+        words = array("Q", bytes(8 * SIGNATURE_WORDS * len(manifest.entries)))
         root_fd = self.open_folder("")
         folders = OpenFolders(root_fd)
         try:
-            for entry in manifest.entries:
+            for index, entry in enumerate(manifest.entries):
                 if entry.kind in ("file", "hard"):
                     folder, _, name = entry.path.rpartition("/")
-                    folder_fd = folders.open(folder)
-                    status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
-                    words.extend(signature_of(status))
-                else:
-                    words.extend(_NO_SIGNATURE)
+                    status = os.stat(name, dir_fd=folders.open(folder), follow_symlinks=False)
+                    sign(words, index, status)
         finally:
             folders.close()
             os.close(root_fd)
@@ -498,8 +493,8 @@ class Placement(Files):
         return True
 
     def shared_inodes(self) -> "array[int]":
-        """Inodes of all shared files, in order."""
-        return array("Q", sorted(filter(None, (self.shared or ())[1::SIGNATURE_WORDS])))
+        """Inodes of all shared files."""
+        return array("Q", filter(None, (self.shared or ())[1::SIGNATURE_WORDS]))
 
     def _patch(
         self, manifest: Manifest, entry_index: int, piece: memoryview, inside_bytes: int

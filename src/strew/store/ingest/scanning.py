@@ -54,6 +54,9 @@ from strew.store.system.signatures import SIGNATURE_WORDS, WORD, interleaved
 LISTED_MAX = 20
 """The most paths that one error names."""
 
+SIZED_MAX = 10_000
+"""The most entries whose sizes are added up before a folder is scanned."""
+
 IDENTITY_WORDS = 4
 """The number of words in a file's identity: the time of its last modification, its inode,
 its size, and the time of its last change."""
@@ -576,15 +579,16 @@ def _is_folder(entry: os.DirEntry[str], *, follows_links: bool) -> bool:
 
 def size_of(path: Path, kept: KeptAttributes = PLAIN) -> int | None:
     """Size of a file, or of the selected files in a folder; None if it cannot be read, which fails
-    later with a better message."""
+    later with a better message. Of a folder with more than SIZED_MAX entries it is a part."""
     try:
         if not path.is_dir():
             return _stored_bytes(path.stat())
         size_bytes, folders = 0, [(os.fspath(path), kept.selection.top())]
-        kept = replace(kept, follows_links=False)
-        while folders:
+        kept, left = replace(kept, follows_links=False), SIZED_MAX
+        while folders and left:
             folder, match = folders.pop()
-            for name in _selected_in(folder, match, kept)[0]:
+            for name in islice(_selected_in(folder, match, kept)[0], left):
+                left -= 1
                 status = os.lstat(f"{folder}/{name}")
                 if stat.S_ISDIR(status.st_mode):
                     folders.append((f"{folder}/{name}", match.below(name, is_folder=True)))

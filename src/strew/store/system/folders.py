@@ -98,12 +98,12 @@ def walk(
     read; without it the OSError is raised."""
     with os.scandir(folder_fd) as listing:
         entries = list(listing)
-    folders = []
+    folders, prefix = [], join(path, "")
     for entry in entries:
         if entry.is_dir(follow_symlinks=False):
             folders.append(entry)
         else:
-            yield folder_fd, entry, join(path, entry.name)
+            yield folder_fd, entry, prefix + entry.name
     for entry in folders:
         below = join(path, entry.name)
         try:

@@ -21,7 +21,8 @@ def signature_of(status: os.stat_result) -> tuple[int, int, int]:
 def sign(words: "array[int]", entry_index: int, status: os.stat_result) -> None:
     """Store the signature of a file."""
     start = entry_index * SIGNATURE_WORDS
-    words[start], words[start + 1], words[start + 2] = signature_of(status)
+    words[start] = status.st_mtime_ns & WORD
+    words[start + 1], words[start + 2] = status.st_ino, status.st_size
 
 
 def unsign(words: "array[int]", entry_index: int) -> None:

@@ -15,6 +15,7 @@ import os
 import stat
 from array import array
 from collections.abc import Container, Iterable
+from itertools import compress, count
 from typing import Protocol
 
 from strew.content.bitfield import Bitfield
@@ -26,7 +27,7 @@ from strew.errors import NotFoundError
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.placement import Files
 from strew.store.system.folders import OpenFolders
-from strew.store.system.signatures import SIGNATURE_WORDS, sign
+from strew.store.system.signatures import SIGNATURE_WORDS, is_signed, sign
 from strew.store.target.changes import Changes
 from strew.store.target.mark import mark_at
 
@@ -48,7 +49,11 @@ class Linker(Protocol):
     shared_at: Files | None = None
     """Where the shared files are read, if `link` leaves them there."""
     staged: Iterable[int] | None = None
-    """The entries that the `.part` gets, in order and with their folders; None for all."""
+    """The entries that the `.part` gets first, in order and with their folders; None for all."""
+
+    def link_unstaged(self, root_fd: int) -> list[int]:
+        """Link the files that are not `staged`. Returns those that `link` must be asked for."""
+        return []
 
     def link(self, index: int, entry: Entry, folder_fd: int, *, replaces: bool = False) -> bool:
         """Link a file into an open folder of the new version; False if it must be created.
@@ -98,6 +103,34 @@ class FileLinker(Linker):
         self._root_fd = old.placement.open_folder("")
         self._folders = OpenFolders(self._root_fd)
         self._user = os.geteuid()
+        if self._changes and old.signatures is not None:
+            self.staged = array("I", compress(count(), (n <= 0 for n in self._compared.files)))
+
+    def link_unstaged(self, root_fd: int) -> list[int]:
+        """This is `link` for the usual case, in one loop: it runs for each unchanged file."""
+        if self.staged is None or (before := self._old_copy.signatures) is None:
+            return []
+        left, folder, old_fd, new_fd = [], None, -1, -1
+        with contextlib.closing(OpenFolders(root_fd)) as new_folders:
+            for index, known, entry in zip(count(), self._compared.files, self._manifest.entries):
+                if known <= 0:
+                    continue
+                parent, _, name = entry.path.rpartition("/")
+                try:
+                    if parent != folder:
+                        folder = None
+                        old_fd, new_fd = self._folders.open(parent), new_folders.open(parent)
+                        folder = parent
+                    status = os.stat(name, dir_fd=old_fd, follow_symlinks=False)
+                    is_intact = is_signed(before, known - 1, status) and self._fits(entry, status)
+                    is_linked = is_intact and link_same(old_fd, name, new_fd, name)
+                except OSError:
+                    is_linked = False
+                if is_linked:
+                    sign(self.signatures, index, status)
+                else:
+                    left.append(index)
+        return left
 
     def _find_likely(self, old: LocalCopy) -> set[int]:
         """Compare the large files of which the manifests do not say that they are unchanged, and
@@ -129,8 +162,7 @@ class FileLinker(Linker):
     def link(self, index: int, entry: Entry, folder_fd: int, *, replaces: bool = False) -> bool:
         link = self._link_elsewhere if index in self._elsewhere else self._link_old
         try:
-            is_plain = entry.owner is None and not entry.attributes
-            if is_plain and (status := link(index, entry, folder_fd, replaces)) is not None:
+            if (status := link(index, entry, folder_fd, replaces)) is not None:
                 sign(self.signatures, index, status)
                 return True
         except (OSError, NotFoundError):
@@ -170,7 +202,11 @@ class FileLinker(Linker):
 
     def _fits(self, entry: Entry, status: os.stat_result) -> bool:
         return (
-            stat.S_IMODE(status.st_mode) == entry.mode & MODE_MASK and status.st_uid == self._user
+            stat.S_IMODE(status.st_mode) == entry.mode & MODE_MASK
+            and status.st_uid == self._user
+            and status.st_size == entry.size_bytes
+            and entry.owner is None
+            and not entry.attributes
         )
 
     def expects(self, index: int) -> bool:

@@ -131,10 +131,10 @@ class Mark:
         has_times = manifest.root.time_ns is not None
         stamps = array("Q", [_stamp("root", ""), _stamp("name", manifest.name)])
         stamps.extend((_stamp("artifact", ""), _stamp("artifact", manifest.id)))
-        for index, entry in enumerate(manifest.entries):
+        columns = (signatures[word::SIGNATURE_WORDS] for word in range(SIGNATURE_WORDS))
+        rows = zip(itertools.count(), manifest.entries, *columns)
+        for index, entry, time_ns, inode, size_bytes in rows:
             if entry.kind in ("file", "hard"):
-                start = index * SIGNATURE_WORDS
-                time_ns, inode, size_bytes = signatures[start : start + SIGNATURE_WORDS]
                 if (
                     entry.kind == "file"
                     and have is not None

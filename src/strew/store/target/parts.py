@@ -250,6 +250,8 @@ def _open_in(
                 remove_in(root_fd, copy_name(manifest))
             only = linker.staged if linker is not None else None
             shape.create_files(root_fd, manifest, has_file, is_resumed=resumed, only=only)
+            if linker is not None and (left := linker.link_unstaged(root_fd)):
+                shape.create_files(root_fd, manifest, has_file, is_resumed=resumed, only=left)
     return inode, *(loaded or (ClaimList.create(folder_fd, claims, inode, count), bytes(count)))
 
 

@@ -36,7 +36,7 @@ from strew.store.system.usage import is_used
 from strew.store.target import hidden
 from strew.store.target.changes import Changes
 from strew.store.target.mark import Mark
-from strew.store.target.user_files import SortedInodes, UserFiles, delete_ours, delete_ours_at
+from strew.store.target.user_files import UserFiles, delete_ours, delete_ours_at
 
 
 def take_place(
@@ -120,7 +120,7 @@ def delete_old(
         contextlib.suppress(FileNotFoundError, NotADirectoryError),
         folder_of(root) as (folder_fd, name),
     ):
-        kind, shared = kind_in(folder_fd, old.name), SortedInodes(old.shared)
+        kind, shared = kind_in(folder_fd, old.name), frozenset(old.shared or ())
         changes = Changes(Mark.read(folder_fd, old.name, name))
         if kind == "dir" and is_used(os.path.join(os.path.dirname(root), old.name), None, shared):
             raise BlockingIOError(errno.EBUSY, "a program or container uses it")

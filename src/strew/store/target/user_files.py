@@ -11,10 +11,7 @@ import errno
 import itertools
 import os
 import stat
-from array import array
-from bisect import bisect_left
 from collections.abc import Callable, Container
-from typing import Any
 
 from strew.content.manifest import Manifest
 from strew.store.system.folders import (
@@ -207,12 +204,14 @@ def delete_ours(
     for parent_fd, entry, path in walk(folder_fd, unlocks=True):
         if is_over():
             raise InterruptedError
-        with contextlib.suppress(FileNotFoundError):
+        try:
             if entry.is_dir(follow_symlinks=False):
                 if changes.is_ours(parent_fd, entry.name, path):
                     remove_empty(parent_fd, entry.name)
             elif entry.inode() in shared or changes.is_ours(parent_fd, entry.name, path):
                 os.unlink(entry.name, dir_fd=parent_fd)
+        except FileNotFoundError:
+            continue
 
 
 def delete_installed(folder_fd: int, name: str, changes: Changes) -> tuple[str, ...]:
@@ -286,17 +285,6 @@ def mark_as_found(root: str) -> None:
     with contextlib.suppress(OSError), folder_of(root) as (folder_fd, name):
         if Mark.read(folder_fd, name, name) is None:
             Mark().write(folder_fd, name, name)
-
-
-class SortedInodes:
-    """A set of inodes that takes 8 bytes for each."""
-
-    def __init__(self, inodes: "array[int] | None") -> None:
-        self._inodes = inodes or array("Q")
-
-    def __contains__(self, inode: Any) -> bool:
-        position = bisect_left(self._inodes, inode)
-        return position < len(self._inodes) and self._inodes[position] == inode
 
 
 def _has_path(manifest: Manifest, path: str) -> bool:
