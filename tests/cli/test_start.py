@@ -18,6 +18,10 @@ NEVER = {
     "structlog",
     "psycopg",
     "botocore",
+    "anycrc",
+    "azure",
+    "google.auth",
+    "requests",
     "opentelemetry",
     "strew_experiments",
 }

@@ -178,3 +178,16 @@ def _broken_length_rule(name: str) -> str:
     if len(name) * 4 > COMPONENT_BYTES_MAX and len(name.encode()) > COMPONENT_BYTES_MAX:
         return f"a name may have at most {COMPONENT_BYTES_MAX} bytes"
     return ""
+
+
+def leads_out(path: str, target: str) -> bool:
+    """Whether a relative link leads out of the published folder. An absolute one names something of
+    the machine, such as /usr/bin/python3, and is kept."""
+    if target.startswith("/"):
+        return False
+    depth = path.count("/")
+    for step in target.split("/"):
+        depth += {"..": -1, ".": 0, "": 0}.get(step, 1)
+        if depth < 0:
+            return True
+    return False

@@ -260,6 +260,7 @@ async def test_the_code_has_all_that_a_host_may_import() -> None:
         "rich",
         "psycopg",
         "obstore",
+        *("anycrc", "azure", "botocore", "google", "msal", "requests"),
         "strew_experiments",
     }
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import gzip
 import hashlib
 import os
@@ -9,7 +10,7 @@ import random
 import re
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from itertools import product
@@ -24,14 +25,22 @@ from multidict import CIMultiDict
 from yarl import URL
 
 from strew.content.selection import EVERYTHING, Selection
-from strew.errors import DeniedError, NotFoundError, StrewError, UsageError
+from strew.errors import (
+    DeniedError,
+    InputChangedError,
+    IntegrityError,
+    NotFoundError,
+    StrewError,
+    UsageError,
+)
 from strew.limits.backoff import Backoff
 from strew.mirrors.sources import buckets, object_stores, retries
 from strew.mirrors.sources.buckets import Buckets
+from strew.mirrors.sources.checksums import Checksum
 from strew.mirrors.sources.kept import SAMPLED_ONE_IN
 from strew.mirrors.sources.remote import Remote
 from strew.mirrors.sources.upstream import Allowed
-from tests.mirrors.sources.test_buckets import KEYS, az, endpoint, gs
+from tests.mirrors.sources.test_buckets import KEYS, az, endpoint, gs, put_at
 from tests.mirrors.sources.test_cloud_settings import own_environment
 from tests.mirrors.sources.test_resuming import node_in
 
@@ -44,8 +53,8 @@ FILES = {"a b+%41é": b"odd", "empty": b"", "sub/c": b"c" * 2000, "w.bin": LARGE
 
 Real = tuple[Any, dict[str, str]]
 
-Tree = dict[str, bytes | None]
-"""The bytes of each file by its path; None for a folder without files."""
+Tree = dict[str, bytes | str | None]
+"""The bytes of a file or the target of a link by its path; None for a folder without files."""
 
 
 @dataclass
@@ -117,9 +126,14 @@ class Bucket(NamedTuple):
             remote = await reader.remote(self.address(below), selection)
             async with aclosing(remote), aclosing(remote.read()) as pieces:
                 content = b"".join([piece async for piece in pieces])
+        verifier = remote.verifier()
+        verifier.update(content)
+        verifier.finish()
         tree: Tree = {}
         for entry in remote.entries:
-            if entry.kind == "file":
+            if entry.kind == "link":
+                tree[entry.path] = entry.target
+            elif entry.kind == "file":
                 tree[entry.path], content = content[: entry.size_bytes], content[entry.size_bytes :]
             elif not any(other.path.startswith(f"{entry.path}/") for other in remote.entries):
                 tree[entry.path] = None
@@ -373,7 +387,7 @@ async def test_a_store_that_answers_a_range_with_200(bucket: Bucket, has_ranges:
     bucket.put({"w": LARGE})
     bucket.relay.change = change
     assert (await bucket.read("/"))[0] == {"w": LARGE}
-    assert (len(bucket.relay.seen) > 2) == has_ranges
+    assert (sum(bool(span) for *_, span in bucket.relay.seen) > 1) == has_ranges
 
 
 @pytest.mark.parametrize("real", ["gs"], indirect=True)
@@ -387,6 +401,8 @@ async def test_an_object_that_google_would_unpack_arrives_as_it_is_stored(bucket
         if "gzip" not in request.headers["Accept-Encoding"]:
             return Answer(200, body=LARGE)
         answer.headers["Content-Encoding"] = "gzip"
+        if request.method == "HEAD":
+            answer.headers["x-goog-stored-content-length"] = answer.headers.pop("Content-Length")
         return answer
 
     bucket.put({"w": packed})
@@ -450,6 +466,7 @@ async def test_an_object_that_changes_during_a_push_costs_no_other_one(
     def change(request: web.BaseRequest, real: Answer) -> Answer:
         if request.path.endswith("/b"):
             real.headers["ETag"] = '"another"'
+            real.headers["Last-Modified"] = "Thu, 01 Jan 2099 00:00:00 GMT"
         return real
 
     files = {name: random.Random(name).randbytes(200_000) for name in "abcde"}
@@ -463,11 +480,217 @@ async def test_an_object_that_changes_during_a_push_costs_no_other_one(
     assert read["a"] == read["c"] == 200_000 // SAMPLED_ONE_IN
 
 
+# --- versions and checksums ----------------------------------------------------------------------
+
+
+def damaging(name: str, offset: int) -> Change:
+    """Changes one byte of an object."""
+
+    def change(request: web.BaseRequest, answer: Answer) -> Answer:
+        at = offset - (request.http_range.start or 0)
+        if request.path.endswith(f"/{name}") and 0 <= at < len(answer.body):
+            answer.body = answer.body[:at] + bytes([answer.body[at] ^ 1]) + answer.body[at + 1 :]
+        return answer
+
+    return change
+
+
+def put_with_checksum(bucket: Bucket, path: str, content: bytes, algorithm: str) -> None:
+    """Upload as the tools of AWS do. MinIO refuses a checksum that is wrong."""
+    hasher = Checksum(algorithm, "").hasher()
+    hasher.update(memoryview(content))
+    digest = base64.b64encode(bytes.fromhex(hasher.hexdigest())).decode()
+    url = f"{bucket.relay.store}/data/{bucket.prefix}/{path}"
+    put_at(url, content, f"x-amz-checksum-{algorithm}: {digest}")
+
+
+@each_store
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("content", [b"small", LARGE], ids=["whole", "ranges"])
+async def test_a_damaged_object_is_refused(bucket: Bucket, content: bytes) -> None:
+    bucket.put({"a": b"1", "w": content})
+    bucket.relay.change = damaging("w", len(content) - 1)
+    for below in ("/", "/w"):
+        with pytest.raises(IntegrityError, match="'w' is md5:"):
+            await bucket.read(below)
+
+
+@pytest.mark.parametrize("algorithm", ["crc32", "crc32c", "crc64nvme", "sha1", "sha256"])
+async def test_the_checksum_of_an_upload_is_compared(bucket: Bucket, algorithm: str) -> None:
+    def change(request: web.BaseRequest, answer: Answer) -> Answer:
+        answer.headers["Server"] = "another"  # whose ETags mean nothing
+        return damaging("w", 300_000)(request, answer)
+
+    put_with_checksum(bucket, "w", LARGE, algorithm)
+    assert (await bucket.read("/"))[0] == {"w": LARGE}
+    bucket.relay.change = change
+    with pytest.raises(IntegrityError, match=f"'w' is {algorithm}:"):
+        await bucket.read("/")
+
+
+@pytest.mark.slow
+@each_store
+async def test_an_object_that_was_uploaded_in_parts_is_read(bucket: Bucket) -> None:
+    bucket.put({"w": (content := LARGE * 15)}, use_multipart=True)
+    tree, remote = await bucket.read("/")
+    assert tree == {"w": content} and remote.files[0].expected.stated.checksum is None
+
+
+@pytest.mark.slow
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("ends_first", ["", "/b", "/c"], ids=["at once", "within", "behind"])
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_damaged_object_is_neither_published_nor_remembered(
+    bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ends_first: str, restarts: bool
+) -> None:
+    """The reading that got the wrong byte may have ended before it could compare the checksum."""
+
+    def change(request: web.BaseRequest, answer: Answer) -> Answer:
+        is_late = (request.http_range.start or 0) > 2_000_000
+        if ends_first and request.path.endswith(ends_first) and is_late:
+            return refusal(500, "InternalError")
+        return damaging("b", 100_001)(request, answer)
+
+    files = {name: random.Random(name).randbytes(3_000_000) for name in "abc"}
+    bucket.put(files)
+    async with AsyncExitStack() as stack:
+        node = await stack.enter_async_context(node_in(tmp_path / "data", monkeypatch))
+        bucket.relay.change = change
+        report = await node.push(bucket.address("/"))
+        assert report.stage == "failed"
+        if restarts:
+            await stack.aclose()
+            node = await stack.enter_async_context(node_in(tmp_path / "data", monkeypatch))
+        bucket.relay.change = lambda _, real: real
+        if ends_first == "/b":
+            assert "answered 500" in report.reason
+            report = await node.push(bucket.address("/"))
+        assert (report.code, "'b' is md5:" in report.reason) == (IntegrityError.code, True)
+        is_same = await node.published(bucket.address("/")) == b"".join(files.values())
+        assert is_same
+
+
+@pytest.mark.parametrize("may_name_versions", [True, False])
+async def test_the_version_that_was_looked_up_is_read(
+    bucket: Bucket, may_name_versions: bool
+) -> None:
+    def change(request: web.BaseRequest, answer: Answer) -> Answer:
+        if request.method == "HEAD":
+            store.put("w", LARGE[::-1])
+        is_refused = "versionId" in request.query and not may_name_versions
+        return refusal(403, "AccessDenied") if is_refused else answer
+
+    name, stores = f"versions-{may_name_versions:d}", pytest.importorskip("obstore.store")
+    put_at(url := f"{bucket.relay.store}/{name}")
+    enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+    put_at(f"{url}?versioning=", enabled.encode())
+    options = {"endpoint": str(bucket.relay.store), "client_options": {"allow_http": True}}
+    store = stores.S3Store(name, **options, **KEYS)
+    store.put("w", LARGE)
+    bucket.relay.change = change
+    async with aclosing(Buckets(Allowed(["127.0.0.1"]))) as reader:
+        remote = await reader.remote(f"s3://{name}/w")
+        with nullcontext() if may_name_versions else pytest.raises(InputChangedError):
+            assert b"".join([piece async for piece in remote.read()]) == LARGE
+
+
+@pytest.mark.parametrize("real", ["gs"], indirect=True)
+async def test_the_cache_of_google_does_not_give_an_old_object(bucket: Bucket) -> None:
+    """Google's cache may ignore what a request says about caching."""
+    cached: dict[str, Answer] = {}
+
+    def change(request: web.BaseRequest, answer: Answer) -> Answer:
+        if "prefix" in request.query:
+            generation = b"<Generation>%d</Generation><Size>" % len(bucket.relay.seen)
+            return replace(answer, body=answer.body.replace(b"<Size>", generation))
+        if (name := f"{request.method} {request.raw_path}") in cached:
+            cached[name].headers["Age"] = "600"
+        return replace(cached.setdefault(name, answer))
+
+    bucket.relay.change = change
+    for content in (b"old", b"new", b"newer"):
+        bucket.put({"w": content})
+        assert (await bucket.read("/w"))[0] == (await bucket.read("/"))[0] == {"w": content}
+        assert "?generation=" in bucket.relay.seen[-1][1]
+
+
+@pytest.mark.parametrize("content", [b"small", LARGE], ids=["whole", "ranges"])
+async def test_a_gateway_may_have_other_etags_in_its_lists(bucket: Bucket, content: bytes) -> None:
+    def change(request: web.BaseRequest, answer: Answer, replaces: bool = False) -> Answer:
+        if not request.query:
+            answer.headers["ETag"] = answer.headers["ETag"].replace('"', '"0x', 1)
+        elif replaces:
+            bucket.put({"w": content[::-1]})
+        return answer
+
+    bucket.put({"w": content})
+    bucket.relay.change = change
+    assert (await bucket.read("/"))[0] == {"w": content}
+    bucket.relay.change = partial(change, replaces=True)
+    with pytest.raises(InputChangedError):
+        await bucket.read("/")
+
+
+async def test_only_selected_objects_count_for_the_limit(
+    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in ("buckets", "remote"):
+        monkeypatch.setattr(f"strew.mirrors.sources.{module}.FILES_MAX", 2)
+    bucket.put(dict.fromkeys("abcd", b"1"))
+    assert (await bucket.read("/", Selection.of("d", None)))[0] == {"d": b"1"}
+    with pytest.raises(UsageError, match="more than 2 files"):
+        await bucket.read("/")
+
+
+# --- links ---------------------------------------------------------------------------------------
+
+
+def put_link(bucket: Bucket, path: str, target: str) -> None:
+    """Write a link as blobfuse or gcsfuse does. MinIO gives metadata the prefix of S3."""
+
+    def change(_request: web.BaseRequest, answer: Answer) -> Answer:
+        headers = answer.headers.items()
+        renamed = ((name.lower().replace("amz-meta", "goog-meta"), text) for name, text in headers)
+        return replace(answer, headers=CIMultiDict(renamed))
+
+    if bucket.scheme == "az":
+        bucket.put({path: target.encode()}, attributes={"is_symlink": "true"})
+    else:
+        bucket.put({path: b""}, attributes={"gcsfuse_symlink_target": target})
+        bucket.relay.change = change
+
+
+@pytest.mark.parametrize("real", ["gs", "az"], indirect=True)
+async def test_a_link_stays_a_link(bucket: Bucket) -> None:
+    files, marks = {"blobs/a": b"1", "empty": b""}, set()
+    bucket.put(files)
+    for target in ("../blobs/a", "../blobs/b"):
+        put_link(bucket, "new/w", target)
+        tree, remote = await bucket.read("/")
+        assert tree == files | {"new/w": target} and not remote.released_mark
+        marks.add(remote.mark)
+    assert len(marks) == 2
+    with pytest.raises(UsageError, match=r"is a link to '\.\./blobs/b'"):
+        await bucket.read("/new/w")
+    with pytest.raises(UsageError, match="links out of the folder"):
+        await bucket.read("/new/")
+    put_link(bucket, "out", "..")
+    assert "out" not in (await bucket.read("/", Selection.of(None, "out")))[0]
+
+
+@pytest.mark.parametrize("real", ["az"], indirect=True)
+@pytest.mark.parametrize("target", [b"", b"a\0b", b"\xff", b"a" * 5000], ids=range(4))
+async def test_a_link_needs_a_valid_target(bucket: Bucket, target: bytes) -> None:
+    bucket.put({"w": target}, attributes={"is_symlink": "true"})
+    with pytest.raises(UsageError, match="without a valid target"):
+        await bucket.read("/")
+
+
 def bytes_asked_for(relay: Relay, size_bytes: int) -> Counter[str]:
     """How much was requested of each object, if all have this size."""
     asked = Counter[str]()
-    for _, path, span in relay.seen:
-        if "prefix=" not in path:
+    for method, path, span in relay.seen:
+        if method == "GET" and "prefix=" not in path:
             first, _, last = span.removeprefix("bytes=").partition("-")
             asked[path.rpartition("/")[2]] += int(last or size_bytes - 1) + 1 - int(first or 0)
     return asked

@@ -89,14 +89,14 @@ def _filled(url: str) -> bool:
         obstore.put(store, f"x/{path}", content)
     obstore.put(store, "x/logs_$folder$", b"")
     for folder in ("x/", "x/weights/", "x/cache/"):  # the library cannot make such keys
-        _put(f"{url}/models/{folder}")
+        put_at(f"{url}/models/{folder}")
     return True
 
 
-def _put(url: str, text: str = "") -> None:
-    words = ["curl", "-sSf", "-X", "PUT", "-d", text, "--aws-sigv4", "aws:amz:us-east-1:s3"]
+def put_at(url: str, body: bytes = b"", header: str = "Content-Type: text/plain") -> None:
+    words = ["-sSf", "-X", "PUT", "--data-binary", "@-", "--aws-sigv4", "aws:amz:us-east-1:s3"]
     words += ["-u", ":".join(KEYS.values()), "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
-    subprocess.run([*words, "-H", "Content-Type: text/plain", url], check=True)
+    subprocess.run([program("curl"), *words, "-H", header, url], input=body, check=True)
 
 
 @pytest.fixture(scope="module")
@@ -106,8 +106,9 @@ def gs(endpoint: str) -> tuple[Any, dict[str, str]]:
 
     public = {"Effect": "Allow", "Principal": "*", "Action": ["s3:GetObject", "s3:ListBucket"]}
     public["Resource"] = ["arn:aws:s3:::data", "arn:aws:s3:::data/*"]
-    _put(f"{endpoint}/data")
-    _put(f"{endpoint}/data?policy=", json.dumps({"Version": "2012-10-17", "Statement": [public]}))
+    put_at(f"{endpoint}/data")
+    policy = json.dumps({"Version": "2012-10-17", "Statement": [public]})
+    put_at(f"{endpoint}/data?policy=", policy.encode())
     store = S3Store("data", endpoint=endpoint, client_options={"allow_http": True}, **KEYS)
     return store, {"STORAGE_EMULATOR_HOST": endpoint}
 

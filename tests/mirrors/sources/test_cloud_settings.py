@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-import base64
 import json
 import os
 import random
 import re
 import ssl
-import sys
-import threading
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from pathlib import Path
@@ -22,14 +18,14 @@ from unittest import mock
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from yarl import URL
 
+from strew import clocks
 from strew.errors import ConfigurationError, DeniedError, StrewError
-from strew.mirrors.sources import aws, object_stores
+from strew.mirrors.sources import credentials
 from strew.mirrors.sources.buckets import Buckets, access_to
 from strew.mirrors.sources.remote import Remote
+from strew.mirrors.sources.retries import SourceRefused
 from strew.mirrors.sources.upstream import Allowed
 from tests.security.certificates.issued import Issuer
 
@@ -48,12 +44,22 @@ def own_environment(tmp_path: Path) -> Iterator[None]:
     (tmp_path / ".aws").mkdir()
     environ = {"HOME": str(tmp_path), "PATH": str(tmp_path), "AWS_EC2_METADATA_DISABLED": "true"}
     environ |= {"GCE_METADATA_HOST": NOWHERE, "GCE_METADATA_IP": NOWHERE}
-    environ |= dict.fromkeys(("AWS_METADATA_ENDPOINT", "AZURE_MSI_ENDPOINT"), f"http://{NOWHERE}")
+    endpoints = ("AWS_METADATA_ENDPOINT", "AZURE_MSI_ENDPOINT", "AZURE_AUTHORITY_HOST")
+    environ |= dict.fromkeys((*endpoints, "AZURE_POD_IDENTITY_AUTHORITY_HOST"), f"http://{NOWHERE}")
     with (
         mock.patch.dict(os.environ, environ, clear=True),
         mock.patch.object(botocore_session, "create_loader", shared_loader),
     ):
         yield
+
+
+def granted(token: str) -> web.Response:
+    """A token in the forms of OAuth, of Google's impersonation, and of the agent of AWS."""
+    ends = "2099-01-01T00:00:00Z"
+    fields = {"access_token": token, "expires_in": 3600, "expires_on": "4000000000"}
+    fields |= {"accessToken": token, "expireTime": ends}
+    fields |= {"AccessKeyId": "a", "SecretAccessKey": "b", "Token": token, "Expiration": ends}
+    return web.json_response(fields)
 
 
 class Store:
@@ -65,13 +71,13 @@ class Store:
         self.forms: list[tuple[web.BaseRequest, dict[str, Any]]] = []
         """The requests for tokens."""
         self.answer: Callable[[web.BaseRequest], web.Response | None] = lambda _: None
+        self.grant: Callable[[web.BaseRequest], web.Response] = lambda _: granted("issued")
 
     async def handle(self, request: web.BaseRequest) -> web.Response:
         self.seen.append(request)
-        if "token" in request.path:
+        if "token" in request.path.lower():
             self.forms.append((request, dict(await request.post())))
-            expires = {"expires_in": 3600, "expires_on": "4000000000"}
-            return web.json_response({"access_token": "issued", **expires})
+            return self.grant(request)
         headers = {"ETag": '"1"', "Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"}
         answer = self.answer(request)
         return web.Response(body=b"content", headers=headers) if answer is None else answer
@@ -97,8 +103,12 @@ async def look_up(address: str) -> Remote:
 async def signed_head(address: str, below: str) -> tuple[str, dict[str, str]]:
     """The URL and the headers of a request for what is below the URL of a bucket."""
     access, headers = access_to(address), dict[str, str]()
-    signer = await access.log_in(mock.Mock())
+    signer = access.log_in()
     return str(signer.sign("HEAD", URL(access.url + below, encoded=True), headers)), headers
+
+
+def refusal(status: int, code: str, more: str = "") -> web.Response:
+    return web.Response(status=status, text=f"<Error><Code>{code}</Code>{more}</Error>")
 
 
 def printing(path: Path, **values: object) -> Path:
@@ -120,7 +130,7 @@ def draw_settings(chance: random.Random, home: Path) -> None:
         return [choice for choice in choices if chance.random() < 0.25]
 
     config = ["[services own]\ns3 =\n  endpoint_url = https://services.test/below"]
-    credentials = []
+    keys = []
     for name in ("default", "work"):
         region = chance.choice(("eu-west-1", "us-east-1", "cn-north-1", "aws-global"))
         config += ["[default]" if name == "default" else f"[profile {name}]"]
@@ -134,9 +144,9 @@ def draw_settings(chance: random.Random, home: Path) -> None:
             f"credential_process = {printing_keys(home / name, name, SessionToken='printed')}",
         )
         config += [f"s3 =\n  addressing_style = {chance.choice(('auto', 'path', 'virtual'))}"]
-        credentials += some(f"[{name}]\naws_access_key_id = file-{name}\naws_secret_access_key = x")
+        keys += some(f"[{name}]\naws_access_key_id = file-{name}\naws_secret_access_key = x")
     (home / ".aws/config").write_text("\n".join(config))
-    (home / ".aws/credentials").write_text("\n".join(credentials))
+    (home / ".aws/credentials").write_text("\n".join(keys))
     for variables in some(
         KEYS,
         {"AWS_SESSION_TOKEN": "exported"},
@@ -209,6 +219,18 @@ async def test_a_bucket_in_another_region_is_found(store: Store, status: int) ->
     assert (await look_up("s3://models/a")).size_bytes == len("content")
 
 
+async def test_a_region_that_only_the_body_of_an_error_names_is_followed(store: Store) -> None:
+    def answer(request: web.BaseRequest) -> web.Response:
+        if "/eu-west-1/" not in request.headers["Authorization"]:
+            return refusal(400, "AuthorizationHeaderMalformed", "<Region>eu-west-1</Region>")
+        row = "<Contents><Key>m/a</Key><Size>7</Size></Contents>"
+        return web.Response(text=f"<ListBucketResult>{row}</ListBucketResult>")
+
+    store.answer = answer
+    os.environ.update(KEYS, AWS_ENDPOINT_URL=store.url)
+    assert (await look_up("s3://models/m/")).size_bytes == 7
+
+
 async def test_an_endpoint_without_tls_is_reached_through_the_proxy(store: Store) -> None:
     proxy = store.url.replace("//", "//user:word@")
     os.environ.update(KEYS, AWS_ENDPOINT_URL="http://store.test:9000", HTTP_PROXY=proxy)
@@ -261,17 +283,49 @@ async def test_a_role_needs_neither_a_region_nor_the_command(store: Store, tmp_p
 async def test_credentials_are_renewed_before_they_expire(
     store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(aws, "CREDENTIALS_LAST_S", 0.0)
     os.environ["AWS_ENDPOINT_URL"] = store.url
-    soon = (datetime.now(UTC) + timedelta(minutes=8)).isoformat()
+    later = (datetime.now(UTC) + timedelta(hours=1)).isoformat()
     (tmp_path / ".aws/config").write_text(f"[default]\ncredential_process = {tmp_path}/keys")
-    printing_keys(tmp_path / "keys", "first", Expiration=soon)
+    printing_keys(tmp_path / "keys", "first", Expiration=later)
     async with aclosing(Buckets(Allowed(["127.0.0.1", "store.test"]))) as buckets:
         remote = await buckets.remote("s3://models/a")
-        printing_keys(tmp_path / "keys", "second", Expiration=soon)
+        printing_keys(tmp_path / "keys", "second", Expiration=later)
+        now_s = clocks.monotonic_s()
+        monkeypatch.setattr(credentials, "clocks", mock.Mock(monotonic_s=lambda: now_s + 1800))
         assert [piece async for piece in remote.read()] == [b"content"]
     shown = [request.headers["Authorization"] for request in store.seen]
     assert "=first/" in shown[0] and "=second/" in shown[1]
+
+
+@pytest.mark.parametrize("is_rotated", [False, True])
+async def test_refused_keys_are_read_again_once(
+    store: Store, tmp_path: Path, is_rotated: bool
+) -> None:
+    def write(name: str) -> None:
+        keys = f"[default]\naws_access_key_id = {name}\naws_secret_access_key = made-up"
+        (tmp_path / ".aws/credentials").write_text(keys)
+
+    def answer(request: web.BaseRequest) -> web.Response | None:
+        if request.method == "GET" and "=first/" in request.headers["Authorization"]:
+            return refusal(403, "InvalidAccessKeyId")
+        return None
+
+    store.answer, os.environ["AWS_ENDPOINT_URL"] = answer, store.url
+    write("first")
+    async with aclosing(Buckets(Allowed(["127.0.0.1"]))) as buckets:
+        remote = await buckets.remote("s3://models/a")
+        write("second" if is_rotated else "first")
+        with nullcontext() if is_rotated else pytest.raises(DeniedError, match="InvalidAccessKey"):
+            assert [piece async for piece in remote.read()] == [b"content"]
+    assert [request.method for request in store.seen] == ["HEAD", "GET", "GET"]
+
+
+async def test_checksums_are_asked_for_unless_the_settings_say_no(store: Store) -> None:
+    os.environ.update(KEYS, AWS_ENDPOINT_URL=store.url)
+    await look_up("s3://models/a")
+    os.environ["AWS_RESPONSE_CHECKSUM_VALIDATION"] = "when_required"
+    await look_up("s3://models/a")
+    assert [one.headers.get("x-amz-checksum-mode") for one in store.seen] == ["ENABLED", None]
 
 
 async def test_a_directory_bucket_is_read_in_a_session(store: Store) -> None:
@@ -310,132 +364,40 @@ async def test_a_profile_is_never_ignored(store: Store, tmp_path: Path) -> None:
     assert "=command/" in store.seen[0].headers["Authorization"]
 
 
-async def test_credentials_that_never_come_are_reported(
-    store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    ended = threading.Event()
-    monkeypatch.setattr(object_stores, "CREDENTIALS_WITHIN_S", 0.01)
-    monkeypatch.setattr(aws, "_credentials", lambda _: ended.wait(60))
-    os.environ.update(AWS_ENDPOINT_URL=store.url)
-    with pytest.raises(ConfigurationError, match="no credentials within"):
-        await look_up("s3://models/a")
-    ended.set()
-
-
 # --- Google and Azure ----------------------------------------------------------------------------
 
 
-@pytest.mark.slow
-async def test_the_default_credentials_of_google(store: Store, tmp_path: Path) -> None:
-    os.environ["CLOUDSDK_API_ENDPOINT_OVERRIDES_STORAGE"] = f"{store.url}/storage/v1/"
-    with pytest.raises(StrewError, match="no credentials"):
-        await look_up("gs://models/a")
-    os.environ["GCE_METADATA_HOST"] = URL(store.url).authority
-    assert await store.shown_for("gs://models/a") == "Bearer issued"
-
-    os.environ["CLOUDSDK_CONFIG"] = str(tmp_path)
-    (tmp_path / "application_default_credentials.json").write_text('{"type": "external_account"}')
-    with pytest.raises(ConfigurationError, match="'external_account'"):
-        await look_up("gs://models/a")
-    with mock.patch.dict(os.environ, GOOGLE_SKIP_SIGNATURE="true"):
-        assert await store.shown_for("gs://models/a") == ""
-
-    private = rsa.generate_private_key(65537, 2048)
-    key = private.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-    account = {"type": "service_account", "private_key_id": "1", "client_email": "a@b.test"}
-    (tmp_path / "key").write_text(json.dumps(account | {"private_key": key.decode()}))
-    os.environ["GOOGLE_APPLICATION_CREDENTIALS"] = str(tmp_path / "key")
-    token = (await store.shown_for("gs://models/a")).removeprefix("Bearer ")  # it signs its own
-    header, claims, signature = (base64.urlsafe_b64decode(f"{part}==") for part in token.split("."))
-    signed = token.rpartition(".")[0].encode()
-    private.public_key().verify(signature, signed, padding.PKCS1v15(), hashes.SHA256())
-    assert json.loads(header) == {"alg": "RS256", "typ": "JWT", "kid": "1"}
-    said = json.loads(claims)
-    assert said["iss"] == said["sub"] == "a@b.test" and said["exp"] - said["iat"] == 3600
-    os.environ["STORAGE_EMULATOR_HOST"] = URL(store.url).authority
-    assert await store.shown_for("gs://models/a") == ""
-
-
-async def test_the_credentials_of_azure_from_last_to_first(store: Store, tmp_path: Path) -> None:
-    address = "az://models/a"
-    with pytest.raises(ConfigurationError, match="storage account"):
-        await look_up(address)
-    os.environ.update(AZURE_STORAGE_ACCOUNT="own", AZURE_STORAGE_SERVICE_ENDPOINT=store.url)
-    os.environ.update(AZURE_MSI_ENDPOINT=f"{store.url}/token", AZURE_CONFIG_DIR=str(tmp_path))
-    assert await store.shown_for(address) == "Bearer issued"
-
-    (tmp_path / "azureProfile.json").write_text('{"subscriptions": [{"user": {}}]}')
-    ends = "2099-01-01 00:00:00.000000"
-    printing(tmp_path / "az", accessToken="login", tokenType="Bearer", expiresOn=ends)
-    assert await store.shown_for(address) == "Bearer login"
-
-    os.environ.update(AZURE_TENANT_ID="tenant", AZURE_CLIENT_ID="c", AZURE_CLIENT_SECRET="s")
-    os.environ.update(AZURE_AUTHORITY_HOST=store.url)
-    assert await store.shown_for(address) == "Bearer issued"
-    assert store.seen[-2].path.startswith("/tenant/")
-
-    os.environ["AZURE_STORAGE_SAS_TOKEN"] = "?sv=1&sig=a%2Bb"
-    assert await store.shown_for(address) == "" and store.seen[-1].query["sig"] == "a+b"
-    os.environ["AZURE_STORAGE_KEY"] = "bWFkZS11cA=="
-    assert (await store.shown_for(address)).startswith("SharedKey own:")
-    os.environ["AZURE_STORAGE_AUTH_MODE"] = "login"
-    assert await store.shown_for(address) == "Bearer login"
-    os.environ["AZURE_STORAGE_CONNECTION_STRING"] = f"BlobEndpoint={store.url}/other"
-    assert await store.shown_for(address) == "" and store.seen[-1].path_qs == "/other/models/a"
-
-
-def identity_at(kind: str, url: str, folder: Path) -> dict[str, str]:
-    """The variables for an identity whose tokens come from `url`."""
-    account = {"AZURE_STORAGE_ACCOUNT_NAME": "own", "AZURE_STORAGE_ENDPOINT": url}
-    application = {"AZURE_TENANT_ID": "t", "AZURE_CLIENT_ID": "c", "AZURE_AUTHORITY_HOST": url}
-    (folder / "federated").write_text("assertion")
-    federated = {"AZURE_FEDERATED_TOKEN_FILE": str(folder / "federated")}
-    managed = {"IDENTITY_ENDPOINT": f"{url}/token", "AZURE_MSI_ENDPOINT": f"{url}/token"}
-    return {
-        "secret": account | application | {"AZURE_CLIENT_SECRET": "a+b &"},
-        "workload": account | application | federated,
-        "managed": account | managed | {"AZURE_CLIENT_ID": "c", "IDENTITY_HEADER": "h"},
-        "machine": {"GOOGLE_BASE_URL": url, "GCE_METADATA_HOST": URL(url).authority},
-    }[kind]
-
-
-@pytest.mark.system
-@pytest.mark.parametrize("kind", ["secret", "workload", "managed", "machine"])
-async def test_a_token_is_asked_for_as_another_client_does(
-    kind: str, store: Store, tmp_path: Path
+@pytest.mark.parametrize("address", ["gs://models/a", "gs://models/a/"])
+async def test_a_project_is_named_only_to_a_bucket_whose_requester_pays(
+    store: Store, address: str
 ) -> None:
-    pytest.importorskip("obstore")
-    os.environ.update(identity_at(kind, store.url, tmp_path))
-    scheme, theirs = ("gs", "GCSStore") if kind == "machine" else ("az", "AzureStore")
-    asking = f"from obstore.store import {theirs} as S\n"
-    asking += "S('models', client_options={'allow_http': True}).head('a')"
-    assert not await (await asyncio.create_subprocess_exec(sys.executable, "-c", asking)).wait()
-    assert await store.shown_for(f"{scheme}://models/a") == "Bearer issued"
-    names = ("Metadata", "Metadata-Flavor", "X-Identity-Header", "Content-Type")
-    first, second = (
-        (
-            *(request.method, request.path, form, [request.headers.get(name) for name in names]),
-            {name: text for name, text in request.query.items() if name != "audience"},
-        )
-        for request, form in store.forms
-    )
-    assert first == second
+    def answer(request: web.BaseRequest) -> web.Response | None:
+        if request.headers.get("x-goog-user-project") != "mine":
+            return refusal(400, "UserProjectMissing")
+        row = "<Contents><Key>a/b</Key><Size>7</Size></Contents>"
+        listed = web.Response(text=f"<ListBucketResult>{row}</ListBucketResult>")
+        return listed if request.query else None
+
+    store.answer = answer
+    os.environ.update(GOOGLE_BASE_URL=store.url, GOOGLE_BEARER_TOKEN="given")
+    with pytest.raises(DeniedError, match="UserProjectMissing") as refused:
+        await look_up(address)
+    assert "GOOGLE_CLOUD_QUOTA_PROJECT" in refused.value.hint
+    os.environ["GOOGLE_CLOUD_QUOTA_PROJECT"], store.seen = "mine", []
+    assert (await look_up(address)).size_bytes == 7
+    assert ["x-goog-user-project" in one.headers for one in store.seen] == [False, True]
 
 
-async def test_a_user_of_google_is_told_why_no_token_comes(store: Store, tmp_path: Path) -> None:
-    user = {"client_id": "c", "client_secret": "hunter2", "refresh_token": "r"}
-    file = user | {"type": "authorized_user", "token_uri": f"{store.url}/token"}
-    (tmp_path / "user").write_text(json.dumps(file))
-    os.environ.update(GOOGLE_APPLICATION_CREDENTIALS=f"{tmp_path}/user", GOOGLE_BASE_URL=store.url)
-    assert await store.shown_for("gs://models/a") == "Bearer issued"
-    assert store.forms[0][1] == user | {"grant_type": "refresh_token"}
-
-    (tmp_path / "user").write_text(json.dumps(file | {"token_uri": f"{store.url}/revoked"}))
-    store.answer = lambda _: web.json_response({"error": "invalid_grant"}, status=400)
-    with pytest.raises(DeniedError, match=r"127\.0\.0\.1 answered 400 \('invalid_grant'\)"):
-        await look_up("gs://models/a")
+async def test_a_final_refusal_has_its_exit_code_and_the_settings_that_are_left_out(
+    store: Store,
+) -> None:
+    store.answer = lambda _: refusal(400, "InvalidArgument")
+    os.environ.update(GOOGLE_BASE_URL=store.url, GOOGLE_BEARER_TOKEN="given")
+    os.environ["CLOUDSDK_AUTH_IMPERSONATE_SERVICE_ACCOUNT"] = "a@b.test"
+    with pytest.raises(SourceRefused, match="InvalidArgument") as refused:
+        await look_up("gs://models/a/")
+    error = refused.value.for_command()
+    assert isinstance(error, ConfigurationError) and "SERVICE_ACCOUNT is not used" in error.hint
 
 
 async def test_an_error_does_not_quote_a_shared_access_signature(store: Store) -> None:

@@ -1,6 +1,9 @@
 """Which hub is read, and which hub gets this machine's token."""
 
+import json
 from collections.abc import Iterator
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
 import pytest
@@ -9,7 +12,8 @@ from strew.errors import ConfigurationError
 from strew.mirrors.sources.hub_token import token_of_machine
 from strew.settings.config import load
 from strew.settings.hub import PUBLIC_HUB
-from tests.mirrors.test_hub import COMMIT, FILES, REPOSITORY, publish
+from tests.mirrors.sources.test_resuming import node_in
+from tests.mirrors.test_hub import COMMIT, FILES, LARGE, REPOSITORY, publish
 from tests.mirrors.web_server import Source
 from tests.support.members import Members
 from tests.support.processes import Running, environment
@@ -119,3 +123,62 @@ def test_a_tracker_with_another_hub_sends_it_no_token_and_commands_say_so(
             assert done.code == 0 and "HF_ENDPOINT is not used" in done.out
         assert "HF_ENDPOINT is not used" in fleet.call("get", "hf://org/none").final["hint"]
     assert tokens_at(hub) == {None}
+
+
+def refuse_token(hub: Source, token: str) -> None:
+    """Like the real hub, refuse an expired token also for public files."""
+
+    def before(request: BaseHTTPRequestHandler) -> None:
+        if request.headers.get("Authorization") == f"Bearer {token}":
+            request.path = "/expired"
+
+    hub.before, hub.guarded["/expired"] = before, ()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("path", ["", "/model.safetensors"])
+async def test_an_expired_token_does_not_hide_public_files(
+    hub: Source, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str
+) -> None:
+    monkeypatch.setenv("HF_TOKEN", "old")
+    refuse_token(hub, "old")
+    async with node_in(tmp_path / "data", monkeypatch, hub.url("")) as node:
+        assert LARGE in await node.published(f"hf://{REPOSITORY}{path}")
+
+
+@pytest.mark.slow
+async def test_a_token_that_is_refused_during_a_reading_is_read_again(
+    hub: Source, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def expire(path: str, first: int) -> int:
+        if path.endswith("/model.safetensors") and first > len(LARGE) // 2:
+            with suppress(FileNotFoundError):  # the thread of another range has moved it
+                (tmp_path / "new").replace(tmp_path / "token")
+            hub.guarded["/"] = ("new",)
+        return 0
+
+    (tmp_path / "token").write_text("old")
+    (tmp_path / "new").write_text("new")
+    monkeypatch.setenv("HF_ENDPOINT", hub.url(""))
+    hub.refusing, hub.guarded["/"] = expire, ("old",)
+    async with node_in(tmp_path / "data", monkeypatch, hub.url("")) as node:
+        assert LARGE in await node.published(f"hf://{REPOSITORY}")
+    assert {"Bearer old", "Bearer new"} <= tokens_at(hub)
+
+
+@pytest.mark.slow
+@pytest.mark.system
+def test_the_library_renews_a_login_that_has_expired(hub: Source, tmp_path: Path) -> None:
+    pytest.importorskip("huggingface_hub")
+    (tmp_path / "token").write_text("old")
+    saved = "[login]\nhf_token = old\nrefresh_token = lasting\nexpires_at = 1700000000\n"
+    (tmp_path / "stored_tokens").write_text(saved)
+    hub.files["/oauth/token"] = json.dumps({"access_token": "new", "expires_in": 86400}).encode()
+    hub.received["/oauth/token"] = b""
+    hub.guarded = dict.fromkeys(("/api/", f"/{REPOSITORY}/"), ("new",))
+    with Members(tmp_path) as fleet:
+        fleet.env |= {"HF_ENDPOINT": hub.url(""), "HF_TOKEN_PATH": str(tmp_path / "token")}
+        at = fleet.tracker("serve").at
+        done = fleet.call("push", f"hf://{REPOSITORY}", "model:1", "--at", at)
+        assert done.code == 0, done.final
+    assert b"refresh_token=lasting" in hub.received["/oauth/token"]

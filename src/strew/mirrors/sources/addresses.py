@@ -10,7 +10,7 @@ from strew.content.reference import BUCKET_SCHEMES, unknown_scheme
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
 from strew.mirrors.sources.buckets import Buckets
-from strew.mirrors.sources.hub_token import token_of_machine
+from strew.mirrors.sources.hub_token import renewed_token
 from strew.mirrors.sources.models import at_hub, parse_address
 from strew.mirrors.sources.remote import Remote
 from strew.mirrors.sources.repositories import HubCaller, ReadPage, Repositories
@@ -89,7 +89,7 @@ class Sources:
             raise UsageError("--hf-cache is for hf:// addresses")
         if scheme == "hf":
             repositories = self._published if publishes else self.repositories
-            token = token_of_machine(repositories.base)
+            token = await renewed_token(repositories.base)
             caller = HubCaller(token, is_machine=True) if publishes else HubCaller()
             finding = partial(
                 at_hub, repositories, address, caller, as_cache=hf_cache, selection=selection

@@ -47,6 +47,11 @@ def context_with(*authorities: str) -> ssl.SSLContext:
 def _context(authorities: tuple[str, ...], _system: object) -> ssl.SSLContext:
     """The TLS context that also trusts these authorities. Connections are reused only within one
     context, so the same authorities get the same one."""
+    return new_context(*authorities)
+
+
+def new_context(*authorities: str) -> ssl.SSLContext:
+    """A TLS context that trusts these certificates besides those of the system."""
     context = ssl.create_default_context()
     # Runtimes accept an authority without keyUsage, which Python refuses from 3.13 on, and an
     # intermediate one without its root.

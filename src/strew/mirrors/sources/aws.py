@@ -3,6 +3,7 @@ command `aws`, and signs the requests. It reads no objects."""
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import shlex
@@ -21,24 +22,16 @@ from botocore.credentials import ProcessProvider, ReadOnlyCredentials
 from botocore.session import Session
 from yarl import URL
 
-from strew.errors import ConfigurationError
-from strew.mirrors.sources.cloud import (
-    ANONYMOUS,
-    BucketAccess,
-    RequestSigner,
-    endpoint_from,
-    fixed,
-    is_on,
-)
-from strew.mirrors.sources.store_client import StoreClient
-from strew.tasks import in_detached_thread
+from strew import clocks
+from strew.errors import ConfigurationError, DeniedError, StrewError, UnavailableError
+from strew.mirrors.sources.cloud import BucketAccess, endpoint_from, is_on
+from strew.mirrors.sources.credentials import ANONYMOUS, RequestSigner, fixed
+from strew.mirrors.sources.retries import BUSY
 
 AWS_HOST = "s3.amazonaws.com"
 """Stands for all public endpoints of AWS in --mirror-upstream."""
 
-CREDENTIALS_LAST_S = 60.0
-"""botocore is asked again after this time. It renews them 10 minutes or more before they expire. A
-session of a directory bucket lasts 5 minutes."""
+DIRECTORY_SESSION_S = 300.0
 
 _AT_AWS = re.compile(r"s3[.-]([\w.-]+\.)?amazonaws\.com(\.cn)?")
 _HINT = "it uses AWS_* variables, ~/.aws or its role; set AWS_SKIP_SIGNATURE to true to use none"
@@ -63,6 +56,7 @@ def access_to(bucket: str, region: str = "") -> BucketAccess:
             url, region, signature = _intercepted_request(client, bucket)
             endpoint = endpoint_from(client.meta.endpoint_url, "S3")
             of_s3 = client.meta.config.s3 or {}
+        validation = session.get_config_variable("response_checksum_validation")
         if not session.get_config_variable("region"):
             session.set_config_variable("region", region)  # for roles: only S3 has a default
     host = endpoint.host or ""
@@ -81,8 +75,6 @@ def access_to(bucket: str, region: str = "") -> BucketAccess:
         "max_bandwidth": "max_bandwidth" in of_s3,
     }
     is_unsigned = is_on(os.environ.get("AWS_SKIP_SIGNATURE"))
-    if not is_unsigned and not os.environ.get("AWS_ACCESS_KEY_ID"):
-        _leave_logins_to_the_command(session)
     upstreams: tuple[str, ...] = (f"{bucket}.{host}", host)
     if service == AWS_HOST:
         shared = (host, AWS_HOST) if is_unsigned else ()
@@ -95,8 +87,9 @@ def access_to(bucket: str, region: str = "") -> BucketAccess:
         service=service,
         upstreams=upstreams,
         headers={"x-amz-request-payer": "requester"} if pays else {},
+        asks_for_checksums=validation != "when_required",
         authorities=_authorities(session),
-        log_in=fixed(ANONYMOUS) if is_unsigned else partial(_log_in, session, region, directory),
+        log_in=fixed(ANONYMOUS) if is_unsigned else _Login(session, region, directory),
         credentials_hint=_HINT,
         relocated=partial(_relocated, session, bucket, region),
         warnings=tuple(f"the AWS setting {key} is not used" for key in left_out if left_out[key]),
@@ -130,9 +123,11 @@ def _intercepted_request(client: Any, bucket: str) -> tuple[str, str, str]:
     raise AssertionError("botocore has sent a request without signing it")
 
 
-def _relocated(session: Session, bucket: str, tried: str) -> BucketAccess | None:
+def _relocated(session: Session, bucket: str, tried: str, named: str) -> BucketAccess | None:
     """The settings for a bucket's region, if S3 names another than the one `tried`. S3 names the
     region of a bucket to everybody, even as it refuses the request."""
+    if named:
+        return access_to(bucket, named) if named != tried else None
     once = {"total_max_attempts": 1}
     config = Config(signature_version=UNSIGNED, retries=once, connect_timeout=5, read_timeout=5)
     with closing(_client(session, config)) as client:
@@ -179,26 +174,42 @@ def _leave_logins_to_the_command(session: Session) -> None:
     session.get_component("credential_provider").insert_after("env", provider)
 
 
-async def _log_in(
-    session: Session, region: str, directory: str, _http: StoreClient
-) -> RequestSigner:
-    """Get the credentials that sign requests to S3. `directory` names the bucket if it is one of S3
-    Express, which wants a session."""
-    credentials = await in_detached_thread(_credentials, session)
-    service, added = "s3", {}
-    if directory:
-        given = await in_detached_thread(_directory_session, session, directory)
-        credentials = ReadOnlyCredentials(given["AccessKeyId"], given["SecretAccessKey"], None)
-        service, added = "s3express", {"x-amz-s3session-token": given["SessionToken"]}
-    signer = S3SigV4Auth(credentials, service, region)
+class _Login:
+    """Gets the credentials that sign requests to S3. `directory` names the bucket if it is one of
+    S3 Express, which wants a session."""
 
-    def sign(method: str, url: URL, headers: dict[str, str]) -> URL:
-        request = AWSRequest(method, str(url), headers | added)
-        signer.add_auth(request)
-        headers.update(request.headers.items())
-        return url
+    def __init__(self, settings: Session, region: str, directory: str) -> None:
+        self._settings = settings
+        self._region = region
+        self._directory = directory
+        self._method = ""
+        """How botocore has found the last credentials."""
 
-    return RequestSigner(sign, CREDENTIALS_LAST_S)
+    def __call__(self) -> RequestSigner:
+        session = Session()  # a new one reads the files again, and asks the servers again
+        session.register_component("data_loader", self._settings.get_component("data_loader"))
+        session.set_config_variable("region", self._settings.get_config_variable("region"))
+        found, credentials = _credentials(session)
+        if found is None and self._method == "iam-role":
+            raise UnavailableError("the metadata service gives no credentials")
+        if found is None:
+            raise ConfigurationError("that machine has no credentials for S3", hint=_HINT)
+        self._method, expiry = found.method, getattr(found, "_expiry_time", None)
+        valid_s = expiry.timestamp() - clocks.unix_s() if expiry else math.inf
+        service, added = "s3", {}
+        if self._directory:
+            given, valid_s = _directory_session(session, self._directory), DIRECTORY_SESSION_S
+            credentials = ReadOnlyCredentials(given["AccessKeyId"], given["SecretAccessKey"], None)
+            service, added = "s3express", {"x-amz-s3session-token": given["SessionToken"]}
+        signer = S3SigV4Auth(credentials, service, self._region)
+
+        def sign(method: str, url: URL, headers: dict[str, str]) -> URL:
+            request = AWSRequest(method, str(url), headers | added)
+            signer.add_auth(request)
+            headers.update(request.headers.items())
+            return url
+
+        return RequestSigner(sign, valid_s)
 
 
 def _directory_session(session: Session, bucket: str) -> Any:
@@ -206,28 +217,60 @@ def _directory_session(session: Session, bucket: str) -> Any:
         return client.create_session(Bucket=bucket, SessionMode="ReadOnly")["Credentials"]
 
 
-def _credentials(session: Session) -> Any:
+def _credentials(session: Session) -> tuple[Any, Any]:
+    """What botocore finds, and its present keys; both are None if it finds nothing."""
     with _explaining():
+        if not os.environ.get("AWS_ACCESS_KEY_ID"):
+            _leave_logins_to_the_command(session)
         try:
             found = session.get_credentials()
-            current = found and found.get_frozen_credentials()
-        except (exceptions.CredentialRetrievalError, ValueError, TypeError, AttributeError):
-            # These quote what a program has printed, which may have secrets.
-            raise ConfigurationError(
-                f"the AWS profile {session.profile or 'default'!a} gave no credentials",
-                hint="run 'aws sts get-caller-identity' as the user of that process to see why",
-            ) from None
-    if current is None:
-        raise ConfigurationError("that machine has no credentials for S3", hint=_HINT)
-    return current
+            return found, found and found.get_frozen_credentials()
+        except (
+            exceptions.CredentialRetrievalError,
+            ValueError,
+            TypeError,
+            AttributeError,
+            KeyError,
+        ) as error:
+            raise _without_credentials(session, error) from None
+
+
+def _without_credentials(session: Session, error: Exception) -> StrewError:
+    """botocore's messages quote what a program has printed, which may have secrets."""
+    if getattr(error, "kwargs", {}).get("provider") in ("container-role", "iam-role"):
+        status = re.search(r"non 200 response \(?([0-9]{3})", str(error))
+        said = f"answered {status[1]}" if status else "gave no valid answer"
+        kind = DeniedError if status and int(status[1]) not in BUSY else UnavailableError
+        return kind(f"the service that gives the role's credentials {said}")
+    return ConfigurationError(
+        f"the AWS profile {session.profile or 'default'!a} gave no credentials",
+        hint="run 'aws sts get-caller-identity' as the user of that process to see why",
+    )
+
+
+def _is_outage(error: Exception) -> bool:
+    if isinstance(error, exceptions.ClientError):
+        status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+        code = error.response.get("Error", {}).get("Code")
+        return status in BUSY or code in ("Throttling", "IDPCommunicationError")
+    is_unreached = isinstance(error, exceptions.ConnectionError | exceptions.HTTPClientError)
+    return is_unreached and not isinstance(error, exceptions.SSLError)
 
 
 @contextmanager
 def _explaining() -> Iterator[None]:
     try:
         yield
-    except (exceptions.BotoCoreError, exceptions.ClientError, OSError, ValueError) as error:
+    except (
+        exceptions.BotoCoreError,
+        exceptions.ClientError,
+        OSError,
+        ValueError,
+        RuntimeError,
+    ) as error:
         reason = " ".join(str(error).split())[:300]
+        if _is_outage(error):
+            raise UnavailableError(reason) from None
         raise ConfigurationError(
             f"the AWS settings of that machine do not work: {reason}",
             hint="check AWS_* and ~/.aws; AWS_CONFIG_FILE names the file for a service",

@@ -8,48 +8,25 @@ import hmac
 import os
 import re
 import shutil
-import subprocess
 from email.utils import formatdate
-from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
-import msgspec
 from aiohttp import hdrs
 from yarl import URL
 
 from strew import clocks
 from strew.errors import ConfigurationError
-from strew.mirrors.sources.cloud import (
-    ANONYMOUS,
-    BucketAccess,
-    LogIn,
-    RequestSigner,
-    endpoint_from,
-    first_of,
-    fixed,
-    granted,
-    in_brackets,
-    is_on,
-    with_token,
-)
-from strew.mirrors.sources.store_client import StoreClient
-from strew.tasks import in_detached_thread
+from strew.mirrors.sources.cloud import BucketAccess, endpoint_from, first_of, is_on
+from strew.mirrors.sources.credentials import ANONYMOUS, LogIn, RequestSigner, fixed, with_token
 
 AZURE_SUFFIX = "core.windows.net"
 CONNECTION_STRING = "AZURE_STORAGE_CONNECTION_STRING"
 API_VERSION = "2023-11-03"
 
-COMMAND_WITHIN_S = 50.0
-
-COMMAND_TOKEN_S = 240.0
-"""How long a token from the command `az` is used. It is valid for at least 5 minutes."""
-
 _OTHER_SUFFIXES = (".core.usgovcloudapi.net", ".core.chinacloudapi.cn", ".storage.azure.net")
-_RESOURCE = "https://storage.azure.com"
-_SCOPE = f"{_RESOURCE}/.default"
-_LEFT_OUT = ("AZURE_CLIENT_CERTIFICATE_PATH", "AZURE_USERNAME")
+_LEFT_OUT = ("AZURE_USERNAME",)
 
 
 class _Account(NamedTuple):
@@ -61,10 +38,6 @@ class _Account(NamedTuple):
     log_in: LogIn
     key: str = ""
     signature: str = ""
-
-
-class _Printed(msgspec.Struct, rename="camel"):
-    access_token: str
 
 
 def access_to(container: str) -> BucketAccess:
@@ -129,25 +102,32 @@ def _from_variables() -> _Account:
     endpoint = _value("AZURE_STORAGE_SERVICE_ENDPOINT", "AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT")
     endpoint = endpoint.rstrip("/") or _endpoint_of(name)
     if _value("AZURE_STORAGE_AUTH_MODE").lower() == "login":
-        return _Account(name, endpoint, _of_command)
+        return _Account(name, endpoint, _log_in_as_person)
     key = _value("AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY")
     signature = _value("AZURE_STORAGE_SAS_TOKEN", "AZURE_STORAGE_SAS_KEY")
-    return _Account(name, endpoint, _identity(), key, signature)
+    token = _value("AZURE_STORAGE_TOKEN")
+    return _Account(name, endpoint, fixed(with_token(token)) if token else _log_in, key, signature)
 
 
-def _identity() -> LogIn:
-    if token := _value("AZURE_STORAGE_TOKEN"):
-        return fixed(with_token(token))
+def _log_in() -> RequestSigner:
+    from strew.mirrors.sources import azure_tokens
+
     tenant = _value("AZURE_TENANT_ID", "AZURE_STORAGE_TENANT_ID")
     client = _value("AZURE_CLIENT_ID", "AZURE_STORAGE_CLIENT_ID")
     secret = _value("AZURE_CLIENT_SECRET", "AZURE_STORAGE_CLIENT_SECRET")
-    token_file = _value("AZURE_FEDERATED_TOKEN_FILE")
-    if tenant and client and (token_file or secret):
-        return partial(_of_application, tenant, client, secret, token_file)
+    file = _value("AZURE_FEDERATED_TOKEN_FILE", "AZURE_CLIENT_CERTIFICATE_PATH")
+    if tenant and client and (file or secret):
+        return azure_tokens.of_application(tenant, client, secret)
     wish = _value("AZURE_USE_AZURE_CLI")
     if is_on(wish) if wish else _is_logged_in():
-        return _of_command
-    return partial(_of_machine, client)
+        return azure_tokens.of_command()
+    return azure_tokens.of_machine(client)
+
+
+def _log_in_as_person() -> RequestSigner:
+    from strew.mirrors.sources import azure_tokens
+
+    return azure_tokens.of_command()
 
 
 def _with_key(account: str, key: str) -> RequestSigner:
@@ -183,74 +163,6 @@ def _with_signature(signature: str) -> RequestSigner:
         return URL(f"{url}{'&' if url.raw_query_string else '?'}{query}", encoded=True)
 
     return RequestSigner(sign)
-
-
-async def _of_application(
-    tenant: str, client: str, secret: str, token_file: str, http: StoreClient
-) -> RequestSigner:
-    """The token of a workload identity, whose file Kubernetes renews, or of a service principal."""
-    form = {"grant_type": "client_credentials", "client_id": client, "scope": _SCOPE}
-    if token_file:
-        form["client_assertion_type"] = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
-        form["client_assertion"] = await in_detached_thread(_federated_token, token_file)
-    else:
-        form["client_secret"] = secret
-    authority = _value("AZURE_AUTHORITY_HOST") or "login.microsoftonline.com"
-    server = endpoint_from(authority if "://" in authority else f"https://{authority}", "Entra ID")
-    return await granted(http, server / tenant / "oauth2/v2.0/token", {}, form)
-
-
-def _federated_token(path: str) -> str:
-    try:
-        return Path(path).read_text("ascii", errors="replace").strip()
-    except OSError as error:
-        raise ConfigurationError(
-            f"cannot read {path!a}: {error.strerror}", hint="check AZURE_FEDERATED_TOKEN_FILE"
-        ) from None
-
-
-async def _of_machine(client: str, http: StoreClient) -> RequestSigner:
-    """The token of a managed identity. App Service names its own server, and a secret for it."""
-    server = _value("AZURE_MSI_ENDPOINT", "AZURE_IDENTITY_ENDPOINT", "IDENTITY_ENDPOINT")
-    server = server or "http://169.254.169.254/metadata/identity/oauth2/token"
-    identities = {
-        "object_id": _value("AZURE_OBJECT_ID"),
-        "msi_res_id": _value("AZURE_MSI_RESOURCE_ID"),
-        "client_id": client,
-    }
-    query = [("api-version", "2019-08-01"), ("resource", _RESOURCE)]
-    query += [pair for pair in identities.items() if pair[1]][:1]
-    headers = {"Metadata": "true"}
-    if secret := _value("IDENTITY_HEADER"):
-        headers["X-Identity-Header"] = secret
-    url = endpoint_from(server, "the managed identity").with_query(query)
-    return await granted(http, url, headers)
-
-
-async def _of_command(_http: StoreClient) -> RequestSigner:
-    return with_token(await in_detached_thread(_printed_token), COMMAND_TOKEN_S)
-
-
-def _printed_token() -> str:
-    words = ("az", "account", "get-access-token", "--output", "json", "--scope", _SCOPE)
-    try:
-        done = subprocess.run(
-            words, stdin=subprocess.DEVNULL, capture_output=True, timeout=COMMAND_WITHIN_S
-        )
-        if not done.returncode:
-            return msgspec.json.decode(done.stdout, type=_Printed).access_token
-        said = in_brackets(done.stderr.decode(errors="replace"))
-        reason = f"it ended with {done.returncode}{said}"
-    except OSError as error:
-        reason = str(error.strerror)
-    except subprocess.TimeoutExpired:
-        reason = f"it did not end within {COMMAND_WITHIN_S:.0f} s"
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        reason = "it printed something else"
-    raise ConfigurationError(
-        f"the command 'az' gave no token: {reason}",
-        hint="run 'az login' as the user of that process",
-    )
 
 
 def _endpoint_of(account: str, scheme: str = "https", suffix: str = AZURE_SUFFIX) -> str:

@@ -3,6 +3,7 @@ the extra `cloud`."""
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import importlib.util
 import re
@@ -12,14 +13,17 @@ from dataclasses import replace
 
 import msgspec
 
-from strew.content.paths import hides_something
+from strew.content.paths import hides_something, leads_out
 from strew.content.selection import EVERYTHING, Selection, Unmatched
 from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewError, UsageError
 from strew.mirrors.sources import azure, gcs
 from strew.mirrors.sources.cloud import BucketAccess
-from strew.mirrors.sources.description import Description, Expected
-from strew.mirrors.sources.object_stores import Listed, ObjectStore
+from strew.mirrors.sources.description import Expected
+from strew.mirrors.sources.object_lists import Listed
+from strew.mirrors.sources.object_stores import ObjectStore
+from strew.mirrors.sources.objects import StoredObject, link_target
 from strew.mirrors.sources.remote import (
+    FILES_MAX,
     Remote,
     RemoteFile,
     check_count,
@@ -27,15 +31,18 @@ from strew.mirrors.sources.remote import (
     mark_of_part,
 )
 from strew.mirrors.sources.retries import SourceRefused
-from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer
+from strew.mirrors.sources.source import Endpoint, Source
 from strew.mirrors.sources.store_client import StoreClient
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
 from strew.mirrors.sources.upstream import Allowed
-from strew.tasks import in_thread
+from strew.tasks import Tasks, in_thread
 
 BUCKET = re.compile(r"[\w$][\w.-]{0,254}", re.ASCII)
 """Matches a bucket's name. It is wide enough for every store: each has rules of its own. Azure has
 containers such as $web."""
+
+LOOKS_AT_ONCE = 32
+"""The requests at once for objects that may be links."""
 
 _HADOOP_FOLDER = "_$folder$"
 
@@ -102,9 +109,13 @@ class Buckets:
         if access.authorities not in self._clients:
             self._clients[access.authorities] = StoreClient(access.authorities)
         store = ObjectStore(access, self._clients[access.authorities], self._allowed)
-        await store.log_in()
         bucket = _Bucket(store, self._on_bytes, self._find_stored)
-        remote = await bucket.remote(split(address)[2], selection)
+        try:
+            await store.log_in()
+            remote = await bucket.remote(split(address)[2], selection)
+        except StrewError as error:  # a setting that is left out may be the cause
+            error.hint = "; ".join(filter(None, (*store.access.warnings, error.hint)))
+            raise
         return replace(remote, warnings=store.access.warnings + remote.warnings)
 
 
@@ -120,16 +131,25 @@ class _Bucket(msgspec.Struct, frozen=True):
         prefix = key.rstrip("/")
         try:
             single = await self.store.head(key) if prefix and key == prefix else None
-        except (DeniedError, SourceRefused) as refusal:
+        except (DeniedError, SourceRefused, UsageError) as refusal:
             if isinstance(refusal, SourceRefused) and refusal.is_outage:
                 raise
             return await self._folder_despite(refusal, prefix, selection)
         if single is not None and single.is_folder:
             single = None
-        objects = await self._below(prefix) if single is None or not single.size_bytes else {}
+        objects = (
+            await self._below(prefix, selection) if single is None or not single.size_bytes else {}
+        )
         if single is None or objects:
-            return await in_thread(self._folder, prefix, objects, selection)
-        remote = Remote.file(self._mark([single]), self._file(key.rpartition("/")[2], single))
+            return await self._with_links(prefix, objects, selection)
+        if single.link is not None:
+            target = await link_target(self.store, single)
+            raise UsageError(
+                f"{self.store.address_of(key)} is a link to {target[:200]!a}",
+                hint="name its target, or a folder that has both",
+            )
+        file = self._file(key.rpartition("/")[2], single, is_described=True)
+        remote = Remote.file(self._mark([single]), file)
         if not single.size_bytes:
             empty = f"{self.store.address_of(key)} is an empty object without others below it"
             hint = "if it stands for a folder, end the address with a slash"
@@ -142,42 +162,78 @@ class _Bucket(msgspec.Struct, frozen=True):
         """The folder of a key that may not be read. Credentials for one folder get that answer
         whether or not an object has its name. Raises `refusal` if there is no such folder, or if a
         list shows such an object."""
+        access = self.store.access
         try:
-            objects = await self._below(prefix)
+            objects = await self._below(prefix, selection)
         except DeniedError as error:  # unlike the answer to a HEAD, this one gives a reason
             raise DeniedError(f"{refusal.message}; {error.message}", hint=error.hint) from None
+        if self.store.access is not access:  # that answer has named the bucket's region
+            return await self.remote(prefix, selection)
         if not objects or not isinstance(refusal, DeniedError):
             raise refusal
         warnings: tuple[str, ...] = ()
         try:
-            first = await self._first(prefix)
+            first = await self.store.first(prefix)
         except DeniedError:
             folder = self.store.address_of(f"{prefix}/")
             warnings = (f"{refusal.message}; the folder {folder} is read instead",)
         else:
             if first is not None and first.key == prefix and first.size_bytes:
                 raise refusal
-        remote = await in_thread(self._folder, prefix, objects, selection)
+        remote = await self._with_links(prefix, objects, selection)
         return replace(remote, warnings=warnings + remote.warnings)
 
-    async def _first(self, prefix: str) -> Listed | None:
-        async with aclosing(self.store.pages(prefix, keys=1)) as pages:
-            async for page in pages:
-                if page:
-                    return page[0]
-        return None
-
-    async def _below(self, prefix: str) -> dict[str, Listed]:
+    async def _below(self, prefix: str, selection: Selection) -> dict[str, Listed]:
         """The objects below a prefix, by the rest of their keys. That is empty for its marker."""
         below = f"{prefix}/" if prefix else ""
         objects: dict[str, Listed] = {}
+        is_selected, count = selection.matcher(), 0
         async with aclosing(self.store.pages(below)) as pages:
             async for page in pages:
-                objects |= {found.key.removeprefix(below): found for found in page}
-                check_count(len(objects))
+                for found in page:
+                    path = found.key.removeprefix(below)
+                    is_wanted = not selection or is_selected(path.rstrip("/"), path.endswith("/"))
+                    count += is_wanted
+                    if is_wanted or len(objects) < FILES_MAX:  # the others count for the mark
+                        objects[path] = found
+                check_count(count)
         return objects
 
-    def _folder(self, prefix: str, objects: Mapping[str, Listed], selection: Selection) -> Remote:
+    async def _with_links(
+        self, prefix: str, objects: Mapping[str, Listed], selection: Selection
+    ) -> Remote:
+        """Find the links among the selected objects, and make the folder."""
+        is_selected, is_google = selection.matcher(), self.store.access.scheme == "gs"
+        suspects = (
+            path
+            for path, found in objects.items()
+            if found.link is not None or (is_google and not found.size_bytes)
+            if not found.key.endswith("/") and is_selected(path, False)
+        )
+        links: dict[str, str] = {}
+
+        async def look() -> None:
+            for path in suspects:
+                if target := await link_target(self.store, objects[path]):
+                    links[path] = target
+
+        async with Tasks() as tasks:
+            await asyncio.gather(*(tasks.submit(look()) for _ in range(LOOKS_AT_ONCE)))
+        for path, target in sorted(links.items()):
+            if leads_out(path, target):
+                raise UsageError(
+                    f"cannot send {path[:200]!a}: it links out of the folder, to {target[:200]!a}",
+                    hint="name a folder that has its target, or leave it out with --exclude",
+                )
+        return await in_thread(self._folder, prefix, objects, selection, links)
+
+    def _folder(
+        self,
+        prefix: str,
+        objects: Mapping[str, Listed],
+        selection: Selection,
+        links: Mapping[str, str],
+    ) -> Remote:
         """Make a folder of the selected objects below a prefix. Only the selected keys must be
         valid paths."""
         name = prefix.rpartition("/")[2] or self.store.access.bucket
@@ -202,22 +258,25 @@ class _Bucket(msgspec.Struct, frozen=True):
             if len(selected) < len(leaves):
                 mark, released = mark_of_part(mark, selected), ""
                 files, folders = files & selected, folders & selected
+        if links:
+            mark, released = mark_of_part(mark, map("\0".join, links.items())), ""
         try:
-            chosen = (self._file(path, objects[path]) for path in sorted(files))
-            remote = Remote.folder(mark, name, chosen, folders=folders)
+            chosen = (self._file(path, objects[path]) for path in sorted(files - links.keys()))
+            remote = Remote.folder(mark, name, chosen, links=links, folders=folders)
         except UsageError as error:
             hint = "rename it in the bucket, or give --exclude a folder above it, or its last part"
             raise UsageError(error.message, hint=hint) from None
         return replace(remote, released_mark=released, warnings=warnings)
 
-    def _file(self, path: str, found: Listed) -> RemoteFile:
-        endpoint: Endpoint = _Object(self.store, found.key)
+    def _file(self, path: str, found: Listed, *, is_described: bool = False) -> RemoteFile:
+        stored = StoredObject(self.store, found, is_described=is_described)
+        endpoint: Endpoint = stored
         description, key = found.description, ""
         if self.find_stored is not None and description.has_validator:
             key = f"object {self._mark([found])}"
             endpoint = StoredFirst(endpoint, self.find_stored, (key,), description)
         source = Source(endpoint, self.on_bytes, known=description)
-        return RemoteFile(path, Expected(found.size_bytes), source, key)
+        return RemoteFile(path, Expected(found.size_bytes, stated=stored.stated), source, key)
 
     def _mark(self, objects: Iterable[Listed]) -> str:
         """The mark that identifies this version of the objects. Data folders keep these marks, so
@@ -252,20 +311,3 @@ def _lost_in(objects: Mapping[str, Listed], markers: Collection[str]) -> tuple[s
 
 def _version(found: Listed) -> str:
     return f"{found.size_bytes} {found.etag} {found.modified}"
-
-
-class _Object(msgspec.Struct, frozen=True):
-    """One object of a bucket, as a source.Endpoint."""
-
-    store: ObjectStore
-    key: str
-
-    @property
-    def name(self) -> str:
-        return self.store.address_of(self.key)
-
-    async def get(self, first: int, end: int | None) -> SourceAnswer:
-        return await self.store.get(self.key, first, end)
-
-    async def get_if_changed(self, earlier: Description, end: int | None) -> SourceAnswer:
-        return await self.get(0, end)

@@ -2,42 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Literal, NamedTuple
-from urllib.parse import urlencode
+from typing import Literal
 
-import msgspec
-from aiohttp import hdrs
 from yarl import URL
 
-from strew import clocks
-from strew.errors import ConfigurationError, DeniedError, UnavailableError
-from strew.mirrors.sources.retries import BUSY
-from strew.mirrors.sources.store_client import StoreClient
-from strew.mirrors.sources.upstream import Allowed, read_body
-from strew.mirrors.sources.web import REASON_CHARS_MAX, bearer, pieces_of
-
-TOKEN_BYTES_MAX = 1 << 20
-
-FOREVER_S = float("inf")
-
-Sign = Callable[[str, URL, dict[str, str]], URL]
-"""Adds credentials to the headers of a request with this method, and gives the URL for it."""
-
-
-class RequestSigner(NamedTuple):
-    """Credentials, which are to be renewed after `lasts_s`."""
-
-    sign: Sign
-    lasts_s: float = FOREVER_S
-
-
-LogIn = Callable[[StoreClient], Awaitable[RequestSigner]]
-"""Gets credentials. Raises UnavailableError if another try may help, else another StrewError."""
-
-ANONYMOUS = RequestSigner(lambda _method, url, _headers: url)
+from strew.errors import ConfigurationError, DeniedError
+from strew.mirrors.sources.credentials import LogIn
+from strew.mirrors.sources.upstream import Allowed
+from strew.mirrors.sources.web import REASON_CHARS_MAX
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,12 +32,15 @@ class BucketAccess:
     downloads, which must not open private buckets."""
     headers: Mapping[str, str] = field(default_factory=dict)
     """Headers that are sent with each request."""
+    asks_for_checksums: bool = False
+    """Whether the store names checksums only on request, and may be asked."""
     authorities: str = field(default="", repr=False)
     """Certificates that are trusted besides those of the system."""
     log_in: LogIn = field(repr=False)
     credentials_hint: str
-    relocated: Callable[[], BucketAccess | None] = lambda: None
-    """Gives the settings for the bucket's region, if the store names another."""
+    relocated: Callable[[str], BucketAccess | None] = lambda region: None
+    """Gives other settings after the first request was invalid: those for the bucket's region,
+    which the answer may have named, or with the project that pays."""
     warnings: tuple[str, ...] = ()
     """Warnings that name the settings that are left out."""
 
@@ -75,61 +53,6 @@ class BucketAccess:
                 allowed.check_host(name)
                 return
         allowed.check_host(recommended)
-
-
-def fixed(signer: RequestSigner) -> LogIn:
-    """A `LogIn` for credentials that are known already."""
-
-    async def log_in(_http: StoreClient) -> RequestSigner:
-        return signer
-
-    return log_in
-
-
-def with_token(token: str, lasts_s: float = FOREVER_S) -> RequestSigner:
-    """Sends an access token of OAuth."""
-
-    def sign(_method: str, url: URL, headers: dict[str, str]) -> URL:
-        headers.update(bearer(token.strip()))
-        return url
-
-    return RequestSigner(sign, lasts_s)
-
-
-class _Grant(msgspec.Struct):
-    """A token server's answer (RFC 6749, sections 5.1 and 5.2). Azure's App Service gives only
-    `expires_on`."""
-
-    access_token: str = ""
-    expires_in: float | None = None
-    expires_on: float = 0.0
-    error: str = ""
-    error_description: str = ""
-
-
-async def granted(
-    http: StoreClient, url: URL, headers: Mapping[str, str], form: Mapping[str, str] | None = None
-) -> RequestSigner:
-    """The access token that a server gives for a GET, or for a POST of `form`. Raises DeniedError
-    if it refuses, or UnavailableError."""
-    method, body = hdrs.METH_GET, None
-    if form is not None:
-        method, body = hdrs.METH_POST, urlencode(form).encode()
-        headers = {**headers, hdrs.CONTENT_TYPE: "application/x-www-form-urlencoded"}
-    async with http.open(method, url, headers, body=body, is_for_token=True) as response:
-        answer = await read_body(pieces_of(response), TOKEN_BYTES_MAX)
-    try:
-        grant = msgspec.json.decode(answer, type=_Grant, strict=False)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        grant = _Grant()  # the status is reported
-    if response.status == 200 and grant.access_token:
-        left_s = (
-            grant.expires_on - clocks.unix_s() if grant.expires_in is None else grant.expires_in
-        )
-        return with_token(grant.access_token, left_s / 2)
-    words = in_brackets(grant.error, grant.error_description) or " without a token"
-    kind = UnavailableError if response.status in BUSY else DeniedError
-    raise kind(f"{url.host} answered {response.status}{words}")
 
 
 def in_brackets(*texts: str) -> str:

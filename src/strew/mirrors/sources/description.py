@@ -13,6 +13,8 @@ from typing import NamedTuple, Self
 
 from aiohttp import hdrs
 
+from strew.mirrors.sources.checksums import Stated
+
 SETTLED_S = 2.0
 """A time of modification names one version only if it was this old when the source gave it: the
 file could have been written again within the same second (RFC 9110, section 8.8.2.2)."""
@@ -38,12 +40,13 @@ _LISTS = frozenset(
 
 class Expected(NamedTuple):
     """What is known of a content before it is read. `git_blob` is git's digest of it as a file:
-    SHA-1 or SHA-256, as its length says."""
+    SHA-1 or SHA-256, as its length says. `stated` is filled in before the first byte comes."""
 
     size_bytes: int | None = None
     sha256: str = ""
     git_blob: str = ""
     sha512: str = ""
+    stated: Stated | None = None
 
     @property
     def digest(self) -> str:

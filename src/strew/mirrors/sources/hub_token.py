@@ -1,6 +1,8 @@
 """This machine's token for a Hugging Face hub. It is sent only to the hub that it was given for."""
 
+import importlib.util
 import os
+from collections.abc import Callable
 from functools import lru_cache
 from pathlib import Path
 
@@ -8,6 +10,7 @@ from strew.errors import ConfigurationError, UsageError
 from strew.logs import Logger
 from strew.settings.hub import ENDPOINT, PUBLIC_HUB, endpoint_in, is_own_mirror, is_same_server
 from strew.settings.setting import parse_hub
+from strew.tasks import in_detached_thread
 
 _PUBLIC_PREFIX = "hf_"
 """How the tokens of the public hub begin."""
@@ -15,14 +18,19 @@ _PUBLIC_PREFIX = "hf_"
 _log = Logger(__name__)
 
 
-def token_of_machine(hub: str) -> str:
+async def renewed_token(hub: str) -> str:
+    """Like `token_of_machine`, after huggingface_hub has renewed a login that expires."""
+    return await in_detached_thread(token_of_machine, hub, _login_by_library)
+
+
+def token_of_machine(hub: str, saved_login: Callable[[], str] | None = None) -> str:
     """The token that Hugging Face's own client would use here, if it belongs to `hub`.
 
     Raises ConfigurationError if HF_ENDPOINT is invalid and no setting names another hub, as the
     public hub is then not the one that was meant."""
     is_public = is_same_server(hub, PUBLIC_HUB)
     given = os.environ.get("HF_TOKEN") or os.environ.get("HUGGING_FACE_HUB_TOKEN", "")
-    token = "".join((given or _saved_login()).split())
+    token = "".join((given or (saved_login or _saved_login)()).split())
     if not (endpoint := endpoint_in(os.environ)):
         return token if given or is_public else ""  # the login was made at the public hub
     try:
@@ -36,11 +44,36 @@ def token_of_machine(hub: str) -> str:
     return token if is_same_server(endpoint, hub) else ""
 
 
-def _saved_login() -> str:
-    """The content of the file that `hf auth login` writes."""
+def _login_by_library() -> str:
+    """The saved login, as huggingface_hub gives it if that is installed."""
+    has_profile = bool(os.environ.get("HF_PROFILE"))
+    if not (has_profile or os.path.exists(_login_path().with_name("stored_tokens"))):
+        return _saved_login()
+    if importlib.util.find_spec("huggingface_hub") is None:
+        if has_profile:
+            _warn_once(_login_path(), "HF_PROFILE needs the library huggingface_hub")
+        return _saved_login()
+    try:
+        token: str | None = importlib.import_module("huggingface_hub").get_token()
+    except Exception as error:
+        if has_profile:
+            raise ConfigurationError(
+                f"huggingface_hub gave no token: {error}", hint="check HF_PROFILE"
+            ) from None
+        _warn_once(_login_path(), str(error))
+        return _saved_login()
+    return (token or "").removeprefix("\ufeff")
+
+
+def _login_path() -> Path:
     cache = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
     home = os.environ.get("HF_HOME") or f"{cache}/huggingface"
-    path = Path(os.path.expanduser(os.environ.get("HF_TOKEN_PATH") or f"{home}/token"))
+    return Path(os.path.expanduser(os.environ.get("HF_TOKEN_PATH") or f"{home}/token"))
+
+
+def _saved_login() -> str:
+    """The content of the file that `hf auth login` writes."""
+    path = _login_path()
     try:
         return path.read_text("utf-8-sig")
     except OSError as error:

@@ -6,6 +6,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import islice
 from typing import NamedTuple, Protocol, Self
 
 from strew.content.listing import Entry, order_of
@@ -23,6 +24,9 @@ from strew.mirrors.sources.verifier import Verifier
 
 FILES_MAX = 500_000
 """The most files in a folder. Each takes about 1 kB of memory until all are read."""
+
+WARNINGS_MAX = 10
+"""The most warnings of one reading. Each file of a folder may have one."""
 
 FILE_MODE, FOLDER_MODE = 0o644, 0o755
 
@@ -170,8 +174,9 @@ class Remote:
 
     @property
     def warnings_of_reading(self) -> tuple[str, ...]:
-        """Why `read` has gone on with one request, if it has."""
-        return tuple(filter(None, [self._one_request.reason]))
+        """Why `read` has gone on with one request, if it has, and what stores have said."""
+        stated = (file.expected.stated.warning for file in self.files if file.expected.stated)
+        return tuple(islice(filter(None, (self._one_request.reason, *stated)), WARNINGS_MAX))
 
     @property
     def is_unconfirmed(self) -> bool:

@@ -15,7 +15,7 @@ import hashlib
 import math
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Annotated, NamedTuple, TypeVar
@@ -30,7 +30,7 @@ from strew.api.formats.mirror_values import PART_OF_MAX
 from strew.content.paths import hides_something
 from strew.errors import DeniedError, ProtocolError, UsageError, quoted
 from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.hub_token import token_of_machine
+from strew.mirrors.sources.hub_token import renewed_token, token_of_machine
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.retries import BRIEF, HIDDEN, SourceRefused, retried
 from strew.mirrors.sources.stored_first import FindStored
@@ -401,6 +401,7 @@ class CommitView:
         part_of = f"hf://{self.repository.name}@{self.commit[:7]}"[:PART_OF_MAX]
         return Location(
             *(self._hub.upstream, url, part_of, True, file.expected, token),
+            renew_token=partial(renewed_token, self._hub.base),
             identity=identity,
             file_keys=self._file_keys(file),
             find_stored=self._hub.find_stored,
@@ -470,7 +471,7 @@ class CommitView:
     async def _head(self, path: str) -> HubFile | None:
         """Ask for one file as clients do, which also shows whether the caller may read it."""
         try:
-            expected = await retried(partial(self._expected_by_head, path), BRIEF)
+            expected = await retried(partial(self._expected_by_head, path, self._token), BRIEF)
         except SourceRefused as refused:
             code = refused.headers.get(ERROR_CODE, "EntryNotFound" if self.is_public else "")
             if refused.status == 404 and code == "EntryNotFound":
@@ -494,7 +495,7 @@ class CommitView:
                 raise DeniedError("the hub does not give this file to the caller")
         return file
 
-    async def _expected_by_head(self, path: str) -> Expected | None:
+    async def _expected_by_head(self, path: str, token: str) -> Expected | None:
         """A file's size and digest, from a HEAD request; None if the headers lack them."""
         url = self._url(path)
 
@@ -503,8 +504,11 @@ class CommitView:
             at the token."""
             return "X-Linked-Size" not in response.headers and target.origin() == url.origin()
 
-        opening = self._hub.upstream.open(url, bearer(self._token), method="HEAD", follows=follows)
+        opening = self._hub.upstream.open(url, bearer(token), method="HEAD", follows=follows)
         async with opening as response:
+            if response.status == 401 and token:  # an outdated token must not hide public files
+                with suppress(SourceRefused):
+                    return await self._expected_by_head(path, "")
             if response.status >= 400:
                 raise refusal_in(response, url.host or "")
             headers, is_whole = response.headers, response.status == 200

@@ -1,4 +1,4 @@
-"""The HTTP client for object stores, and for the servers that give their credentials.
+"""The HTTP client for object stores.
 
 Whoever started this process said where these are, and no caller can name another. So, unlike an
 `Upstream`, it checks no hosts or addresses, and follows the settings that the stores' tools do."""
@@ -66,12 +66,9 @@ class StoreClient:
         method: str,
         url: URL,
         headers: Mapping[str, str],
-        *,
-        body: bytes | None = None,
-        is_for_token: bool = False,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """The answer to a request, after all redirects but that of S3 to another region, for which
-        it must be signed anew. One that `is_for_token` follows none, and uses no proxy without TLS.
+        it must be signed anew.
 
         Raises UnavailableError, or ConfigurationError for a certificate that is not trusted."""
         sent, proxy = {**_DEFAULTS, **headers}, None
@@ -82,19 +79,18 @@ class StoreClient:
                     self._context = await in_thread(context_with, self._authorities)
                 if self._session.closed:
                     raise UnavailableError("this process stops", hint="try again")
-                proxy = _proxy_for(url) if has_tls or not is_for_token else None
+                proxy = _proxy_for(url)
                 login = proxy.headers if proxy else {}
                 async with self._session.request(
                     method,
                     url,
                     headers=sent if has_tls else {**sent, **login},
-                    data=body,
                     allow_redirects=False,
                     ssl=self._context or True,
                     proxy=proxy.url if proxy else None,
                     proxy_headers=login,
                 ) as answer:
-                    stays = is_for_token or "x-amz-bucket-region" in answer.headers
+                    stays = "x-amz-bucket-region" in answer.headers
                     if stays or (target := redirect_in(answer)) is None:
                         yield answer
                         return

@@ -6,6 +6,7 @@ import hashlib
 from collections.abc import Iterable
 
 from strew.errors import IntegrityError
+from strew.mirrors.sources.checksums import Hasher
 from strew.mirrors.sources.description import Expected
 
 _GIT_SHA1_CHARS = 40
@@ -25,6 +26,8 @@ class Verifier:
 
     def __init__(self, files: Iterable[tuple[str, Expected]]) -> None:
         self._files = iter(files)
+        self._is_begun = False
+        """Whether the present file has had bytes. A store names its checksum just before."""
         self._begin_next()
 
     def update(self, data: bytes | memoryview) -> None:
@@ -36,6 +39,10 @@ class Verifier:
                     raise IntegrityError("the source sent more bytes than it announced")
                 return
             count = len(rest) if self._left_bytes is None else min(len(rest), self._left_bytes)
+            if count and not self._is_begun:
+                self._is_begun = True
+                if (stated := self._file[1].stated) and (checksum := stated.checksum):
+                    self._digests.append((*checksum, checksum.hasher()))
             for _, _, hasher in self._digests:
                 hasher.update(rest[:count])
             rest = rest[count:]
@@ -58,7 +65,8 @@ class Verifier:
         self._file = next(self._files, None)
         expected = self._file[1] if self._file is not None else Expected()
         self._left_bytes = expected.size_bytes
-        self._digests: list[tuple[str, str, hashlib._Hash]] = []
+        self._is_begun = False
+        self._digests: list[tuple[str, str, Hasher]] = []
         if expected.sha256:
             self._digests.append(("sha256", expected.sha256, hashlib.sha256()))
         if expected.sha512:
@@ -68,10 +76,13 @@ class Verifier:
 
     def _compare(self) -> None:
         assert self._file is not None
+        name, stated = self._file[0][:200], self._file[1].stated
+        if stated and stated.checksum and self._is_begun and not self._digests:
+            stated.warning = f"the checksum of {name!a} came too late to be compared"
         for kind, wanted, hasher in self._digests:
             if (found := hasher.hexdigest()) != wanted:
-                name = self._file[0][:200]
                 raise IntegrityError(
-                    f"the digest of {name!a} is {kind}:{found}, not {kind}:{wanted}"
+                    f"the digest of {name!a} is {kind}:{found}, not {kind}:{wanted}",
+                    hint="try again; if it fails again, upload the object anew" if stated else "",
                 )
         self._begin_next()

@@ -6,7 +6,7 @@ import asyncio
 import base64
 import hashlib
 import re
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass, field
 from email.utils import formatdate
@@ -133,6 +133,8 @@ class Location:
     bytes_max: int | None = None
     headers: Mapping[str, str] = field(default_factory=dict, repr=False, hash=False)
     is_mirrored: bool = False
+    renew_token: Callable[[], Awaitable[str]] | None = field(default=None, compare=False)
+    """Gives the token anew after the source has refused it."""
 
     @property
     def key(self) -> str:
@@ -181,6 +183,7 @@ class _Web:
         self._upstream = location.upstream
         self._url = location.url
         self._credentials = bearer(location.token)
+        self._renew_token = location.renew_token
         self._selecting = location.headers
         self._is_mirrored = location.is_mirrored
         self._keeps_replies = location.is_mirrored and location.known is None
@@ -339,7 +342,11 @@ class _Web:
                 await self._renew(target)
             else:
                 self._target = None
-        response = await request(self._url, self._credentials)
+        response = await request(self._url, shown := self._credentials)
+        if response.status == 401 and shown and self._renew_token is not None:
+            self._credentials = bearer(await self._renew_token())
+            if self._credentials != shown:
+                response = await request(self._url, self._credentials)
         # An outdated token must not hide public files.
         if response.status == 401 and self._credentials:
             without = await request(self._url, {})

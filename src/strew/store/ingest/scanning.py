@@ -459,7 +459,7 @@ class _Looking:
                     if error.errno not in NOT_THERE:
                         raise
                     return self._refuse(_LEADS_NOWHERE, path)
-            elif not kept.archive and _leads_out(path, os.readlink(real)):
+            elif not kept.archive and paths.leads_out(path, os.readlink(real)):
                 return self._refuse(_LEADS_OUT, path)
         key = (status.st_dev, status.st_ino)
         if key in above:
@@ -605,19 +605,6 @@ _HIDES = "control characters, direction marks or bytes that are not UTF-8 in the
 _LEADS_NOWHERE = "a link whose target is missing"
 
 _LEADS_OUT = "links out of the folder, to what other machines do not have"
-
-
-def _leads_out(path: str, target: str) -> bool:
-    """Whether a relative link leads out of the published folder. An absolute one names something of
-    the machine, such as /usr/bin/python3, and is kept."""
-    if target.startswith("/"):
-        return False
-    depth = path.count("/")
-    for step in target.split("/"):
-        depth += {"..": -1, ".": 0, "": 0}.get(step, 1)
-        if depth < 0:
-            return True
-    return False
 
 
 def _unusual(entries: Sequence[Entry]) -> Sequence[Entry]:
