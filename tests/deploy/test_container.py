@@ -35,6 +35,7 @@ JOB = """
 if touch /opt/strew/x 2>/dev/null; then echo "the root file system is writable"; exit 1; fi
 test "$(id -u)" != 0
 python3 -c 'import botocore.session, opentelemetry.sdk, psycopg, textual'
+python3 -c 'import anycrc, azure.identity, google.auth'
 test -s /etc/ssl/certs/ca-certificates.crt
 test -s /usr/share/doc/strew/docs/troubleshooting.md
 ENTRYPOINT serve > /tmp/serve.out 2> /tmp/serve.err & serve=$!

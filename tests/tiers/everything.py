@@ -31,6 +31,8 @@ OTHER_PYTHONS = {
         "tests/content",
         "tests/csi/test_messages.py",
         "tests/end_to_end/access/test_strict.py",
+        "tests/mirrors/sources/test_checksums.py",
+        "tests/mirrors/sources/test_cloud_logins.py",
         "tests/protocol",
         "tests/security",
         "tests/settings",
