@@ -528,6 +528,14 @@ async def test_the_checksum_of_an_upload_is_compared(bucket: Bucket, algorithm: 
         await bucket.read("/")
 
 
+async def test_only_a_large_object_costs_a_request_for_a_cheaper_checksum(bucket: Bucket) -> None:
+    for name, content in (("large", LARGE * 6), ("small", LARGE)):
+        put_with_checksum(bucket, name, content, "crc32c")
+    _, remote = await bucket.read("/")
+    assert [file.expected.stated.checksum.algorithm for file in remote.files] == ["crc32c", "md5"]
+    assert [path[-5:] for method, path, _ in bucket.relay.seen if method == "HEAD"] == ["large"]
+
+
 @pytest.mark.slow
 @each_store
 async def test_an_object_that_was_uploaded_in_parts_is_read(bucket: Bucket) -> None:

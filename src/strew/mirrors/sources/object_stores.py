@@ -6,7 +6,7 @@ answered. Every other answer raises an error with the store's own words."""
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import partial
 from secrets import token_hex
@@ -135,8 +135,8 @@ class ObjectStore:
 
     async def get(
         self, key: str, first: int, end: int | None, version: str = ""
-    ) -> tuple[SourceAnswer, Listed]:
-        """Request a range of an object (see source.Endpoint), and what the answer says of it."""
+    ) -> tuple[SourceAnswer, Callable[[], Listed]]:
+        """Request a range of an object (see source.Endpoint), and give a reader of its facts."""
         headers: dict[str, str] = {}
         if first or end is not None:
             headers[hdrs.RANGE] = f"bytes={first}-{'' if end is None else end - 1}"
@@ -157,7 +157,7 @@ class ObjectStore:
                 response.content_length is not None or hdrs.TRANSFER_ENCODING in response.headers
             )
             body = self._body(response, "read", key)
-            facts = self._facts_in(response, key, size_bytes or 0)
+            facts = partial(self._facts_in, response, key, size_bytes or 0)
             return SourceAnswer(description, span, body, stack.pop_all().aclose, has_framing), facts
 
     async def head_once(self, key: str) -> Listed | None:

@@ -14,6 +14,9 @@ from strew.mirrors.sources.object_lists import Listed
 from strew.mirrors.sources.object_stores import ObjectStore
 from strew.mirrors.sources.source import Source, SourceAnswer
 
+MD5_BYTES_MAX = 2 << 20
+"""Up to this size, hashing an object with MD5 costs less than a request for a cheaper checksum."""
+
 
 class StoredObject:
     """A source.Endpoint. `is_described`: `listed` comes from a HEAD, and so has all facts."""
@@ -33,15 +36,14 @@ class StoredObject:
 
     async def get(self, first: int, end: int | None) -> SourceAnswer:
         store, listed = self._store, self._listed
-        if self._own is None and store.access.scheme == "s3" and (first or end is not None):
-            await self._learn(await store.head_once(listed.key))  # a range has no checksum
         version = listed.version or (self._own.version if self._own else "")
-        answer, facts = await store.get(listed.key, first, end, version)
-        try:
-            await self._learn(facts)
-        except BaseException:
-            await answer.aclose()
-            raise
+        answer, read_facts = await store.get(listed.key, first, end, version)
+        if self._own is None:
+            try:
+                await self._learn(read_facts(), is_range=answer.span is not None)
+            except BaseException:
+                await answer.aclose()
+                raise
         own = self._own
         if own is not None and listed.etag and own.description.has_same_bytes(answer.description):
             return replace(answer, description=listed.description)
@@ -50,8 +52,13 @@ class StoredObject:
     async def get_if_changed(self, earlier: Description, end: int | None) -> SourceAnswer:
         return await self.get(0, end)
 
-    async def _learn(self, facts: Listed | None) -> None:
-        if self._own is None and facts is not None and await self._is_listed(facts):
+    async def _learn(self, answered: Listed, *, is_range: bool) -> None:
+        """Take the facts from the first answer. S3 names its checksums only for the whole."""
+        facts: Listed | None = answered
+        wants_more = answered.checksum is None or answered.size_bytes > MD5_BYTES_MAX
+        if is_range and wants_more and self._store.access.scheme == "s3":
+            facts = await self._store.head_once(answered.key)
+        if facts is not None and await self._is_listed(facts):
             self._own, self.stated.checksum = facts, facts.checksum
             if facts.link is not None:
                 self.stated.warning = f"{self.name} is a link, and became a file with its target"
