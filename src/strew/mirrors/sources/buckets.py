@@ -3,7 +3,6 @@ the extra `cloud`."""
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import importlib.util
 import re
@@ -35,7 +34,7 @@ from strew.mirrors.sources.source import Endpoint, Source
 from strew.mirrors.sources.store_client import StoreClient
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
 from strew.mirrors.sources.upstream import Allowed
-from strew.tasks import Tasks, in_thread
+from strew.tasks import in_thread, together
 
 BUCKET = re.compile(r"[\w$][\w.-]{0,254}", re.ASCII)
 """Matches a bucket's name. It is wide enough for every store: each has rules of its own. Azure has
@@ -217,8 +216,7 @@ class _Bucket(msgspec.Struct, frozen=True):
                 if target := await link_target(self.store, objects[path]):
                     links[path] = target
 
-        async with Tasks() as tasks:
-            await asyncio.gather(*(tasks.submit(look()) for _ in range(LOOKS_AT_ONCE)))
+        await together(look() for _ in range(LOOKS_AT_ONCE))
         for path, target in sorted(links.items()):
             if leads_out(path, target):
                 raise UsageError(

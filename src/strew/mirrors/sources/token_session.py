@@ -29,8 +29,9 @@ _LONG_WORD = re.compile(r"[\w.~+/-]{16,}")
 _UPDATING = (404, 410)
 """What Azure's metadata service answers while it is updated."""
 
-for _library in ("azure", "msal"):  # they would print the errors that they raise
-    logging.getLogger(_library).addHandler(logging.NullHandler())
+# Without a handler, these libraries would print the errors that they raise.
+logging.getLogger("azure").addHandler(logging.NullHandler())
+logging.getLogger("msal").addHandler(logging.NullHandler())
 
 
 class _Adapter(HTTPAdapter):  # type: ignore[misc,unused-ignore]
