@@ -6,10 +6,10 @@ answered. Every other answer raises an error with the store's own words."""
 from __future__ import annotations
 
 import re
+import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import partial
-from secrets import token_hex
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 from xml.etree import ElementTree
@@ -261,7 +261,9 @@ class ObjectStore:
                 return response
             await stack.aclose()
             if is_cached:
-                return await self._as_stored(stack, method, key, headers, f"?fresh={token_hex(8)}")
+                return await self._as_stored(
+                    stack, method, key, headers, f"?fresh={secrets.token_hex(8)}"
+                )
         return await stack.enter_async_context(request(headers))
 
     @asynccontextmanager
