@@ -167,6 +167,8 @@ def test_a_rollback_that_would_reach_no_machine_is_refused(tmp_path: Path) -> No
         code, error = wait_for(fleet, "rollback", "app")
         assert code == 9 and "do not follow app:current" in error["message"], error
         assert len(fleet.api.json("names")) == 1
+        assert wait_for(fleet, *error["hint"].partition("strew ")[2].split(), "--wait")[0] == 0
+        assert (fleet.folder / "one/app.txt").read_text() == "1"
 
 
 def test_a_push_of_an_id_warns_if_only_nodes_have_the_files(tmp_path: Path) -> None:

@@ -267,9 +267,7 @@ async def _point(
         await pointing.withdraw_waves(known)
         return current
     if current is None:
-        await _check_followers(
-            rollout, name, history, ArtifactId(choice.target.artifact), names, out
-        )
+        await _check_followers(rollout, name, history, choice.target, names, out)
     else:
         running = await waiting.retrying(lambda: process.nodes(deployments=True))
         tried = [
@@ -309,11 +307,11 @@ async def _check_followers(
     rollout: Rollout,
     name: str,
     history: History,
-    artifact: ArtifactId,
+    target: Activation,
     names: list[Publication],
     out: Listener,
 ) -> None:
-    """Warn of machines on which a rollback to an artifact replaces nothing. Raises
+    """Warn of machines on which a rollback to `target` replaces nothing. Raises
     ConfigurationError if the NAME was only ever pushed, and a rollback would reach no machine."""
     process, current, active = rollout.client, f"{name}:{CURRENT}", history.active
     left = [r for r in names if active is not None and active.is_of(r.artifact)]
@@ -330,13 +328,18 @@ async def _check_followers(
             hint=f"start nodes with --follow '{name}:*', or push the earlier version again",
         )
     if nodes and len(unreached) == len(nodes) and all(r.reference != current for r in left):
+        # under another tag than its own, the target could reach machines of another series
+        version = f"{name}:{target.tag}"
+        is_rebuilt = any(record.reference == version for record in left)
         raise ConfigurationError(
             f"these machines do not follow {current}: {listed(unreached)}",
-            hint=_PUSH_FOR_THEM,
+            hint=f"to go back: strew push {target.artifact} {version}"
+            if is_rebuilt
+            else _PUSH_FOR_THEM,
         )
     _warn_of_staying(rollout, name, unreached, out)
     flat = [node for node in nodes if follows(node.follows, current) and not keeps_versions(node)]
-    file = next((record.name for record in names if record.artifact == artifact), None)
+    file = next((record.name for record in names if record.artifact == target.artifact), None)
     if flat and file not in (None, left[0].name):
         out.warn(
             f"{file!r} does not replace {left[0].name!r} on machines with the layout flat: "
