@@ -97,10 +97,15 @@ class Shared:
 
 @asynccontextmanager
 async def shared(
-    request: Share, own: Settings, out: Listener, read: SourceInUse | None = None
+    request: Share,
+    own: Settings,
+    out: Listener,
+    read: SourceInUse | None = None,
+    within_s: float | None = None,
 ) -> AsyncIterator[Shared]:
     """Share the source while the context is open. Raises what a push of that source raises, and
-    UnavailableError if the port cannot be used. `read` is a path that the caller has read."""
+    UnavailableError if the port cannot be used. `read` is a path that the caller has read. If
+    the caller has a deadline `within_s`, a source that is away is waited for."""
     key = FleetKey(secrets.token_bytes(SECRET_BYTES))
     source = request.push.source if isinstance(request.push.source, str) else ""
     check_scheme(source)
@@ -114,7 +119,7 @@ async def shared(
         )
         fleet = TicketFleet(key, settings, Confinement(str(NAME)))
         if is_address(source):
-            serving = _serving_address(source, request.push, fleet, folder, out)
+            serving = _serving_address(source, request.push, fleet, folder, out, within_s)
         else:
             serving = _serving_files(request, own, fleet, folder, out, read)
         async with serving as (process, artifact, last):
@@ -156,7 +161,12 @@ async def _already_stored(manifest: Manifest, node: NodeClient, notice: UploadNo
 
 @asynccontextmanager
 async def _serving_address(
-    address: str, push: Push, fleet: TicketFleet, folder: Path, out: Listener
+    address: str,
+    push: Push,
+    fleet: TicketFleet,
+    folder: Path,
+    out: Listener,
+    within_s: float | None,
 ) -> AsyncIterator[tuple[Process, ArtifactId, LastPush | None]]:
     """Run the sharer's node with a mirror, and have it read and publish what is at an address."""
     from strew.client.push.sources import deliver_address
@@ -174,7 +184,9 @@ async def _serving_address(
             ) as process,
             mirrors.running(process),
         ):
-            deliver = partial(deliver_address, address, push, None, Deadline(), out)
+            deliver = partial(
+                deliver_address, address, push, None, Deadline(within_s=within_s), out
+            )
             yield process, await _publish(deliver, process, vault, out), None
 
 

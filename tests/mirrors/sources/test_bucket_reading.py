@@ -687,6 +687,14 @@ async def test_a_link_stays_a_link(bucket: Bucket) -> None:
 
 
 @pytest.mark.parametrize("real", ["az"], indirect=True)
+async def test_a_damaged_link_is_refused(bucket: Bucket) -> None:
+    put_link(bucket, "w", "real")
+    bucket.relay.change = damaging("w", 2)
+    with pytest.raises(IntegrityError, match="is md5:"):
+        await bucket.read("/")
+
+
+@pytest.mark.parametrize("real", ["az"], indirect=True)
 @pytest.mark.parametrize("target", [b"", b"a\0b", b"\xff", b"a" * 5000], ids=range(4))
 async def test_a_link_needs_a_valid_target(bucket: Bucket, target: bytes) -> None:
     bucket.put({"w": target}, attributes={"is_symlink": "true"})

@@ -29,9 +29,15 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from yarl import URL
 
+from strew.client.push.request import Push
+from strew.client.share import shared
+from strew.client.share_request import Share
+from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError, StrewError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.mirrors.sources import retries
+from strew.settings.config import load
+from tests.client.listening import Heard
 from tests.mirrors.sources.test_cloud_settings import (
     Store,
     granted,
@@ -330,6 +336,35 @@ async def test_an_outage_of_a_token_server_differs_from_a_refusal(
         await look_up(f"{scheme}://models/a")
     assert "the_cause" in failed.value.message or scheme == "s3"
     assert "hunter2" not in failed.value.message and "SKIP_SIGNATURE" in failed.value.hint
+
+
+@pytest.mark.parametrize(
+    ("status", "kind", "words"),
+    [
+        (503, UnavailableError, "answered 503"),
+        (429, UnavailableError, "answered 429"),
+        (404, ConfigurationError, "no credentials for S3"),
+    ],
+)
+async def test_a_busy_metadata_service_of_ec2_differs_from_a_missing_role(
+    store: Store, status: int, kind: type[StrewError], words: str
+) -> None:
+    os.environ.update(AWS_ENDPOINT_URL=store.url, AWS_EC2_METADATA_SERVICE_ENDPOINT=store.url)
+    del os.environ["AWS_EC2_METADATA_DISABLED"]
+    store.answer = lambda _: web.Response(status=status)
+    with pytest.raises(kind, match=words):
+        await look_up("s3://models/a")
+
+
+async def test_a_copy_waits_for_a_token_server_only_with_a_deadline(store: Store) -> None:
+    use_machine_of("gs", store.url)
+    store.grant = lambda _: web.Response(status=503) if len(store.forms) < 12 else granted("late")
+    request = Share(push=Push(source="gs://models/a"), listen=Address("127.0.0.1", 0))
+    with pytest.raises(UnavailableError, match="answered 503"):
+        async with shared(request, load().settings, Heard()):
+            pass
+    async with shared(request, load().settings, Heard(), within_s=60.0) as offer:
+        assert offer.manifest.size_bytes == len(b"content")
 
 
 @pytest.mark.guard("Secrets stay private")

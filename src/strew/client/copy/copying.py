@@ -94,7 +94,7 @@ async def run_copy(request: Copy, settings: Settings, out: Listener, limit: Dead
     read."""
     hosts, began_s = Hosts(map(Host, request.hosts)), asyncio.get_running_loop().time()
     limit.reached = hosts.reached
-    offer = Offer(request.share, settings, out, request.rules)
+    offer = Offer(request.share, settings, out, request.rules, limit.within_s)
     logins = Logins(request.shell, settings.rate_up_bytes_per_s, request.share.listen.port)
     try:
         while hosts.awaited:

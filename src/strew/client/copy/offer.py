@@ -47,7 +47,14 @@ _WHY_NOT_COPIED = {
 class Offer:
     """`run` must be running for the coroutines that wait for a part of it. It must be closed."""
 
-    def __init__(self, share: Share, settings: Settings, out: Listener, rules: MergeRules) -> None:
+    def __init__(
+        self,
+        share: Share,
+        settings: Settings,
+        out: Listener,
+        rules: MergeRules,
+        within_s: float | None,
+    ) -> None:
         self.share = share
         self.manifest: Manifest | None = None
         """None until the source is read; all hosts may fail before that."""
@@ -55,6 +62,7 @@ class Offer:
         self.is_sending = False
         self.sent_bytes = self.saved_bytes = 0
         self._settings, self._out, self._rules = settings, out, rules
+        self._within_s = within_s
         source = share.push.source
         self.path = expanded(source) if isinstance(source, str) and is_path(source) else None
         self._files: SourceInUse | None = None
@@ -95,7 +103,8 @@ class Offer:
             await import_late("strew.client.share")
         from strew.client.share import shared
 
-        async with shared(self.share, self._settings, self._out, self._files) as source:
+        sharing = shared(self.share, self._settings, self._out, self._files, self._within_s)
+        async with sharing as source:
             if not self._answers.done():
                 self.manifest, store = source.manifest, source.process.store
                 read_chunk = partial(store.read, source.manifest.id)

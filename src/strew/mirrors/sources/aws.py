@@ -9,7 +9,7 @@ import re
 import shlex
 import shutil
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -222,8 +222,11 @@ def _credentials(session: Session) -> tuple[Any, Any]:
     with _explaining():
         if not os.environ.get("AWS_ACCESS_KEY_ID"):
             _leave_logins_to_the_command(session)
+        statuses = _statuses_of_metadata(session)
         try:
             found = session.get_credentials()
+            if found is None and (busy := BUSY.intersection(statuses)):
+                raise UnavailableError(f"the metadata service answered {min(busy)}")
             return found, found and found.get_frozen_credentials()
         except (
             exceptions.CredentialRetrievalError,
@@ -233,6 +236,22 @@ def _credentials(session: Session) -> tuple[Any, Any]:
             KeyError,
         ) as error:
             raise _without_credentials(session, error) from None
+
+
+def _statuses_of_metadata(session: Session) -> list[int]:
+    """A list that gets the statuses of EC2's metadata service. botocore takes a service that is
+    busy for a machine without a role, and has no public way to tell them apart."""
+    statuses: list[int] = []
+    with suppress(AttributeError, exceptions.UnknownCredentialError):
+        provider = session.get_component("credential_provider").get_provider("iam-role")
+        send = (http := provider._role_fetcher._session).send
+
+        def noting(request: Any) -> Any:
+            statuses.append((answer := send(request)).status_code)
+            return answer
+
+        http.send = noting
+    return statuses
 
 
 def _without_credentials(session: Session, error: Exception) -> StrewError:

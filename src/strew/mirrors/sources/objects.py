@@ -9,10 +9,11 @@ from msgspec.structs import replace
 from strew.content.paths import LINUX_PATH_BYTES_MAX, hides_something
 from strew.errors import UsageError
 from strew.mirrors.sources.checksums import Stated
-from strew.mirrors.sources.description import Description
+from strew.mirrors.sources.description import Description, Expected
 from strew.mirrors.sources.object_lists import Listed
 from strew.mirrors.sources.object_stores import ObjectStore
 from strew.mirrors.sources.source import Source, SourceAnswer
+from strew.mirrors.sources.verifier import Verifier
 
 MD5_BYTES_MAX = 2 << 20
 """Up to this size, hashing an object with MD5 costs less than a request for a cheaper checksum."""
@@ -61,7 +62,9 @@ class StoredObject:
         if facts is not None and await self._is_listed(facts):
             self._own, self.stated.checksum = facts, facts.checksum
             if facts.link is not None:
-                self.stated.warning = f"{self.name} is a link, and became a file with its target"
+                self.stated.warning = (
+                    f"{self.name} is a link, but became a file with the path of its target"
+                )
 
     async def _is_listed(self, facts: Listed) -> bool:
         """Whether an answer is about the listed version. Some gateways have other ETags in their
@@ -83,9 +86,14 @@ async def link_target(store: ObjectStore, listed: Listed) -> str:
     if (target := listed.link) is None:
         return ""
     if not target and 0 < listed.size_bytes < LINUX_PATH_BYTES_MAX:
-        source = Source(StoredObject(store, listed), lambda _: None, known=listed.description)
+        stored = StoredObject(store, listed)
+        source = Source(stored, lambda _: None, known=listed.description)
         async with aclosing(source), aclosing(source.read()) as pieces:
-            target = b"".join([piece async for piece in pieces]).decode(errors="surrogateescape")
+            content = b"".join([piece async for piece in pieces])
+        verifier = Verifier([(listed.key, Expected(listed.size_bytes, stated=stored.stated))])
+        verifier.update(content)
+        verifier.finish()
+        target = content.decode(errors="surrogateescape")
     if hides_something(target) or not 0 < len(target.encode()) < LINUX_PATH_BYTES_MAX:
         address = store.address_of(listed.key)
         raise UsageError(f"{address} is a link without a valid target", hint="--exclude it")
