@@ -30,7 +30,8 @@ def lost_in_activations(
         gone_s, build = now_s - node.away_s, (row.wanted, row.wanted_tag)
         entries = activations(row.name)
         before = [entry for entry in entries if entry.activated_s + 1 <= gone_s]  # whole seconds
-        is_repeated = bool(before) and before[-1].is_of(*build) and not before[-1].partial
+        is_only = all(entry.is_of(*build) for entry in entries[len(before) - 1 :])
+        is_repeated = bool(before) and is_only and not before[-1].partial
         was_told = row.state != "pending" or wanted.published_s <= gone_s or is_repeated
         has_moved_on = any(e.activated_s > gone_s and not e.is_of(*build) for e in entries)
         is_in_wave = wanted.reference.startswith(f"{row.name}:{CURRENT}.")
