@@ -4,8 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from strew.api.formats.rows import NameRecords
+from strew.protocol.history import Activation, History
 from strew.protocol.name_index import NameIndex
 from strew.protocol.releases import Deployment, Release, ReleaseState
+from strew.tracker.view import vanished
 from strew.tracker.view.vanished import FELL_SILENT, lost_in_activations
 from tests.api.formats.test_releases import PEERS, named, node
 
@@ -39,3 +41,20 @@ def test_a_machine_that_is_lost_in_an_activation_has_failed_for_that_name(
     assert [one.follows for one in lost] == [("app:*",)] * bool(reason)
     for row in map(NameRecords("app", records).row_of, lost):
         assert (row.state, row.reason, bool(row.active)) == ("failed", reason, tag == "2")
+
+
+@pytest.mark.parametrize("gone_s", [49.5, 50.0, 50.5, 51.0, 60.0])
+def test_a_canary_that_died_before_a_rollback_has_not_failed_in_it(gone_s: float, monkeypatch):
+    good, bad = named("1", "1", 1), named("2", "2", 2)
+    names = NameIndex()
+    names.load([good, bad, replace(named("current", "1", 4), published_s=100.0)])
+    activations = (
+        Activation(artifact=good.artifact, activated_s=10, tag="1"),
+        Activation(artifact=bad.artifact, activated_s=50, tag="2", partial=True, rolled_back=True),
+        Activation(artifact=good.artifact, activated_s=100, tag="1"),
+    )
+    monkeypatch.setattr(vanished, "history_of", lambda *_: History(activations=activations))
+    release = Release(name="app", tag="2", artifact=bad.artifact, version=3, state="done")
+    deployment = Deployment(layout="releases", releases=(release,))
+    machine = replace(node(PEERS[0], "2"), deployment=deployment, away_s=200.0 - gone_s)
+    assert not list(lost_in_activations([machine], names, 200.0))
