@@ -96,6 +96,11 @@ FOUND: dict[str, list[Scenario]] = {
         step("activate", how={"at": "tracker2,tracker1"}, pick=0.0),
         trackers=2,
     ),
+    "a rollback waits for a machine that returns just before its end": scenarios(
+        *(PUSH, PUSH, step("hasty_reboot", slow=["node3"], take_s=7.1)),
+        step("rollback", fails_if_away=True),
+        disk_calls_s=(0.0002, 0.0002, 0.0002),
+    ),
 }
 
 if __name__ == "__main__":

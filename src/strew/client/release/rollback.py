@@ -51,7 +51,8 @@ _PUSH_FOR_THEM = (
 
 class RolledBack(NamedTuple):
     """The version to which a rollback led, the one that it has `left`, and what became of the
-    machines `awaited`."""
+    machines `awaited`. `was_away` also has the ephemeral machines that the version has killed,
+    which are not listed once the name has moved."""
 
     reference: str
     artifact: str
@@ -59,6 +60,7 @@ class RolledBack(NamedTuple):
     awaited: set[PeerId]
     left: str
     pointing: Pointing
+    was_away: list[NodeReport]
 
     @property
     def version(self) -> str:
@@ -107,16 +109,13 @@ async def run_rollback(
         request = Rollback(name, further=further)
         if tag:
             request = await _request_to_leave(process, Name(name, tag), out)
-        # ephemeral machines that the version has killed are not listed once the name has moved
-        current = f"{name}:{CURRENT}"
-        was_away = await waiting.retrying(lambda: away_from(process, current, returning=True))
         back = await roll_back(process, settings, request, out, limit)
         if back is None:
             return await _left_already(process, request, out)
         has_reached_none = not back.progress.done
-        away = await away_from(process, current, back.awaited, returning=True)
+        away = await away_from(process, f"{name}:{CURRENT}", back.awaited, returning=True)
         if has_reached_none and not away:
-            away = [machine for machine in was_away if machine.id not in back.awaited]
+            away = [machine for machine in back.was_away if machine.id not in back.awaited]
         facts, reference, failure = back.facts(), back.reference, back.failure()
         if failure is None and not (away and (fails_if_away or has_reached_none)):
             await back.pointing.save_result(out, has_succeeded=True)
@@ -192,6 +191,7 @@ async def roll_back(
         )
         rollout.include_series(names)
         limit.reached = rollout.reached
+        was_away = await rollout.away_at_start()
         nodes = {node.id: node for node in await rollout.machines()}
         has_failed = hook_results(nodes.values(), name, choice.target.artifact)[0] > 0
         try:
@@ -218,7 +218,10 @@ async def roll_back(
     tell_of(progress.failed, out.warn, "failed")
     rollout.warn_of_unknown(out)
     reference = f"{name}:{choice.target.tag or CURRENT}"
-    return RolledBack(reference, record.artifact, progress, set(nodes), left, rollout.pointing)
+    awaited = {*nodes, *progress.machines}
+    return RolledBack(
+        reference, record.artifact, progress, awaited, left, rollout.pointing, was_away
+    )
 
 
 def _tell_of_choice(name: str, left: str, choice: RollbackChoice, out: Listener) -> None:

@@ -59,6 +59,9 @@ class Rollout:
         """The progress of the last wait."""
         self._unknown: list[NodeReport] = []
         """The followers that the last call of `machines` has left out."""
+        self._absent: set[PeerId] = set()
+        """The followers that were away or left out before the first wait. One that returns is no
+        longer named as away, so it has to be waited for."""
         self._gets_pointer = follower_of([f"{name}:{CURRENT}"])
         self._gets_version = follower_of(())
         self._retirements = Retirements()
@@ -93,6 +96,13 @@ class Rollout:
             return node.deployment is not None
         return self.reaches(node) and bool(releases_of(node, self._name))
 
+    async def away_at_start(self) -> list[NodeReport]:
+        """The followers that are away before the first call of `machines`."""
+        ask = partial(away_from, self.client, f"{self._name}:{CURRENT}", returning=True)
+        away = await waiting.retrying(ask)
+        self._absent.update(machine.id for machine in away)
+        return away
+
     async def machines(self) -> list[NodeReport]:
         """All machines that activate versions of this NAME, and report it."""
         nodes = await waiting.retrying(lambda: self.client.nodes(deployments=True))
@@ -104,7 +114,11 @@ class Rollout:
         """Like `machines`, for a caller that has the list of all nodes."""
         nodes = [node for node in nodes if self.reaches(node)]
         self._unknown = [node for node in nodes if not self._is_counted(node)]
-        return [node for node in nodes if self._is_counted(node)]
+        counted = [node for node in nodes if self._is_counted(node)]
+        self._absent.update(node.id for node in self._unknown)
+        if self._progress is None:
+            self._absent.difference_update(node.id for node in counted)
+        return counted
 
     def warn_of_unknown(self, out: Listener) -> None:
         """Name the followers that `machines` has left out the last time."""
@@ -179,12 +193,10 @@ class Rollout:
         return progress
 
     def _answering(self, reports: Iterable[NodeReport]) -> list[NodeReport]:
-        """The followers that were left out, and that count by now."""
-        unknown = {node.id: node for node in self._unknown}
-        counted = filter(self._is_counted, reports)
-        found = [node for node in counted if unknown.pop(node.id, None) is not None]
-        self._unknown = list(unknown.values())
-        return found
+        """The followers that were away or left out, and that count by now."""
+        found = {n.id: n for n in reports if n.id in self._absent and self._is_counted(n)}
+        self._unknown = [node for node in self._unknown if node.id not in found]
+        return list(found.values())
 
     def reached(self, wave: str = "") -> Reached:
         """How far the last wait has come, which was for this `wave` if there are several."""
