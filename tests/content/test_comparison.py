@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from strew.content import comparison, listing
 from strew.content.comparison import Comparison
 from strew.content.manifest import Manifest
 from strew.store.ingest.ingest import SourceStream, read_manifest
@@ -43,6 +44,27 @@ def change(root: Path, rng: random.Random) -> None:
                 path.with_name(path.name + "-new").write_bytes(
                     rng.randbytes(rng.randrange(9 * KIB))
                 )
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_equal_blocks_give_what_their_files_give_one_by_one(
+    tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listing, "BLOCK_ENTRIES", 16)
+    rng, kept = random.Random(seed), KeptAttributes(times=7)
+    for number in range(400):
+        (path := tmp_path / f"t/{number % 9}/{number}").parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(rng.randbytes(rng.randrange(9 * KIB) if number % 5 else 0))
+    old = published(tmp_path / "t", kept)[0]
+    change(tmp_path / "t/6", rng)
+    (path := tmp_path / "t/2/2").write_bytes(path.read_bytes()[::-1])
+    new = published(tmp_path / "t", kept)[0]
+    at_once = Comparison(old, new)
+    monkeypatch.setattr(comparison._Content, "is_equal", lambda *range_: False)
+    one_by_one = Comparison(old, new)
+    assert len(set(old.entries.blocks) & set(new.entries.blocks)) > 10
+    assert (at_once.files, at_once.chunks) == (one_by_one.files, one_by_one.chunks)
+    assert at_once.files[new.find("2/2")] < 0
 
 
 @pytest.mark.parametrize(("seed", "formats"), [(0, (1, 1)), (1, (1, 2)), (2, (2, 1)), (3, (2, 2))])

@@ -2,11 +2,16 @@
 
 from array import array
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import count
+from operator import mul
 
 from strew.content.bitfield import Bitfield
-from strew.content.listing import Entry, order_of
+from strew.content.listing import BlockListing, Entry, PlacedBlock, order_of
 from strew.content.manifest import Manifest
+
+_Files = Iterator[tuple[int, int, Entry]]
+"""Index, offset of the data in the content, and entry of each file."""
 
 
 class Comparison:
@@ -18,9 +23,9 @@ class Comparison:
     def __init__(self, old: Manifest, new: Manifest) -> None:
         self.files = array("i", bytes(4 * len(new.entries)))
         content = _Content(old, new)
-        old_files = _files(old)
+        old_files, new_files = self._without_equal_blocks(old, new, content)
         known = next(old_files, None)
-        for index, offset, entry in _files(new):
+        for index, offset, entry in new_files:
             if known is not None and known[2].path != entry.path:
                 key = order_of(entry.path)
                 while known is not None and order_of(known[2].path) < key:
@@ -35,14 +40,32 @@ class Comparison:
         new_bits.update(index for index, is_new in enumerate(content.is_new) if is_new)
         self.chunks = Bitfield(new.chunk_count, new_bits.bits ^ Bitfield.full(new.chunk_count).bits)
 
+    def _without_equal_blocks(
+        self, old: Manifest, new: Manifest, content: "_Content"
+    ) -> tuple[_Files, _Files]:
+        """Take the blocks at once in which nothing has changed. Returns the other files of both."""
+        if not (isinstance(old.entries, BlockListing) and isinstance(new.entries, BlockListing)):
+            return _files(old), _files(new)
+        before, others = {placed.block: placed for placed in old.entries.placed_blocks()}, []
+        for placed in new.entries.placed_blocks():
+            block, first, offset = placed
+            known = before.get(block)
+            if known and content.is_equal(known.offset_bytes, offset, block.data_bytes):
+                indexes = map(mul, count(known.first_index + 1), placed.are_files())
+                self.files[first : first + block.count] = array("i", indexes)
+                del before[block]
+            else:
+                others.append(placed)
+        return _files_in(before.values()), _files_in(others)
+
 
 def chunks_in_place(new: Manifest, old: Manifest, have: Bitfield) -> list[int]:
     """The chunks of a new version in whose places the chunks `have` of an old one lie. Files
     correspond by path and shape, so the caller must verify their bytes."""
     is_missing = bytearray(new.chunk_count)
-    known = {entry.path: (offset, entry) for _, offset, entry in _files_of(old)}
+    known = {entry.path: (offset, entry) for _, offset, entry in _files_of(old.entries)}
     lacking = set(have.missing())
-    for _, start, entry in _files_of(new):
+    for _, start, entry in _files_of(new.entries):
         old_start, same = known.get(entry.path, (0, None))
         gaps = [(0, entry.data_bytes)]
         if same is not None and (same.size_bytes, same.extents) == (
@@ -59,17 +82,20 @@ def chunks_in_place(new: Manifest, old: Manifest, have: Bitfield) -> list[int]:
     return [index for index, missing in enumerate(is_missing) if not missing]
 
 
-def _files(manifest: Manifest) -> Iterator[tuple[int, int, Entry]]:
-    """Index, offset of the data in the content, and entry of each file, in the order of format
-    2."""
+def _files(manifest: Manifest) -> _Files:
+    """The files in the order of format 2."""
     if manifest.format == 2:
-        return _files_of(manifest)
-    return iter(sorted(_files_of(manifest), key=lambda file: order_of(file[2].path)))
+        return _files_of(manifest.entries)
+    return iter(sorted(_files_of(manifest.entries), key=lambda file: order_of(file[2].path)))
 
 
-def _files_of(manifest: Manifest) -> Iterator[tuple[int, int, Entry]]:
-    offset = 0
-    for index, entry in enumerate(manifest.entries):
+def _files_in(blocks: Iterable[PlacedBlock]) -> _Files:
+    for placed in blocks:
+        yield from _files_of(placed.entries(), placed.first_index, placed.offset_bytes)
+
+
+def _files_of(entries: Iterable[Entry], first_index: int = 0, offset: int = 0) -> _Files:
+    for index, entry in enumerate(entries, first_index):
         if entry.kind == "file":
             yield index, offset, entry
             offset += entry.size_bytes if entry.extents is None else entry.data_bytes
@@ -93,6 +119,16 @@ class _Content:
         """Mark a range as one that the old version does not have."""
         for index in self._new.chunks_of(offset, length_bytes):
             self.is_new[index] = 1
+
+    def is_equal(self, old_offset: int, new_offset: int, length_bytes: int) -> bool:
+        """Like `compare`, but it marks no chunk as new."""
+        chunks = self._new.chunks_of(new_offset, length_bytes)
+        old_chunks = self._old.chunks_of(old_offset, length_bytes)
+        return len(chunks) == len(old_chunks) and all(
+            self._starts_new[index] - new_offset == self._starts_old[old_index] - old_offset
+            and self._are_equal(old_index, index)
+            for old_index, index in zip(old_chunks, chunks, strict=True)
+        )
 
     def compare(self, old_offset: int, new_offset: int, length_bytes: int) -> bool:
         """Whether two ranges are equal for sure: they begin at the same place of equal chunks."""

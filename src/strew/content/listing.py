@@ -423,6 +423,22 @@ class _Open:
 _NOTHING = _More()
 
 
+class PlacedBlock(NamedTuple):
+    """A block, the index of its first entry, and the offset of its data in the content."""
+
+    block: Block
+    first_index: int
+    offset_bytes: int
+
+    def entries(self) -> list[Entry]:
+        return _Open(self.block).entries()
+
+    def are_files(self) -> Iterator[bool]:
+        """For each entry, whether it is a regular file. It builds no entries."""
+        kinds = _unpacked(self.block, BLOCK_BYTES_MAX)[0].kinds
+        return map(_LETTERS["file"].__eq__, kinds)
+
+
 class BlockListing(Sequence[Entry]):
     """The entries of a manifest of format 2. Whatever reads an entry may get an IntegrityError,
     unless `broken_rule` was called before."""
@@ -465,6 +481,10 @@ class BlockListing(Sequence[Entry]):
     def __iter__(self) -> Iterator[Entry]:
         for block in self.blocks:
             yield from _Open(block).entries()
+
+    def placed_blocks(self) -> Iterator["PlacedBlock"]:
+        """Each block, with its place among the entries and in the content."""
+        return map(PlacedBlock, self.blocks, self._numbers, self._starts)
 
     def sizes(self) -> Iterator[Sizes]:
         """`sizes_in` for each block. Without holes it builds no entries."""

@@ -225,14 +225,31 @@ class ScannedInput:
     def check_unchanged(self) -> None:
         """Compare all files once more: the first may have changed while the last was read. Raises
         InputChangedError if one has changed, and DiskError if it cannot be looked at."""
-        identities = zip(*[iter(self.identities)] * IDENTITY_WORDS, strict=True)
-        for entry, identity in zip(self.entries, identities, strict=True):
-            if (status := self.status_of(entry)) is None:
-                raise changed(self.path_of(entry), REMOVED)
-            if identity != identity_of(status) and (
-                entry.kind != "dir" or self._has_new_names(entry)
-            ):
-                raise changed(self.path_of(entry))
+        entries = iter(self.entries)
+        for start in range(0, len(self.entries), BLOCK_ENTRIES):
+            some = list(islice(entries, BLOCK_ENTRIES))
+            if self._identities_now(some) == self.identity(start, len(some)):
+                continue
+            for index, entry in enumerate(some, start):
+                if (status := self.status_of(entry)) is None:
+                    raise changed(self.path_of(entry), REMOVED)
+                if not self.is_unchanged(index, status) and (
+                    entry.kind != "dir" or self._has_new_names(entry)
+                ):
+                    raise changed(self.path_of(entry))
+
+    def _identities_now(self, entries: list[Entry]) -> "array[int] | None":
+        """The identities of entries of a folder; None if one of them cannot be looked at."""
+        look = os.stat if self.follows_links else os.lstat
+        try:
+            root_fd = os.open(self.root, O_PATH | os.O_DIRECTORY)
+            try:
+                found = [_IDENTITY(look(entry.path, dir_fd=root_fd)) for entry in entries]
+            finally:
+                os.close(root_fd)
+        except OSError:
+            return None
+        return interleaved(*zip(*found, strict=True))
 
     def _has_new_names(self, folder: Entry) -> bool:
         """Whether a folder has got a selected name. An excluded file also changes its time."""
