@@ -1,4 +1,6 @@
-"""How soon a node gets its first chunk of a large local file, beside the time to hash that file."""
+"""How soon a node gets its first chunk of a large local file, beside the time to hash that file.
+
+The tracker is on the same machine, so there is a head start only from SHARED_CORES_MIN cores on."""
 
 import re
 import time

@@ -32,7 +32,7 @@ from strew.settings.quantity import parse_rate, parse_size
 from strew.store.system.cores import available_cores, own_groups
 from strew.store.system.posix import start_writing
 from strew_experiments.lab.config import LabConfig
-from strew_experiments.lab.memory import warmed
+from strew_experiments.lab.memory import all_warmed
 from strew_experiments.lab.network import open_bench
 
 PIECE_BYTES = 128 << 10
@@ -165,7 +165,7 @@ def main() -> None:
     options = parser.parse_args()
     with (
         tempfile.TemporaryDirectory(prefix="strew-bench-", dir=options.folder) as folder,
-        warmed(3 * options.size),
+        all_warmed(),
     ):
         write_noise(source := Path(folder, "file"), options.size)
         rounds = [_round(source, options) for _ in range(options.rounds)]

@@ -4,7 +4,7 @@ origin. The usual checkers judge the outcome."""
 import time
 from typing import Any
 
-from strew.client.push import notice, sources
+from strew.client.push import head_start, notice, sources
 from strew.store import disk
 from strew.store.chunks.copy import LocalCopy
 from strew.store.reuse import borrowing
@@ -34,5 +34,6 @@ def scale_thresholds(fleet: Fleet) -> None:
         return is_borrowed
 
     sources.LARGE_BYTES = notice.LARGE_BYTES = borrowing.BORROWED_BYTES_MIN = large_bytes
+    head_start.SHARED_CORES_MIN = 0
     borrowing.COPY_AFTER_S = COPY_AFTER_S
     disk.read_manifest, LocalCopy.borrow = read_slowly, counted

@@ -19,6 +19,9 @@ memory."""
 USABLE_RATIO = 0.6
 """Share of the available memory that files may fill. The rest is for processes and sockets."""
 
+ALL_RATIO = 0.95
+"""Share of the available memory that can be touched at once without ending a process."""
+
 _MEMORY = Path("/proc/meminfo")
 
 
@@ -32,7 +35,17 @@ def usable_bytes() -> int:
 
 def warmed(size_bytes: int, step: Step = unstopped) -> mmap.mmap:
     """Warm this much free memory, at most `usable_bytes`, until the result is closed."""
-    starts = range(0, max(1, min(size_bytes, usable_bytes())), SPACING_BYTES)
+    return _warmed(min(size_bytes, usable_bytes()), step)
+
+
+def all_warmed() -> mmap.mmap:
+    """Warm nearly all free memory. A file on a disk needs that: a write of 1 MiB takes a block of
+    that size for the page cache, which is a cold one as long as any is left."""
+    return _warmed(int(usable_bytes() * ALL_RATIO / USABLE_RATIO), unstopped)
+
+
+def _warmed(size_bytes: int, step: Step) -> mmap.mmap:
+    starts = range(0, max(1, size_bytes), SPACING_BYTES)
     memory = mmap.mmap(-1, len(starts) * SPACING_BYTES, mmap.MAP_PRIVATE)
     with suppress(OSError):  # the kernel has no huge pages
         memory.madvise(mmap.MADV_NOHUGEPAGE)

@@ -14,17 +14,22 @@ from pathlib import Path
 
 from strew.client.loading import without_collection
 from strew.client.push.notice import UploadNotice
-from strew.client.push.upload import publishing_process
+from strew.client.push.upload import is_elsewhere, publishing_process
 from strew.errors import StrewError
 from strew.logs import Logger
 from strew.protocol.messages import Dial
 from strew.settings.settings import Settings
 from strew.store.ingest.scanning import KeptAttributes
+from strew.store.system.cores import available_cores
 from strew.tasks import in_thread
 
 LARGE_BYTES = 2 << 30
 """The smallest file that gets a head start. Smaller files are hashed before a second swarm would
 pay."""
+
+SHARED_CORES_MIN = 4
+"""The cores that a head start needs if the origin is on the same machine. Each process hashes those
+bytes twice, so on two cores a push of 5 GiB took 15 % longer with it."""
 
 RENEWAL_CHECK_S = 5.0
 
@@ -36,10 +41,12 @@ async def upload_unhashed(
 ) -> None:
     """Upload a file to the process of a notice until this is cancelled, with a store in `folder`.
     It ends at any error: the ordinary upload meets that too, and reports it."""
+    origin = notice.client
+    if available_cores() < SHARED_CORES_MIN and not await is_elsewhere(origin.address):
+        return
     with without_collection():
         from strew.store.disk import DiskStore
 
-    origin = notice.client
     try:
         async with AsyncExitStack() as stack:
             store = DiskStore(folder)

@@ -138,7 +138,8 @@ async def publishing_process(
     keyring = keyring_for(settings, key, settings.token or "", *trackers)
     async with open_guest(settings, store, key, keyring) as agent:
         # if the origin is elsewhere, nodes of this machine download from this process
-        agent.port.exempts_own_machine = await _is_elsewhere(client.address, agent)
+        is_limited = agent.buckets.up.limited
+        agent.port.exempts_own_machine = is_limited and await is_elsewhere(client.address)
         yield agent
 
 
@@ -157,10 +158,8 @@ async def is_intact_at(
     return state == "intact"
 
 
-async def _is_elsewhere(origin: Address, agent: Process) -> bool:
-    """Whether an origin is on another machine. Without an upload limit that does not matter."""
-    if not agent.buckets.up.limited:
-        return False
+async def is_elsewhere(origin: Address) -> bool:
+    """Whether an origin is known to be on another machine."""
     try:
         found = await asyncio.get_running_loop().getaddrinfo(*origin, type=socket.SOCK_STREAM)
     except OSError:
