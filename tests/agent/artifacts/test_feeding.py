@@ -136,12 +136,9 @@ async def test_programs_get_bytes_in_order_while_they_are_read(
         assert await Program(one, final.artifact, 5, 10).ended == DATA[5:10]
 
 
-@pytest.mark.parametrize(
-    ("machines", "size_mib", "chunk_kib"),
-    [(9, 0, 0), (9, 12, 64), (9, 32, 256), (1000, 5000, 256), (1, 5000, 0)],
-)
-def test_a_large_file_gets_long_chunks(machines: int, size_mib: int, chunk_kib: int) -> None:
-    assert long_chunk_bytes(machines, size_mib << 20) == chunk_kib << 10
+@pytest.mark.parametrize(("size_mib", "chunk_kib"), [(0, 0), (12, 64), (32, 256), (5000, 256)])
+def test_a_large_file_gets_long_chunks(size_mib: int, chunk_kib: int) -> None:
+    assert long_chunk_bytes(size_mib << 20) == chunk_kib << 10
 
 
 @pytest.mark.slow

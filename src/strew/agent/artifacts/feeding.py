@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
-from functools import partial
 
 from strew.agent.artifacts.holds import Wish
 from strew.agent.artifacts.resuming import Resuming
@@ -51,10 +50,8 @@ _Write = Callable[[bytes], list[int]]
 """Stores the next bytes, and returns the chunks that can be sent now."""
 
 
-def long_chunk_bytes(machines: int, size_bytes: int) -> int:
-    """The longest provisional chunks that suit a fleet. 0 for a node that knows no other."""
-    if machines <= 1:
-        return 0
+def long_chunk_bytes(size_bytes: int) -> int:
+    """The longest provisional chunks that suit a content."""
     wanted_bytes = min(size_bytes // CHUNKS_MIN, LONG_CHUNK_BYTES_MAX)
     return 1 << wanted_bytes.bit_length() >> 1
 
@@ -89,11 +86,8 @@ class Feeds:
         bytes `earlier` has are not sent: machines reuse them after converting. With `keys` it takes
         over the files of remnants, calls `admit` with the space that it needs besides, and may
         become a remnant itself. Raises UsageError if the content is too large, and DiskError."""
-        sealer, node = Sealer(), self._driver.node
-        machines = 1 + node.gossip.living if node is not None and node.gossip is not None else 1
-        manifest = await in_thread(
-            Manifest.provisional, root, entries, sealer.key, partial(long_chunk_bytes, machines)
-        )
+        sealer = Sealer()
+        manifest = await in_thread(Manifest.provisional, root, entries, sealer.key, long_chunk_bytes)
         place = Inside.CACHE if cached else Inside.STORE
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(self.resuming.delete_if_useless, manifest.id)
