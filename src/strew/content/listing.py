@@ -15,7 +15,7 @@ import zlib
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate, chain, compress, repeat
+from itertools import accumulate, chain, compress, groupby, islice, repeat
 from typing import Annotated, Literal, NamedTuple, overload
 
 import msgspec
@@ -180,6 +180,29 @@ def decoded(raw: bytes) -> str:
     return raw.decode("utf-8", "surrogateescape")
 
 
+class Siblings(NamedTuple):
+    """Consecutive entries of one kind in one folder, with their names there."""
+
+    first_index: int
+    folder: str
+    names: Sequence[str]
+    entries: Sequence[Entry]
+
+
+def siblings_in(entries: Iterable[Entry], keys: Iterable[object] = ()) -> Iterator[Siblings]:
+    """Divide entries into groups, so that a large folder needs few steps in Python. With `keys`,
+    which has one for each entry, a group also has equal keys."""
+    rest, keys, index = iter(entries), chain(keys, repeat(None)), 0
+    while some := list(islice(rest, BLOCK_ENTRIES)):
+        folders, _, names = zip(*[entry.path.rpartition("/") for entry in some], strict=True)
+        kinds, start = [entry.kind for entry in some], 0
+        for _, group in groupby(zip(folders, kinds, keys, strict=False)):
+            end = start + len(list(group))
+            yield Siblings(index + start, folders[start], names[start:end], some[start:end])
+            start = end
+        index += len(some)
+
+
 Sizes = tuple[list[str], list[int], dict[int, Entry]]
 
 
@@ -268,7 +291,7 @@ def _columns_of(entries: list[Entry]) -> _Columns:
 
 
 class _Open:
-    """A decoded block."""
+    """A decoded block. `data_offset` and `spans` need it `indexed`."""
 
     __slots__ = (
         "_kinds",
@@ -304,11 +327,10 @@ class _Open:
             or sum(extents) > 4 * EXTENTS_MAX  # those of one file after a block was nearly full
         ):
             raise _bad("a block of entries contradicts itself")
-        self._index_data(block.data_bytes)
 
-    def _index_data(self, data_bytes: int) -> None:
+    def indexed(self, data_bytes: int) -> "_Open":
         """Note the pieces of data in the order of the content: where each starts, whose it is, and
-        where in its file."""
+        where in its file. Raises IntegrityError if they do not have `data_bytes` together."""
         sizes = self._sizes  # 0 for all that is no file
         holey = {i: more.extents for i, more in self._more.items() if more.extents is not None}
         total_bytes = sum(sizes)
@@ -331,6 +353,7 @@ class _Open:
             self._owners = array("I", compress(range(len(sizes)), sizes))
             self._offsets = array("Q", bytes(8 * len(lengths)))
         self._starts = array("Q", accumulate(lengths, initial=0))
+        return self
 
     def __len__(self) -> int:
         return len(self._paths)
@@ -538,7 +561,7 @@ class BlockListing(Sequence[Entry]):
         checker = EntryRules()
         left_bytes = BLOCKS_BYTES_MAX
         for number, block in enumerate(self.blocks):
-            opened = _Open(block, min(left_bytes, BLOCK_BYTES_MAX))
+            opened = _Open(block, min(left_bytes, BLOCK_BYTES_MAX)).indexed(block.data_bytes)
             left_bytes += BLOCKS_BYTES_PER_ENTRY * len(opened) - opened.unpacked_bytes
             if encoded(opened.entry(0).path) != block.first:
                 return f"block {number} does not begin with the path in its header"
@@ -552,7 +575,7 @@ class BlockListing(Sequence[Entry]):
         slot = number % len(self._slots)
         known, opened = self._slots[slot]
         if known != number or opened is None:
-            opened = _Open(self.blocks[number])
+            opened = _Open(self.blocks[number]).indexed(self.blocks[number].data_bytes)
             self._slots[slot] = (number, opened)
         return opened
 

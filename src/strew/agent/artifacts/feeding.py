@@ -87,7 +87,9 @@ class Feeds:
         over the files of remnants, calls `admit` with the space that it needs besides, and may
         become a remnant itself. Raises UsageError if the content is too large, and DiskError."""
         sealer = Sealer()
-        manifest = await in_thread(Manifest.provisional, root, entries, sealer.key, long_chunk_bytes)
+        manifest = await in_thread(
+            Manifest.provisional, root, entries, sealer.key, long_chunk_bytes
+        )
         place = Inside.CACHE if cached else Inside.STORE
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(self.resuming.delete_if_useless, manifest.id)

@@ -13,7 +13,7 @@ from array import array
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from strew.content.listing import Entry, Span
+from strew.content.listing import Entry, Span, siblings_in
 from strew.content.manifest import MODE_MASK, Manifest
 from strew.errors import NotFoundError
 from strew.store.chunks import patches
@@ -37,9 +37,10 @@ from strew.store.system.room import UNLIMITED, Promise, Room, allocated_bytes, b
 from strew.store.system.signatures import (
     SIGNATURE_WORDS,
     is_signed,
-    sign,
     signature_of,
+    signatures_of,
     unsign,
+    words_of,
 )
 
 _owners = itertools.count()
@@ -285,11 +286,10 @@ class Files:
         root_fd = self.open_folder("")
         folders = OpenFolders(root_fd)
         try:
-            for index, entry in enumerate(manifest.entries):
-                if entry.kind in ("file", "hard"):
-                    folder, _, name = entry.path.rpartition("/")
-                    status = os.stat(name, dir_fd=folders.open(folder), follow_symlinks=False)
-                    sign(words, index, status)
+            for index, folder, names, entries in siblings_in(manifest.entries):
+                if entries[0].kind in ("file", "hard"):
+                    statuses = folders.statuses(folder, names)
+                    words[words_of(index, len(names))] = signatures_of(statuses)
         finally:
             folders.close()
             os.close(root_fd)

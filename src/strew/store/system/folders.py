@@ -11,7 +11,7 @@ import ctypes
 import errno
 import os
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from strew.store.system.linux import O_PATH, system_call
 
@@ -148,6 +148,11 @@ class OpenFolders:
             self._steps.append(step)
         self._path = path
         return self._fds[-1]
+
+    def statuses(self, path: str, names: Iterable[str]) -> list[os.stat_result]:
+        """lstat(2) of names in a folder. Raises OSError if one cannot be looked at."""
+        folder_fd = self.open(path)
+        return [os.stat(name, dir_fd=folder_fd, follow_symlinks=False) for name in names]
 
     def close(self) -> None:
         """Close all but the root."""

@@ -3,8 +3,8 @@
 import os
 from array import array
 from collections.abc import Sequence
-from itertools import compress, count
-from operator import ne
+from itertools import chain, compress, count
+from operator import attrgetter, ne
 
 SIGNATURE_WORDS = 3
 """Words per entry in an array of signatures: modification time in ns, inode, size in bytes."""
@@ -12,10 +12,20 @@ SIGNATURE_WORDS = 3
 WORD = (1 << 64) - 1
 """The mask of a word. Times before 1970 are negative."""
 
+_SIGNATURE = attrgetter("st_mtime_ns", "st_ino", "st_size")
+
 
 def signature_of(status: os.stat_result) -> tuple[int, int, int]:
     """What changes when a file is written to or replaced."""
     return status.st_mtime_ns & WORD, status.st_ino, status.st_size
+
+
+def signatures_of(statuses: Sequence[os.stat_result]) -> "array[int]":
+    """The signatures of several files."""
+    try:
+        return array("Q", list(chain.from_iterable(map(_SIGNATURE, statuses))))
+    except OverflowError:
+        return array("Q", chain.from_iterable(map(signature_of, statuses)))
 
 
 def sign(words: "array[int]", entry_index: int, status: os.stat_result) -> None:
@@ -34,6 +44,11 @@ def unsign(words: "array[int]", entry_index: int) -> None:
 def doubt(words: "array[int]", entry_index: int) -> None:
     """Let a file count as changed, but keep its inode, by which `keeping` knows it."""
     words[entry_index * SIGNATURE_WORDS + 2] = WORD  # no file has this size
+
+
+def words_of(entry_index: int, entries: int = 1) -> slice:
+    """The place of the signatures of consecutive entries."""
+    return slice(entry_index * SIGNATURE_WORDS, (entry_index + entries) * SIGNATURE_WORDS)
 
 
 def signature(words: "array[int]", entry_index: int) -> "array[int]":

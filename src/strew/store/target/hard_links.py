@@ -21,13 +21,13 @@ from typing import Protocol
 from strew.content.bitfield import Bitfield
 from strew.content.comparison import Comparison
 from strew.content.digest import ArtifactId, digest_of
-from strew.content.listing import Entry
+from strew.content.listing import Entry, Siblings, siblings_in
 from strew.content.manifest import MODE_MASK, Manifest
 from strew.errors import NotFoundError
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.placement import Files
 from strew.store.system.folders import OpenFolders
-from strew.store.system.signatures import SIGNATURE_WORDS, is_signed, sign
+from strew.store.system.signatures import SIGNATURE_WORDS, sign, signatures_of, words_of
 from strew.store.target.changes import Changes
 from strew.store.target.mark import mark_at
 
@@ -107,30 +107,36 @@ class FileLinker(Linker):
             self.staged = array("I", compress(count(), (n <= 0 for n in self._compared.files)))
 
     def link_unstaged(self, root_fd: int) -> list[int]:
-        """This is `link` for the usual case, in one loop: it runs for each unchanged file."""
-        if self.staged is None or (before := self._old_copy.signatures) is None:
+        if self.staged is None:
             return []
-        left, folder, old_fd, new_fd = [], None, -1, -1
+        left: list[int] = []
+        files = self._compared.files
+        shifts = (known - index if known > 0 else None for index, known in enumerate(files))
         with contextlib.closing(OpenFolders(root_fd)) as new_folders:
-            for index, known, entry in zip(count(), self._compared.files, self._manifest.entries):
-                if known <= 0:
-                    continue
-                parent, _, name = entry.path.rpartition("/")
-                try:
-                    if parent != folder:
-                        folder = None
-                        old_fd, new_fd = self._folders.open(parent), new_folders.open(parent)
-                        folder = parent
-                    status = os.stat(name, dir_fd=old_fd, follow_symlinks=False)
-                    is_intact = is_signed(before, known - 1, status) and self._fits(entry, status)
-                    is_linked = is_intact and link_same(old_fd, name, new_fd, name)
-                except OSError:
-                    is_linked = False
-                if is_linked:
-                    sign(self.signatures, index, status)
-                else:
-                    left.append(index)
+            for siblings in siblings_in(self._manifest.entries, shifts):
+                first = siblings.first_index
+                if files[first] > 0 and not self._link_all(siblings, new_folders):
+                    left += range(first, first + len(siblings.names))
         return left
+
+    def _link_all(self, siblings: Siblings, new_folders: OpenFolders) -> bool:
+        """Link unchanged files that follow each other in both versions; False if one needs the
+        care of `link`."""
+        (index, folder, names, entries), before = siblings, self._old_copy.signatures
+        assert before is not None
+        try:
+            statuses = self._folders.statuses(folder, names)
+            found, known = signatures_of(statuses), self._compared.files[index] - 1
+            is_intact = found == before[words_of(known, len(names))]
+            if not (is_intact and all(map(self._fits, entries, statuses))):
+                return False
+            old_fd, new_fd = self._folders.open(folder), new_folders.open(folder)
+            for name in names:
+                os.link(name, name, src_dir_fd=old_fd, dst_dir_fd=new_fd, follow_symlinks=False)
+        except OSError:
+            return False
+        self.signatures[words_of(index, len(names))] = found
+        return True
 
     def _find_likely(self, old: LocalCopy) -> set[int]:
         """Compare the large files of which the manifests do not say that they are unchanged, and

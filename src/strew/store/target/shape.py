@@ -8,9 +8,11 @@ its setgid bit is kept for all folders below."""
 import contextlib
 import os
 import stat
+from array import array
 from collections.abc import Callable, Iterable
 from functools import partial
-from itertools import islice
+from itertools import compress, count, islice
+from operator import not_
 
 from strew.content.listing import Entry
 from strew.content.manifest import MODE_MASK, Manifest
@@ -43,6 +45,7 @@ from strew.store.system.posix import (
     sync_file_system,
     sync_folder,
 )
+from strew.store.system.signatures import SIGNATURE_WORDS
 from strew.store.target import hidden
 
 _PREALLOCATE_BYTES_MIN = 1024 * 1024
@@ -130,10 +133,8 @@ def apply_metadata(
         root_fd = placement.open_folder("")
         folders = OpenFolders(root_fd)
         try:
-            index = len(manifest.entries)
-            for entry in reversed(manifest.entries):  # what is inside comes before its folder
-                index -= 1
-                if _has_metadata_when_written(entry) or placement.is_shared(index):
+            for entry in _unshared_backwards(placement, manifest):
+                if _has_metadata_when_written(entry):
                     continue
                 parent, _, name = entry.path.rpartition("/")
                 folder_fd = folders.open(parent)
@@ -149,6 +150,14 @@ def apply_metadata(
             os.close(root_fd)
     with folder_of(placement.root) as (folder_fd, name):
         return not_kept | _apply_metadata(folder_fd, name, manifest.root, keeps_owners)
+
+
+def _unshared_backwards(placement: Placement, manifest: Manifest) -> Iterable[Entry]:
+    """The entries that no other version has too. What is in a folder comes before it."""
+    if placement.shared is None:
+        return reversed(manifest.entries)
+    own = compress(count(), map(not_, placement.shared[1::SIGNATURE_WORDS]))
+    return map(manifest.entries.__getitem__, reversed(array("I", own)))
 
 
 def _has_metadata_when_written(entry: Entry) -> bool:
