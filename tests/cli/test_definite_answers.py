@@ -173,3 +173,12 @@ def test_a_failed_handshake_gives_the_reason_of_openssl(tmp_path: Path) -> None:
         details = [finding["detail"] for finding in result["findings"]]
         assert error["message"] in details and not result["able"]
         assert not any("no strew process" in detail for detail in details)
+
+
+def test_a_push_names_the_flags_that_do_nothing_for_its_source(fleet: Members) -> None:
+    path = make_file(fleet.folder / "in/flags", 1000, 3)
+    of_path = fleet.call("push", str(path), "flags:1", "--follow-links")
+    by_id = fleet.call("push", of_path.final["artifact"], "flags:2", "--follow-links")
+    warning = "not used for this kind of source: --follow-links"
+    assert (of_path.code, by_id.code) == (0, 0)
+    assert warning in by_id.out + by_id.err and warning not in of_path.out + of_path.err

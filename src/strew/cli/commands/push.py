@@ -26,7 +26,7 @@ from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.client.deadlines import deadline
 from strew.client.push.push import run_push
-from strew.client.push.request import Push, times_of
+from strew.client.push.request import Push, is_path, times_of
 from strew.errors import UsageError, quoted
 from strew.settings.quantity import parse_size
 from strew.store.ingest.scanning import KeptAttributes
@@ -95,6 +95,16 @@ class FileFlags(SelectionFlags):
             *(times_of(self.times), self.keep_owners, self.follow_links, self.any_name),
             selection=self.selection(),
         )
+
+    def idle_for(self, source: str) -> list[str]:
+        """The given flags that do nothing, as the source is an address or a stored artifact."""
+        given = {
+            "--times": self.times,
+            "--keep-owners": self.keep_owners,
+            "--follow-links": self.follow_links,
+            "--any-name": self.any_name,
+        }
+        return [] if is_path(source) else list(filter(given.get, given))
 
 
 @Parameter(name="*")
@@ -184,6 +194,8 @@ async def push(
         wave=wave,
         base=base,
     )
+    if idle := files.idle_for(source):
+        out.warn(f"not used for this kind of source: {', '.join(idle)}")
     found = configuration("client", file, client, rates, signing, transfers=True)
     configure_logs(found, quiet=True)
     async with interruptible(), deadline(deadline_in(within)) as limit:
