@@ -56,6 +56,24 @@ def test_a_rollback_walks_back_through_plain_pushes(tmp_path: Path, tags: str) -
 
 
 @pytest.mark.guard("false success")
+def test_a_failure_stays_when_its_machine_goes_away(tmp_path: Path) -> None:
+    with Fleet(tmp_path) as fleet:
+        fleet.node("lenient", *SIDE_BY_SIDE, "--run", "true")
+        strict = fleet.node("strict", *SIDE_BY_SIDE, *GOOD)
+        fleet.knows("lenient", "strict")
+        assert [push(fleet, "1", "good 1"), push(fleet, "2", "bad 2", "--stage")] == [0, 0]
+        assert push(fleet, "3", "good 3", "--stage") == 0
+        assert wait_for(fleet, "activate", "app:2")[0] == 8
+        assert wait_for(fleet, "activate", "app:2", "--max-failed", "1")[0] == 0
+        strict.running.stop()
+        until(lambda: fleet.api.json("nodes?away=1"), "the machine to be away")
+        assert history(fleet)[0] == ("app:2", "failed")
+        assert wait_for(fleet, "activate", "app:3")[0] == 0
+        assert history(fleet)[1] == ("app:2", "failed")
+        assert roll_back(fleet) == "app:1"
+
+
+@pytest.mark.guard("false success")
 @pytest.mark.parametrize("layout", ["flat", "releases"])
 def test_a_failure_counts_although_its_machine_was_away_at_the_next_push(
     tmp_path: Path, layout: str

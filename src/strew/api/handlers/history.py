@@ -87,11 +87,6 @@ def history_report(
     )
 
 
-def _runs(node: NodeReport, name: str) -> bool:
-    """Whether a machine reports any version of a NAME."""
-    return any(release.name == name for release in (node.deployment or Deployment()).releases)
-
-
 def _may_know_more(
     nodes: Iterable[NodeReport], name: str, records: Collection[Publication], is_inherited: bool
 ) -> bool:
@@ -143,10 +138,8 @@ class HistoryHandlers:
             nodes = await self._fleet.deployments(self._clients)
         elif activations:
             nodes = self._fleet.nodes()
-        if activations:
-            nodes = [*nodes, *self._fleet.lost()]
-            if activations[-1].result == "unknown" and not any(_runs(node, name) for node in nodes):
-                nodes += self._fleet.away(returning=True)  # a push does not save its success
+        if activations:  # a result does not leave with its machines
+            nodes = {n.id: n for n in (*self._fleet.away(returning=True), *nodes)}.values()
         if HELD in request.query and any(entry.is_unnamed for entry in activations):
             stored = [report.artifact for report in await self._fleet.artifacts() if report.held]
         report = history_report(name, self._gate.names(), nodes, stored)
