@@ -19,7 +19,7 @@ import os
 import shutil
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
-from operator import attrgetter
+from operator import attrgetter, eq
 from pathlib import Path
 
 from strew.content.bitfield import Bitfield
@@ -52,7 +52,7 @@ from strew.store.reuse.conversion import Conversion, converting
 from strew.store.reuse.copying import LocalFilling, OnContent, reuse
 from strew.store.reuse.lookup import LocalContent
 from strew.store.reuse.remnants import KeptBytes, Remnants
-from strew.store.reuse.sharing import share_equal_files
+from strew.store.reuse.sharing import share_equal_files, share_later
 from strew.store.system import reserve, temporary
 from strew.store.system.folders import folder_of, kind_at, remove, remove_resolved, unlocked
 from strew.store.system.footprints import Footprint, Unit, footprint_of
@@ -70,7 +70,7 @@ from strew.store.target import hidden, parts, repair, shape, user_files
 from strew.store.target.changes import Changes
 from strew.store.target.hard_links import FileLinker
 from strew.store.target.link_tree import link_verified
-from strew.store.target.mark import Mark, followed
+from strew.store.target.mark import Mark, followed, mark_at
 from strew.store.values import (
     ChunkWriter,
     DeletionCandidate,
@@ -509,12 +509,15 @@ class DiskStore:
                 for source in sources:
                     installing.copy_chunks(source, copy)
                 installing.require_all_chunks(copy)
+                former = self._catalogue.installed_at(copy.root, other_than=artifact)
                 installing.install(
                     self._catalogue,
                     copy,
                     keeps_owners=self._keeps_owners,
                     leaves_replaced=leaves_replaced,
                 )
+                if former is not None and former.stays and former.is_tree:
+                    share_later(self._catalogue, former.artifact)
             elif not kind_at(copy.root):
                 raise DiskError(f"{copy.root!r} was removed", hint="it is downloaded again")
             if copy.files.loans is not None:
@@ -997,6 +1000,8 @@ class DiskStore:
         catalogue = self._catalogue
         if manifest.is_provisional or kind_at(root) != ("dir" if manifest.is_tree else "file"):
             return False
+        if _is_other_version_in_place(catalogue.manifest_at(root), manifest, root):
+            return False
         placement = Placement(catalogue.pool, root, manifest.is_tree)
         if parts.is_claimed(root, manifest) or not shape.has_all_lengths(placement, manifest):
             placement.close_files()
@@ -1021,6 +1026,15 @@ class DiskStore:
         if old:
             catalogue.deletion.remove(root, OldVersion(old, len(manifest.entries)))
         return True
+
+
+def _is_other_version_in_place(installed: Manifest | None, new: Manifest, root: str) -> bool:
+    """Whether the files at a place are those of another version with the same content, as after a
+    change of modes or times. That version must not be changed before the new one replaces it."""
+    if installed is None or installed.id == new.id or installed.chunk_count != new.chunk_count:
+        return False
+    mark = mark_at(root)
+    return all(map(eq, installed.digests(), new.digests())) and not (mark and mark.is_of(new.id))
 
 
 def _is_damaged(copy: LocalCopy) -> bool:

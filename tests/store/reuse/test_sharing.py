@@ -404,3 +404,46 @@ def test_the_store_links_renamed_files_of_several_folders(
     assert (new / "one").samefile(held["one"] / "weights")
     assert (new / "two").samefile(held["two"] / "weights") == (changed_at is None)
     assert portrait(held["two"]) == portrait(tmp_path / "two")
+
+
+def test_kept_versions_share_their_files_in_the_store_but_not_with_the_target(
+    store: DiskStore, origin: MemoryStore, into: Path, tree: Path
+) -> None:
+    kept = []
+    for changed in ("0/001", "0/002", "0/003"):
+        kept.append(next_version(origin, tree, changed))
+        app = fetch(store, origin, kept[-1], into / "app")
+        store.set_kept(kept[-1].id, True)
+    store._catalogue.deletion.close()
+    first, second = (inodes(store.path_of(manifest.id)) for manifest in kept[:2])
+    assert {path for path in first if first[path] != second[path]} == {"0/002"}
+    assert not set(inodes(app).values()) & {*first.values(), *second.values()}
+    assert [store.verify(manifest.id) for manifest in kept] == [[], [], []]
+
+
+@pytest.mark.parametrize("changed", ["", "large"], ids=["folder", "file"])
+def test_a_version_with_other_modes_changes_nothing_before_it_is_finished(
+    store: DiskStore, origin: MemoryStore, into: Path, tree: Path, changed: str
+) -> None:
+    first = origin.ingest(tree / changed, name="app")
+    app = fetch(store, origin, first, into / "app")
+    store.set_kept(first.id, True)
+    before = portrait(app)
+    (tree / "large").chmod(0o755)
+    second = origin.ingest(tree / changed, name="app")
+    store.begin(second, app)
+    assert portrait(app) == before and store.path_of(second.id) is None
+    assert portrait(fetch(store, origin, second, app)) == portrait(tree / changed)
+    assert portrait(store.path_of(first.id)) == before
+
+
+def test_a_download_that_lacks_inodes_takes_none(
+    store: DiskStore, origin: MemoryStore, into: Path, tree: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app = fetch(store, origin, next_version(origin, tree), into / "app")
+    monkeypatch.setattr(parts, "inodes_at", lambda folder: (COUNT // 2, 1000))
+    fetch(store, origin, next_version(origin, tree, "1/030"), app)  # its links need none
+    all_new = next_version(origin, tree, *inodes(tree))
+    with pytest.raises(DiskError) as refusal:
+        store.begin(all_new, app)
+    assert "df -i" in refusal.value.hint and os.listdir(into) == ["app"]

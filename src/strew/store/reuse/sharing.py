@@ -1,19 +1,32 @@
 """Folders in the store share their equal files, whatever their names and their order.
 
 A download links the files that other folders have (strew.store.target.hard_links). Two that
-arrive at the same time cannot do that, so they share their files afterwards."""
+arrive at the same time cannot do that, nor can an installed version that moves into the store. So
+these share their files afterwards."""
 
 import contextlib
 import os
 from itertools import chain
 
 from strew.content.comparison import Comparison
+from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError
 from strew.store.chunks.copy import LocalCopy
 from strew.store.index.catalogue import Catalogue
 from strew.store.reuse.lookup import LocalContent
 from strew.store.system.signatures import sign
 from strew.store.target.hard_links import equal_inner_chunks, has_equal_ends, replace_by_link
+
+
+def share_later(catalogue: Catalogue, artifact: ArtifactId) -> None:
+    """Call `share_equal_files` in the background, if the artifact is still here then."""
+
+    def share() -> None:
+        with catalogue.lock_for(artifact):
+            if (copy := catalogue.known(artifact)) is not None:
+                share_equal_files(catalogue, copy)
+
+    catalogue.deletion.later(share)
 
 
 def share_equal_files(catalogue: Catalogue, copy: LocalCopy) -> None:
@@ -30,6 +43,8 @@ def share_equal_files(catalogue: Catalogue, copy: LocalCopy) -> None:
         if known
     )
     for found in chain(namesakes, content.files()):
+        if catalogue.deletion.is_over():
+            break
         # the other may be deleted meanwhile, and a folder may be read-only
         with contextlib.suppress(OSError, NotFoundError):
             shared += _share(catalogue, copy, *found)

@@ -8,6 +8,7 @@ import contextlib
 import errno
 import os
 import stat
+from collections.abc import Callable
 from typing import NamedTuple
 
 from strew.content.digest import ArtifactId
@@ -17,6 +18,7 @@ from strew.errors import DiskError, InUseError, UsageError
 from strew.store.chunks.claims import ClaimList
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.placement import Placement, copy_name
+from strew.store.system.disks import inodes_at
 from strew.store.system.folders import (
     OPEN_SAFELY,
     OWNER_FOLDER,
@@ -108,6 +110,7 @@ def open_part(
             with placement.admitting(manifest, is_written, is_new=fresh):
                 if fresh:
                     _require_room(root, size_bytes)
+                    _require_inodes(placement.folder, len(manifest.entries), is_written)
                 loaded = _open_in(folder_fd, name, claims, manifest, linker, awaited, is_cached)
                 on_error.callback(loaded[1].close)
             on_error.pop_all()
@@ -346,6 +349,14 @@ def _require_room(path: str, need_bytes: int) -> None:
     free_bytes = _free_bytes(path)
     if need_bytes > free_bytes:
         raise no_room_error(path, need_bytes, free_bytes)
+
+
+def _require_inodes(folder: str, count: int, is_written: Callable[[int], bool]) -> None:
+    """Raises OSError if the disk has no inode for each entry that is written. Small files are
+    created when their content comes, so the download would take the last inodes and then wait."""
+    free, total = inodes_at(folder)
+    if total and count > free and sum(map(is_written, range(count))) > free:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 def _free_bytes(path: str) -> int:
