@@ -4,6 +4,7 @@ An artifact's content lies in one anonymous file (memfd), so that sendfile works
 is no target: `finish` returns a path under /proc through which this process can read the content.
 """
 
+import itertools
 import os
 import threading
 import time
@@ -26,6 +27,7 @@ class MemoryStore:
     """Keeps artifacts as a DiskStore keeps its own; nothing survives `close`."""
 
     def __init__(self) -> None:
+        self._calls = itertools.count(1)
         self._lock = threading.Lock()
         self._copies: dict[ArtifactId, _MemoryCopy] = {}
 
@@ -134,9 +136,19 @@ class MemoryStore:
         """See DiskStore.write_seconds."""
         return self._copy(artifact).write_s
 
-    def artifacts(self, without=()) -> list[StoredArtifact]:
+    def artifacts(self, among=None) -> list[StoredArtifact]:
         """See DiskStore.artifacts."""
-        return [copy.stored() for key, copy in list(self._copies.items()) if key not in without]
+        copies = list(self._copies.items())
+        return [copy.stored() for key, copy in copies if among is None or key in among]
+
+    def take_saved(self) -> set[ArtifactId]:
+        """See DiskStore.take_saved; it gives all."""
+        return self.ids()
+
+    @property
+    def deletions(self) -> int:
+        """See DiskStore.deletions; it grows with each call."""
+        return next(self._calls)
 
     def artifacts_below(self, folder: Path) -> list[StoredArtifact]:
         """See DiskStore.artifacts_below: none has a path."""

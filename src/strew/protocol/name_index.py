@@ -49,6 +49,8 @@ class NameIndex:
         self._withdrawn_of: dict[str, list[_Entry]] = {}
         """Withdrawn names, by the artifact that they named last."""
         self._by_artifact: dict[str, list[_Entry]] = {}
+        self.unnamings = 0
+        """A number that grows whenever an artifact may have lost its last name."""
         self._by_file: dict[str, list[_Entry]] = {}
         self._by_name: dict[str, list[_Entry]] = {}
         self._others: dict[str, list[_Entry]] = {}
@@ -118,6 +120,7 @@ class NameIndex:
                     self._by_artifact.setdefault(record.artifact, []).append(entry)
             self._last_names = sorted(named[-1] for named in self._by_artifact.values())
             self._journal.clear()
+            self.unnamings += 1
             self.revision += 1
 
     def remove(self, reference: str) -> None:
@@ -142,6 +145,7 @@ class NameIndex:
         last = self._by_artifact[record.artifact][-1]
         left = _delete_from(self._by_artifact, record.artifact, entry)
         self._set_last_name(last, left[-1] if left else None)
+        self.unnamings += not left
         return True
 
     def _groups_of_withdrawn(

@@ -595,13 +595,22 @@ class DiskStore:
         """Total time spent writing chunks, since this process opened the artifact."""
         return self._catalogue.places(artifact)[-1].write_s
 
-    def artifacts(self, without: Collection[ArtifactId] = ()) -> list[StoredArtifact]:
+    def artifacts(self, among: Collection[ArtifactId] | None = None) -> list[StoredArtifact]:
         """All artifacts, oldest first."""
         index = self._catalogue.index
-        if not without:
+        if among is None:
             return self._catalogue.stored(index.all())
-        rows = filter(None, map(index.get, index.ids().difference(without)))
+        rows = (row for row in map(index.get, among) if row is not None and not row.is_cached)
         return self._catalogue.stored(sorted(rows, key=attrgetter("added_unix_s", "artifact")))
+
+    def take_saved(self) -> set[ArtifactId]:
+        """The `artifacts` that were added or moved since the last call."""
+        return self._catalogue.index.take_saved()
+
+    @property
+    def deletions(self) -> int:
+        """A number that grows with each artifact that the store deletes or forgets."""
+        return self._catalogue.index.deletions
 
     def artifacts_below(self, folder: Path) -> list[StoredArtifact]:
         """The artifacts whose place is below a folder, which is given without links."""

@@ -61,6 +61,22 @@ async def test_what_a_name_names_is_pinned_and_what_none_names_may_go(tmp_path: 
         await until(lambda: set(stored(origin)) == {second.artifact})
 
 
+async def test_a_check_lists_only_recent_versions_and_those_that_lost_their_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retention, "CHECK_EVERY_S", 3600.0)
+    monkeypatch.setattr(retention, "RECENT_VERSIONS", 1)
+    async with serving(tmp_path / "serve") as origin:
+        pushed = [await push(origin, version(tmp_path, n), f"app:{n}") for n in (1, 2, 3)]
+        await origin.retention.check()
+        with mock.patch.object(origin.store, "artifacts", wraps=origin.store.artifacts) as listing:
+            await origin.retention.check()
+        listing.assert_called_with({pushed[2].artifact})
+        await origin.tracker.withdraw("app:1")
+        await origin.retention.check()
+        await until(lambda: set(stored(origin)) == {record.artifact for record in pushed[1:]})
+
+
 @pytest.mark.slow
 async def test_a_full_disk_is_helped_by_what_no_name_names(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

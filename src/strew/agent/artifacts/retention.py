@@ -30,6 +30,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Collection, Mapping
+from itertools import filterfalse
 from typing import NamedTuple
 
 from msgspec import structs
@@ -153,6 +154,9 @@ class Retention:
         self._settled: set[ArtifactId] = set()
         """The artifacts that checks leave out until `_settled_until_s`; see RECENT_VERSIONS."""
         self._settled_until_s = 0.0
+        self._unsettled: set[ArtifactId] = set()
+        self._unnamings = 0
+        """NameIndex.unnamings at the last check."""
         self._pushes: dict[ArtifactId, _Push] = {}
         self._unfinished_s: dict[ArtifactId, float] = {}
         """Since when nobody has downloaded an incomplete artifact."""
@@ -228,10 +232,9 @@ class Retention:
         async with self._checking:
             await in_thread(reserve.make, self._settings.data_folder)
             seen_s = self._driver.now()
-            if seen_s >= self._settled_until_s or self._versions.is_limited:
+            if is_whole := seen_s >= self._settled_until_s or self._versions.is_limited:
                 self._settled, self._settled_until_s = set(), seen_s + CHECK_EVERY_S
-            self._settled = set(filter(self._names.index().has_artifact, self._settled))
-            listed = await in_thread(self._store.artifacts, self._settled)
+            listed = await self._list_unsettled()
             listed = await self._count_versions(self._names.index(), listed)
             by_id = {stored.artifact: stored for stored in listed}
             await self._look_for_lost(by_id, seen_s)
@@ -239,7 +242,8 @@ class Retention:
             self._removed_s = {key: self._removed_s[key] for key in self._removed_s.keys() & by_id}
             partial = {stored.artifact for stored in listed if stored.state == "partial"}
             self._unfinished_s = {k: s for k, s in self._unfinished_s.items() if k in partial}
-            self._forget_transfers(by_id, seen_s)
+            if is_whole:
+                self._forget_transfers(by_id, seen_s)
             await self._end_overdue_pushes(by_id, seen_s)
             turns = LoopTurns()
             for stored in listed:
@@ -249,6 +253,20 @@ class Retention:
             self._settled.update(stored.artifact for stored in own[:-RECENT_VERSIONS])
             self._artifacts.readers.sweep(seen_s)
             self._deleter.withhold_replaced()
+
+    async def _list_unsettled(self) -> list[StoredArtifact]:
+        """The artifacts that a check looks at. Finding them does not look at the settled ones,
+        unless a name has gone."""
+        names = self._names.index()
+        if names.unnamings != self._unnamings:
+            self._unnamings = names.unnamings
+            self._unsettled |= (unnamed := set(filterfalse(names.has_artifact, self._settled)))
+            self._settled -= unnamed
+        self._unsettled |= await in_thread(self._store.take_saved)
+        among = self._unsettled - self._settled if self._settled else None
+        listed = await in_thread(self._store.artifacts, among)
+        self._unsettled = {stored.artifact for stored in listed}
+        return listed
 
     async def _check(self, stored: StoredArtifact, seen_s: float) -> None:
         """Pin or delete one artifact, if that is due."""
@@ -326,7 +344,7 @@ class Retention:
         """Drop the old transfers of artifacts that are gone. The follower needs those of the
         artifacts that it still wants, to pause between its attempts."""
         transfers = self._artifacts.transfers
-        for artifact in transfers.keys() - self._settled - set(listed):
+        for artifact in transfers.keys() - set(listed):
             transfer = transfers[artifact]
             if transfer.is_running or transfer.ended_s is None or self._folder.wants(artifact):
                 continue

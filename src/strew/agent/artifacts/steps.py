@@ -96,6 +96,8 @@ class Steps(StoreSteps):
         self._reports = reports
         self._predecessors = predecessors
         self._twins = twins
+        self._deletions = 0
+        """DiskStore.deletions at the last look for lost artifacts."""
 
     async def run(self, owned: Owned, work: Work) -> WorkResult:
         """Do one piece of work. Raises StrewError if another attempt would fail too."""
@@ -250,8 +252,10 @@ class Steps(StoreSteps):
     async def _leave_lost(self) -> None:
         """Stop serving the artifacts that have lost their place without being deleted, as when
         edited files are moved aside."""
+        if (deletions := self._store.deletions) == self._deletions:
+            return
         seen_s = self._clock.now()
-        stored = await in_thread(self._store.ids)
+        stored, self._deletions = await in_thread(self._store.ids), deletions
         for artifact in self._swarms.listed() - stored:
             self._artifacts.stop_serving(artifact, seen_s)
 

@@ -193,7 +193,7 @@ class Registry:
         if not more:
             is_busy = bool(news or announce.wants) or is_fetching(announce)
             interval_s = _interval_of(nodes, is_busy=is_busy, listens=event.listens)
-            if is_fetching(announce) and not announce.wants:
+            if is_busy and not announce.wants and is_fetching(announce):
                 interval_s = max(interval_s, event.least_interval_s)
             if event.listens and not is_busy and _is_at_rest(announce, known, view, now):
                 interval_s = LISTENING_INTERVAL_MAX_S
@@ -361,7 +361,7 @@ def _fetches_with_site(announce: Announce) -> bool:
     """Whether a node downloads with enough links in its site. It then needs no nearby machines,
     which are half of an answer's bytes."""
     near = announce.site_links.near if announce.site_links is not None else ()
-    return is_fetching(announce) and not announce.wants and len(near) >= NEARBY_MAX
+    return len(near) >= NEARBY_MAX and not announce.wants and is_fetching(announce)
 
 
 def _is_at_rest(

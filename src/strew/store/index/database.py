@@ -232,6 +232,9 @@ class Index:
         self._path = path
         self._held_folder = str(own_folder_in(path.parent))
         self._lock = threading.Lock()
+        self._saved: set[ArtifactId] = set()
+        self.deletions = 0
+        """How many artifacts were deleted since the index was opened."""
         keep_database_private(path)
         try:
             self._db = sqlite3.connect(
@@ -275,6 +278,18 @@ class Index:
             ),
             is_flushed=row.state == "partial" and not row.is_cached,
         )
+        if not row.is_cached:
+            self._note_saved(row.artifact)
+
+    def _note_saved(self, artifact: ArtifactId) -> None:
+        with self._lock:
+            self._saved.add(artifact)
+
+    def take_saved(self) -> set[ArtifactId]:
+        """The artifacts outside of the cache that were added or moved since the last call."""
+        with self._lock:
+            saved, self._saved = self._saved, set()
+        return saved
 
     def get(self, artifact: ArtifactId) -> IndexRow | None:
         return next(iter(self._rows("WHERE artifact=?", artifact)), None)
@@ -448,6 +463,7 @@ class Index:
             WHERE artifact=?""",
             (kind, os.fsencode(root), artifact),
         )
+        self._note_saved(artifact)
 
     def set_kept_name(self, artifact: ArtifactId, name: str) -> None:
         """Set `IndexRow.kept_name`. A name is on the disk when this returns."""
@@ -483,6 +499,7 @@ class Index:
         with self._transaction():
             self._db.execute(f"DELETE FROM chunks WHERE number=({_NUMBER})", (artifact,))
             self._db.execute("DELETE FROM artifacts WHERE artifact=?", (artifact,))
+            self.deletions += 1
 
     def add_chunks(self, manifest: Manifest) -> None:
         """Add the chunks of an artifact for `find`, unless it has just been deleted."""

@@ -71,7 +71,8 @@ def node_report(record: NodeRecord, now: float) -> NodeReport:
             for held in holdings
             if held.chunk_count != 1 or layers_id(held.artifact) not in record.holdings
         ]
-    troubles = troubles_of((held.artifact, held.state, held.reason) for held in holdings)
+    lacking = [h for h in holdings if h.state != "seeding" or h.have_chunks != h.chunk_count]
+    troubles = troubles_of((held.artifact, held.state, held.reason) for held in lacking)
     return NodeReport(
         id=record.peer.id,
         host=record.peer.host,
@@ -79,8 +80,8 @@ def node_report(record: NodeRecord, now: float) -> NodeReport:
         zone=record.peer.zone,
         follows=record.follows,
         holdings=len(holdings),
-        complete=sum(1 for holding in holdings if holding.complete),
-        fetching=sum(1 for holding in holdings if holding.state == "fetching"),
+        complete=len(holdings) - len(lacking),
+        fetching=sum(1 for holding in lacking if holding.state == "fetching"),
         up_s=now - record.since_s,
         heard_s=max(0.0, now - record.heard_s),
         lease_s=0.0 if record.is_elsewhere else max(0.0, record.lease_until_s - now),
