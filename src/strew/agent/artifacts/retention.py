@@ -250,7 +250,8 @@ class Retention:
                 await self._check(stored, seen_s)
                 await turns.step()
             own = [s for s in listed if s.pinned and (s.kind, s.state) == ("held", "complete")]
-            self._settled.update(stored.artifact for stored in own[:-RECENT_VERSIONS])
+            older = (stored.artifact for stored in own[:-RECENT_VERSIONS])
+            self._settled.update(filter(self._names.index().has_artifact, older))
             self._artifacts.readers.sweep(seen_s)
             self._deleter.withhold_replaced()
 
