@@ -443,7 +443,7 @@ def test_a_download_that_lacks_inodes_takes_none(
     app = fetch(store, origin, next_version(origin, tree), into / "app")
     monkeypatch.setattr(parts, "inodes_at", lambda folder: (COUNT // 2, 1000))
     fetch(store, origin, next_version(origin, tree, "1/030"), app)  # its links need none
-    all_new = next_version(origin, tree, *inodes(tree))
+    all_new = next_version(origin, tree, *inodes(tree).keys() - {"0/007"})
     with pytest.raises(DiskError) as refusal:
         store.begin(all_new, app)
     assert "df -i" in refusal.value.hint and os.listdir(into) == ["app"]
