@@ -4,6 +4,10 @@ Content-defined, so that the next version of a file shares most chunks with the 
 fetch only what changed. The parameters are pinned in every manifest: whoever cuts an old version
 again with them finds the same chunks. Source: Xia et al., "The Design of Fast Content-Defined
 Chunking for Data Deduplication Based Storage Systems", IEEE TPDS 31(9), 2020, sections 3.4 and 3.5.
+
+The size of chunks depends on the size of the artifact alone, although the best size depends on
+links and machines. If a fleet chose it, the same file would have another id in another fleet, and
+its next version might share no chunk with it.
 """
 
 from collections.abc import Callable, Iterator

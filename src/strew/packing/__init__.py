@@ -4,4 +4,9 @@
 from the manifests by `alignment`, and from the content by `landmarks`; `earlier` keeps what was
 found. `packer` chooses the method. strew.agent.packs decides which chunks travel like that.
 `manifests` packs a manifest in the same way.
+
+A packed copy of a version is no artifact of its own. That would need a name, a hold and a gateway,
+its size would be known only at its end, and each machine would have to choose between two swarms. A
+record is only another form of a chunk, so notices, sites, progress and mixed fleets need no change.
+The price is that a patch of a few bytes still takes the processor time of a chunk.
 """

@@ -9,7 +9,7 @@ are sent on the data connection in slices, each with a fixed header:
 
 (length - 28) bytes of payload follow.
 
-docs/protocol.md describes the protocol for other implementations.
+README.md in this folder describes the protocol for other implementations.
 """
 
 from __future__ import annotations

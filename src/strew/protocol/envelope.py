@@ -2,8 +2,8 @@
 
 Released versions know only names. So a record is sent and stored as a withdrawn name, which they
 verify, keep and relay: the reference has its kind and subject, and the field for the file name has
-a text. docs/protocol.md lists them. A publication that has arrived is passed on as it is, never
-encoded again.
+a text. `_encoded` has the reference and the text of each kind. A publication that has arrived is
+passed on as it is, never encoded again.
 
 A withdrawal, an eviction and a lock take something away, so they count whatever their text is. Any
 other record with a damaged text is Unknown.

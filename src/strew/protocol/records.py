@@ -88,7 +88,8 @@ class Spent(NamedTuple):
 
 
 class Revocation(msgspec.Struct, frozen=True):
-    """A token was revoked or used. A tracker whose backup was restored learns it from this."""
+    """A token was revoked or used. A tracker whose backup was restored learns it from this.
+    It ignores a record that only the member key has signed."""
 
     token: str
     spent: Spent
@@ -103,19 +104,25 @@ class Eviction(msgspec.Struct, frozen=True):
 
 
 class Encryption(msgspec.Struct, frozen=True):
-    """The fleet has left the state clear; see strew.agent.trust.protection."""
+    """The fleet has left the state clear; see strew.agent.trust.protection. The record counts
+    whoever has signed it."""
 
 
 class Lock(msgspec.Struct, frozen=True):
     """The fleet is locked by the tracker with this public `key`, in hex. `endorsement` is the
-    authority's signature of the record's reference."""
+    authority's signature of the record's reference.
+
+    A node that has trusted the member key trusts `key` instead. One that trusts `key` for some
+    names also trusts it for `strew.fleet`, `strew.evicted` and `strew.revoked`. A process that is
+    not locked drops a lock without a valid endorsement."""
 
     key: str
     endorsement: bytes = b""
 
 
 class Issuing(msgspec.Struct, frozen=True):
-    """The tracker `peer` has the fleet's authority, and renews certificates at this address."""
+    """The tracker `peer` has the fleet's authority, and renews certificates at this address.
+    Until it is evicted, machines also renew there, and other trackers ask it for its secrets."""
 
     peer: str
     address: Address

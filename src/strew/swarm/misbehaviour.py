@@ -1,4 +1,11 @@
-"""Bans for peers that send wrong chunks, or again and again what is here already."""
+"""Bans for peers that send wrong chunks, or again and again what is here already.
+
+A peer's other claims are believed, because proving each would take a round trip. Their effects are
+bounded instead: a report can only cost a machine its place in the plan, and a node that gets
+nothing ignores what its neighbours claim.
+
+A ban is of a node id. In a fleet that is not locked, anyone with the fleet key can take a new id.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,13 @@
 
 The content goes into a provisional artifact (strew.content.manifest), whose swarm this node fills.
 At the end the reader has the final manifest, and converts its own copy like every other machine.
+
+The digests of chunks are known only after reading, but sizes are known before. With fixed lengths
+and a seal on each chunk, the swarm starts at once and no manifest has to grow. The price is that
+each machine hashes the content again to convert it.
+
+The swarms of cached artifacts are not listed, because 100,000 mirrored files would push releases
+out of announces and gossip.
 """
 
 from __future__ import annotations

@@ -1,7 +1,12 @@
 """Uploads a file to its origin, the process that `strew push` connects to.
 
 A node and its store are imported when the upload begins: the help does not need them, nor does a
-name for a stored artifact."""
+name for a stored artifact.
+
+The upload is a download by the origin from that node, so it is verified and resumable like any
+other. The publisher needs no open port, and can leave afterwards. The price is that the file passes
+one more disk, and that its name waits until all of it is there.
+"""
 
 from __future__ import annotations
 

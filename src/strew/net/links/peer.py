@@ -2,6 +2,10 @@
 
 With one connection for both, requests would wait behind payload in this node's own send queue. Two
 connections were 4 % faster (1.24 instead of 1.29 times the theoretical minimum).
+
+Smaller pieces of payload would not help, because the kernel has a queue too. The price is twice the
+descriptors and handshakes, and two more cases: half a link, and a chunk that arrives before the
+message that explains it.
 """
 
 from __future__ import annotations

@@ -15,6 +15,10 @@ decides which links are admitted:
 
 What a peer can and must is in its Hello, which the proof of the fleet key covers. So somebody on
 the way can prevent a link, but cannot make it plain.
+
+With one port, operators open and announce one address. Chunks do not pass an HTTP library, which
+would cost several times their processor time. The price is that no reverse proxy or TLS terminator
+can stand in front of the port.
 """
 
 from __future__ import annotations

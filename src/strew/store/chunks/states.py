@@ -1,7 +1,7 @@
 """The states of the files of an artifact at one place.
 
-`LocalCopy.advance` makes only the transitions of this table. docs/architecture.md prints it, and
-`tests/store/chunks/test_states.py` keeps the two equal.
+`LocalCopy.advance` makes only the transitions of this table, and
+`tests/store/chunks/test_states.py` checks that a store makes each of them.
 
 A state is kept in memory only. After an error it is the same as before, and the next attempt
 continues from there. The next process starts with `filling` if it finds a `.part`, and with

@@ -21,4 +21,9 @@ feed the merge with the chunks of a download:
 
 chunk_survey  which chunks are at the target already
 store         `MergingStore`, whose `.part` is the stage
+
+A node owns its folder, and replaces it whole. The target of a command is a user's, and may be a
+mount point or have a running job in it, so a command moves single files. Files that have left the
+source are kept aside, because a path does not say that one version follows another. Only a
+published name says that, so `get` deletes the files that it installed for that name.
 """

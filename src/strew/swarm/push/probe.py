@@ -4,6 +4,9 @@ shows it, and the whole fleet waits.
 The origin sends one of the last chunks to a machine of the second level, which hands it up to its
 parent. So nothing is sent twice. If that chunk travels faster than both streams together, the
 origin's uplink is not the limit.
+
+The probe misses two first machines that both have half of the origin's rate or more. All machines
+then advance at their rate.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 Consecutive chunks leave as a *run* of about one slice. A chunk that is longer than a slice is sent
 while it arrives; its end follows only after it is verified (strew.net.payload.passing). A
 subscriber that is behind is served from the file, so the others do not wait for it.
+
+Waiting for a long chunk at each hop would delay the last machine, and handling short chunks one by
+one costs processor time. The price of slices is that a passing chunk takes memory, and that the
+start of a wrong chunk travels down the tree.
 """
 
 from __future__ import annotations

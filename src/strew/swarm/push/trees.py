@@ -6,6 +6,9 @@ reduction and scan", Parallel Computing 2009).
 
 Any group of machines that is wired in this way is like one machine: two streams enter it, and it
 can send two more. So the same two rules wire machines into a zone, and zones into a site.
+
+One tree would waste the uplinks of its leaves. Routes name the machines, so the arithmetic of the
+trees is not part of the protocol.
 """
 
 from __future__ import annotations

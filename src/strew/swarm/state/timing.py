@@ -12,6 +12,10 @@ with it.
 
 What else may be wrong with a peer stands elsewhere: refusals and idle downlinks (`pull`), and
 children that lag or do not connect (`lag`, `children`).
+
+Ticks follow the time of a chunk too. A Python process that has slept finds the processor's caches
+cold, so on a slow link fixed timers would cost more than the chunks. The price is that a late chunk
+is noticed up to TICK_MAX_S later.
 """
 
 from __future__ import annotations
