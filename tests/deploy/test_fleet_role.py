@@ -240,7 +240,8 @@ def test_hand_made_certificates_and_a_machine_with_dnf(fleet: Fleet, tmp_path: P
     fleet.play()
     assert "@strew" in fleet.on(WEB2, "dnf list --installed strew")
     assert fleet.changes() == {"web1": 0, "web2": 0}
-    steps = steps_on_page("With profile strict", (ROOT / "docs/reference/packages.md").read_text())
+    reference = (ROOT / "docs/reference/packages.md").read_text()
+    steps = steps_on_page("Hand-made certificates", reference)
     fleet.release(before="\n".join(command for command, _ in steps))
     fleet.assert_kept_secret(WEB2, "/etc/strew/tls/node.key")
     fleet.assert_kept_secret(WEB1, "/etc/strew/root.key")

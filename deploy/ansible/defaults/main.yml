@@ -22,8 +22,8 @@ strew_installer: "{{ 'apt' if ansible_facts.pkg_mgr == 'apt' else 'dnf' }}"
 # Empty keeps the installed version. Otherwise `latest`, or a version and its release: 0.2.0-1.
 strew_version: ""
 
-# shared-key (also called lab) or strict, the same on all machines. With strict, the role locks
-# the fleet, which cannot be undone.
+# With `strict`, the role locks the fleet, which cannot be undone. With `shared-key` or `lab`, the
+# fleet is not locked. Give all machines the same value.
 strew_profile: shared-key
 
 # Address or host name at which the other machines reach this one.
@@ -39,6 +39,8 @@ strew_labels: {}
 
 # Settings of `strew config explain`, except `data`, `fleet-key` and `state`. They win over those
 # that the role derives, but a node's keys in `trust` are added to the key of `serve`.
+# The role checks them before it writes them. A mistake that only the process finds, such as a
+# missing folder, leaves the process down until you fix it.
 strew_serve_settings: {}
 strew_node_settings: {}
 

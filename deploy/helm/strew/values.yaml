@@ -18,7 +18,7 @@ serviceAccount:
 fleetKey:
   # One of the two, or none: then a job makes a key in the cluster, unless the release has one already.
   value: "" # 64 hex digits
-  existingSecret: "" # a Secret with the key `fleet.key`; after you change it, restart the pods
+  existingSecret: "" # a Secret with the key `fleet.key`; after you change it, restart the trackers, then the nodes
 
 # true: a machine can neither publish nor pass as another, and the fleet key alone lets nobody in.
 # This cannot be undone: with false again, the fleet stays locked, and new machines still join.
@@ -74,8 +74,12 @@ node:
   follow: null
   # The chart sets {keep-free: 15%}: a download leaves that free, and versions without pods are deleted
   # below 20 %. The kubelet deletes unused images and evicts pods below 15 %.
+  # A version that only just fits leaves the disk at that threshold; a higher keep-free avoids this.
+  # With `trust`, new machines join with the fleet key until the fleet is locked, so that they trust
+  # only these keys. Otherwise they trust the keys that the tracker trusts.
   settings: {}
   # On each machine. Pods mount <path>/files to read what was published. A disk of its own is best.
+  # A new version replaces these files under running pods, unless the nodes have {layout: releases}.
   path: /var/lib/strew
   # Where SELinux is enforced (OpenShift, RHEL), a pod may write to that path only with {type: spc_t}.
   seLinuxOptions: {}
