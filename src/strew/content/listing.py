@@ -152,7 +152,7 @@ class _SizeColumns(msgspec.Struct):
 
 
 class Block(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A block as it stands in the manifest."""
+    """A block as it stands in the manifest. `packed` is a zlib stream of its `_Columns`."""
 
     first: bytes
     """Path of the first entry."""

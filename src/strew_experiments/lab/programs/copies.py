@@ -1,6 +1,8 @@
 """Programs that copy over ssh, with a real sshd on each machine: `strew cp`, rsync and clush.
 
 The clock starts with the command on the origin, so it includes logins and the start of programs.
+
+They need Debian's packages openssh-server, rsync and clustershell.
 """
 
 from __future__ import annotations
