@@ -5,9 +5,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
+PROTOCOL_PAGE = "src/strew/protocol/README.md"
 PAGES = {
     str(path.relative_to(ROOT)): path.read_text()
-    for path in sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
+    for path in sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / PROTOCOL_PAGE])
 }
 
 PROMPT = r"([a-z0-9,]*)\$ "

@@ -1,19 +1,14 @@
 """Modules, tests and classes that the maintainers' pages name are there."""
 
 import re
-from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
-PAGES = (
-    "architecture",
-    "scheduling",
-    "protocol",
-    "http-api",
-    "performance",
-    "development",
-    "design-notes",
+from tests.docs.pages import PAGES, PROTOCOL_PAGE, ROOT
+
+FOR_MAINTAINERS = (
+    *(f"docs/{page}.md" for page in ("architecture", "http-api", "performance", "development")),
+    PROTOCOL_PAGE,
 )
 
 PLACES = (ROOT, ROOT / "src/strew", ROOT / "src", ROOT / "tests/faults")
@@ -29,9 +24,9 @@ def defined() -> set[str]:
     return {name for source in sources for name in DEFINED.findall(source)}
 
 
-@pytest.mark.parametrize("page", PAGES)
+@pytest.mark.parametrize("page", FOR_MAINTAINERS)
 def test_every_file_that_is_named_is_there(page: str) -> None:
-    text = (ROOT / f"docs/{page}.md").read_text()
+    text = PAGES[page]
     named = set(re.findall(r"`([\w./-]+/[\w.-]*|[\w./-]+\.(?:py|toml))`", text))
     named = {path for path in named if not path.startswith(("/", "application/", "text/"))}
     gone = {path for path in named if not any((place / path).exists() for place in PLACES)}
@@ -39,7 +34,6 @@ def test_every_file_that_is_named_is_there(page: str) -> None:
 
 
 def test_every_class_in_the_tables_of_the_architecture_is_there(defined: set[str]) -> None:
-    pages = ((ROOT / f"docs/{page}.md").read_text() for page in ("architecture", "scheduling"))
-    rows = [row for page in pages for row in page.splitlines() if row.startswith("|")]
+    rows = [row for row in PAGES["docs/architecture.md"].splitlines() if row.startswith("|")]
     named = {name for row in rows for name in re.findall(r"`([A-Z]\w+)(?:\.\w+)?`", row)}
     assert named and not named - defined

@@ -10,7 +10,7 @@ import pytest
 from tests.docs.pages import PAGES
 
 NO_GUIDES = (
-    *("protocol", "http-api", "scripting", "architecture", "development", "design-notes"),
+    *("http-api", "scripting", "architecture", "development"),
     *("glossary", "upgrade", "troubleshooting"),
 )
 GUIDES = sorted(

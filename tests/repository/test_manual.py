@@ -28,7 +28,7 @@ from strew.settings.keys import KEYS
 from strew.telemetry import view
 from strew.telemetry.causes import CAUSES
 from tests.agent.observe.test_metrics import TABLE
-from tests.docs.pages import PAGES, PROMPT, ROOT, lines_missing, section_of, steps_in
+from tests.docs.pages import PAGES, PROMPT, PROTOCOL_PAGE, ROOT, lines_missing, section_of, steps_in
 from tests.docs.reader import follow, run_in_own_network
 from tests.support.ports import own_port
 from tests.support.processes import Running, environment, run, until
@@ -198,7 +198,7 @@ def test_links_lead_somewhere(page: str) -> None:
             assert anchor in anchors_of(os.path.relpath(target, ROOT)), link
 
 
-NAMED_PAGE = re.compile(r'\b(docs/[\w/-]+\.md)(?:#([\w-]+)|"?,\s+"([^"]+)")?')
+NAMED_PAGE = re.compile(r'\b((?:docs|src)/[\w/-]+\.md)(?:#([\w-]+)|"?,\s+"([^"]+)")?')
 """A page, alone or with a section: docs/install.md#ports, or docs/install.md, "Ports", which is
 also the form of the arguments of `see_manual`."""
 
@@ -260,10 +260,7 @@ def test_flags_and_variables_exist(page: str) -> None:
             assert variable in VARIABLES, span
 
 
-FOR_DEVELOPERS = {
-    f"docs/{page}.md"
-    for page in ("architecture", "design-notes", "development", "protocol", "scheduling")
-}
+FOR_DEVELOPERS = {"docs/architecture.md", "docs/development.md", PROTOCOL_PAGE}
 
 
 def test_only_the_pages_about_upgrades_name_an_earlier_version() -> None:
