@@ -6,6 +6,8 @@ machine has a disk, a kubelet and containerd: 1.6 on `m1`, and 2 on `m2`.
 
 There is no kube-proxy. The chart's Services are headless, and `control` itself has the address of
 the Service `kubernetes`.
+
+It needs root, Debian, cgroup v1 and micromamba.
 """
 
 import json

@@ -1,4 +1,24 @@
-"""Seeds with all kinds of operations and faults, or a week of one fleet."""
+"""Seeds with all kinds of operations and faults, or a week of one fleet.
+
+    python -m tests.fleets --seeds 1-50 --jobs 2
+    python -m tests.fleets --seeds 34 --steps=0,6,7 --log
+    python -m tests.fleets --seeds 0 --week suspended
+
+A seed replays exactly with the same source and the same Python. The checkers judge by the manual,
+and see what a user could: disks, sockets, and what commands print. Only the check that no verified
+chunk is received again looks into a process. A fault excuses a failed command only by a row of
+checkers/causes.py. Each checker counts what it has compared with `fleet.judged(promise)`, and the
+fixed seeds of `make test-all` fail below MINIMUMS.
+
+    to add                       change
+    an operation or a fault      a function in operations.py or faults.py, and one of the same name
+                                 in scenarios.py that draws its arguments
+    a step of only some seeds    a function in pods.py or interruptions.py, and its arguments in
+                                 traits.py
+    a promise                    a module in checkers/, which excuses only the manual's limits
+    a way or rule of downloads   the table in download_methods.py
+    a fault that a seed found    its history in the found.py of its family
+"""
 
 import argparse
 import sys

@@ -4,6 +4,9 @@
 
 It prints a line for each combination. Unlike the seeds' checkers it looks into the processes, to
 count what they decide.
+
+The virtual network has no congestion control and no packet headers, and sends segments of 64 KiB.
+So confirm a result with `strew lab`.
 """
 
 import argparse

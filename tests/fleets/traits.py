@@ -1,6 +1,17 @@
 """Further steps and settings that a share of the general seeds get: pods, full disks, large files
 and interruptions. Each trait has a generator of its own, so the usual steps of a seed stay. A few
-seeds are a crowd instead."""
+seeds are a crowd instead.
+
+    trait                    what must hold
+    pods                     a pod gets and keeps its files, and equal files take their space once;
+                             `keep` spares its version, and `status` counts it
+    versions in quick turns  a slow machine gets one of them meanwhile
+    a source that goes away  the source is read once
+    large files              all that holds for other files
+    a crowd                  all that holds in a small fleet; being busy excuses nothing
+
+A mount is only an open descriptor of a folder here. tests/csi tries real overlays.
+"""
 
 import random
 from collections.abc import Callable

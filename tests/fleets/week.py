@@ -1,4 +1,8 @@
-"""A week in the life of a fleet. Each morning has pushes, downloads, a rollback and a restart."""
+"""A week in the life of a fleet. Each morning has pushes, downloads, a rollback and a restart.
+
+Memory, tasks, threads, descriptors and disks must stay level, apart from the records of removed
+versions. A `suspended` fleet is stopped at night while its clocks go on.
+"""
 
 import signal
 import time

@@ -3,6 +3,10 @@
 While its context lasts, the standard library's clocks, randomness, threads, sockets and disk calls
 are replaced, each by one module of this folder. strew, asyncio and aiohttp run unchanged on them.
 The caller is a process of the machine `here`, and time passes whenever it waits.
+
+A test or a module with the mark `virtual` runs in a world, and the mark `real` makes an exception.
+Where /dev/shm allows it, the `tmp_path` of such a test is in memory and is deleted afterwards,
+unless pytest is given `--basetemp FOLDER`.
 """
 
 import contextlib

@@ -1,4 +1,13 @@
-"""Seeds in which a locked fleet lives for ten years."""
+"""Seeds in which a locked fleet lives for ten years.
+
+Every four seeds share all traits of scenarios.py. Only one fault happens at a time. After each, all
+members must work again without a person, and whatever was evicted or revoked must stay out;
+checker.py lists the promises.
+
+A running fleet goes on in hops of two days, so that no process misses the time for a renewal.
+Longer times pass while the whole fleet is off or suspended. Only this family has TLS check the
+dates of certificates (`World.checks_dates`), and its trackers take 20 tokens in place of 1,000.
+"""
 
 import argparse
 import sys

@@ -1,4 +1,8 @@
-"""Seeds with long histories of releases, which a model of the manual judges."""
+"""Seeds with long histories of releases, which a model of the manual judges.
+
+Every six seeds share all traits of scenarios.py. The fixed seeds meet each trait often, but few
+combinations of two, so run some hundred further seeds after a change of the rules.
+"""
 
 import argparse
 import sys

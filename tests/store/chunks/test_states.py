@@ -1,4 +1,4 @@
-"""The table of states: docs/architecture.md prints it, and a store makes all its transitions."""
+"""The table of states: a store makes all its transitions."""
 
 import errno
 import os
@@ -17,18 +17,9 @@ from strew.store.install import installing
 from tests.store.makers import copy_chunks, fetch, noise, overwrite
 from tests.support.memory_store import MemoryStore
 
-PAGE = Path(__file__).parents[3] / "docs/architecture.md"
 
-
-def test_the_page_of_the_architecture_has_the_table() -> None:
-    lines = ["| state | files | takes chunks | next |", "|---|---|---|---|"]
-    for state, rules in STATES.items():
-        steps = (f"{event.value}: `{after.value}`" for event, after in rules.transitions.items())
-        cells = rules.description, "yes" if rules.takes_chunks else "no", "; ".join(steps)
-        lines.append(f"| `{state.value}` | {' | '.join(cells)} |")
-    table = "\n".join(lines) + "\n\n"
+def test_the_table_has_every_state() -> None:
     assert list(STATES) == list(CopyState)
-    assert table in PAGE.read_text(), f"put this into {PAGE.name}:\n{table}"
 
 
 def test_a_store_makes_all_transitions_of_the_table_and_no_others(
