@@ -30,8 +30,9 @@ from strew.content.reference import Address, Name
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.protocol import MachineFacts
 from strew.errors import NotFoundError
+from strew.protocol.current_history import history_of
 from strew.protocol.envelope import reference_for
-from strew.protocol.history import SavedHistory, history_of
+from strew.protocol.history import SavedHistory
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication

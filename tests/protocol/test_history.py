@@ -9,8 +9,9 @@ import pytest
 from strew.api.handlers.history import history_report
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.naming import withdrawal_of
+from strew.protocol.current_history import history_of
 from strew.protocol.envelope import decode, text_of
-from strew.protocol.history import ACTIVATIONS_MAX, History, SavedHistory, history_of
+from strew.protocol.history import ACTIVATIONS_MAX, History, SavedHistory
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.protocol.records import Unknown

@@ -4,7 +4,7 @@ import msgspec
 from msgspec.structs import replace
 
 from strew.discovery.announce.naming import withdrawal_of
-from strew.protocol.history import history_of
+from strew.protocol.current_history import history_of
 from strew.protocol.history_changes import PAGES, Author, NameChange, changes_of, page_with
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, Signature

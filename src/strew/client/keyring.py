@@ -15,7 +15,7 @@ from pathlib import Path
 import aiohttp
 
 from strew import clocks
-from strew.agent.trust.profile import hand_made_for, lacks_certificate
+from strew.agent.trust.profile import hand_made_for
 from strew.api.client.client import FleetTls, HandMadeTls, NodeClient
 from strew.api.client.failover import FailoverClient, TrackerChoice
 from strew.api.client.negotiating import Negotiator
@@ -36,6 +36,7 @@ from strew.security.certificates.identity import Certified
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.own import has_enrolled
 from strew.security.certificates.pem import TlsBytes, TlsFiles
+from strew.security.certificates.refusals import lacks_certificate
 from strew.security.fleet_state import state_in
 from strew.settings.settings import Settings
 from strew.tasks import in_thread

@@ -35,7 +35,7 @@ from strew.agent.install.followed_names import all_tags
 from strew.api.server.loop_turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follows, name_of
-from strew.protocol.history import history_of
+from strew.protocol.current_history import history_of
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import ArtifactText, Publication, named_s
 from strew.protocol.releases import (

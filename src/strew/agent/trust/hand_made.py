@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable
 from cryptography import x509
 
 from strew import clocks
-from strew.agent.trust.profile import lacks_certificate
 from strew.api.formats.values import RenewedCertificate
 from strew.errors import ConfigurationError, NotFoundError
 from strew.security.certificates.authority import Authority, request_of
@@ -24,6 +23,7 @@ from strew.security.certificates.files import write_public
 from strew.security.certificates.identity import RENEW_AT_RATIO, Certified, is_due
 from strew.security.certificates.parsing import certified_by
 from strew.security.certificates.pem import TlsBytes, TlsFiles
+from strew.security.certificates.refusals import lacks_certificate
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from strew import clocks
-from strew.errors import ConfigurationError, UnavailableError
+from strew.errors import UnavailableError
 from strew.settings.settings import Settings
 
 if TYPE_CHECKING:
@@ -32,15 +32,6 @@ def hand_made_for(settings: Settings) -> HandMade | None:
     from strew.agent.trust.hand_made import HandMade
 
     return HandMade.from_settings(settings)
-
-
-def lacks_certificate(setting: str = "tls-ca") -> ConfigurationError:
-    """The error of a process in profile strict that has no certificate of either kind."""
-    return ConfigurationError(
-        f"profile strict needs --{setting}",
-        hint="'strew key ca' and 'strew key issue' make the three files; instead of them a node "
-        "can use a join token, and a command --token",
-    )
 
 
 def require_valid_today(settings: Settings) -> None:

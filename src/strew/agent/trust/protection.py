@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, get_args
 
 from strew import clocks
-from strew.agent.trust.profile import lacks_certificate
 from strew.agent.trust.trusting import Trusting
 from strew.api.client.client import FleetTls, HandMadeTls
 from strew.api.client.negotiating import Negotiator
@@ -35,6 +34,7 @@ from strew.protocol.records import Encryption, Eviction, Lock, Revocation
 from strew.security.certificates.identity import EVICTED_BACK_S
 from strew.security.certificates.keyring import FleetState, Keyring
 from strew.security.certificates.own import has_enrolled
+from strew.security.certificates.refusals import lacks_certificate
 from strew.security.fleet_state import keep_state, state_in
 from strew.security.trust.anchors import KEY_BYTES, PublicKey
 

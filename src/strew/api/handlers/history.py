@@ -28,8 +28,9 @@ from strew.discovery.announce.patterns import follows, name_of
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import DeniedError, InputChangedError, StrewError, UnavailableError, UsageError
 from strew.logs import Logger
+from strew.protocol.current_history import history_of, state_of
 from strew.protocol.envelope import TAGS_FORMAT, decode, is_name, reference_for
-from strew.protocol.history import SavedHistory, history_of, state_of
+from strew.protocol.history import SavedHistory
 from strew.protocol.history_changes import (
     NameChange,
     change_by,

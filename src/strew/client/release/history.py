@@ -18,8 +18,9 @@ from strew.client.release.pointers import pointers_in
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.naming import version_to_sign
 from strew.errors import DeniedError, NotFoundError, UnavailableError
+from strew.protocol.current_history import history_of
 from strew.protocol.envelope import envelope_of, text_of
-from strew.protocol.history import Activation, History, SavedHistory, history_of
+from strew.protocol.history import Activation, History, SavedHistory
 from strew.protocol.history_changes import NameChange
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication

@@ -12,7 +12,7 @@ import ssl
 import msgspec
 
 from strew.content.reference import Address
-from strew.errors import DeniedError, PeerError, UnavailableError
+from strew.errors import ConfigurationError, DeniedError, PeerError, UnavailableError
 from strew.security.access.tokens import id_of, is_token, pin_of
 
 _ALERTS = {
@@ -169,3 +169,12 @@ def _from_alert(text: str, whence: str) -> PeerError:
         )
     hint = NO_HANDSHAKE if "HANDSHAKE_FAILURE" in text or "SIGNATURE" in text else "try again"
     return UnavailableError(f"{whence}: TLS failed: {_words_in(text)}", hint=hint)
+
+
+def lacks_certificate(setting: str = "tls-ca") -> ConfigurationError:
+    """The error of a process in profile strict that has no certificate of either kind."""
+    return ConfigurationError(
+        f"profile strict needs --{setting}",
+        hint="'strew key ca' and 'strew key issue' make the three files; instead of them a node "
+        "can use a join token, and a command --token",
+    )

@@ -9,7 +9,7 @@ from strew.api.formats.rows import NameRecords, ReleaseRow
 from strew.api.formats.values import NodeReport
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follows, name_of
-from strew.protocol.history import history_of
+from strew.protocol.current_history import history_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, RELEASES_MAX, Release
