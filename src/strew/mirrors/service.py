@@ -27,6 +27,7 @@ from strew.mirrors.compat.migration import Migration
 from strew.mirrors.compat.peers import ReleasedLeases, copy_request_in
 from strew.mirrors.coordination.coordinator import answer_node
 from strew.mirrors.coordination.leases import Leases
+from strew.mirrors.coordination.roles import NODE, CoordinatorRole
 from strew.mirrors.engine.reports import ContentReports
 from strew.mirrors.host import Host, ImageAttempt, OriginProcess
 from strew.mirrors.hub_errors import reasons_for_clients
@@ -45,19 +46,17 @@ class Mirrors:
     """Handlers to be given to the process, which `running` connects to it. Every process decides
     who reads, if it is asked; only one with the setting `mirror` serves programs."""
 
-    def __init__(self, settings: Settings, *, is_tracker: bool = False) -> None:
-        self._settings = settings
+    def __init__(self, settings: Settings, role: CoordinatorRole = NODE) -> None:
+        self._settings, self._role = settings, role
         now = asyncio.get_running_loop().time
         self._leases = Leases(
             now,
             self._member,
-            is_tracker=is_tracker,
+            admit_tracker_question=role.admit_tracker_question,
             is_strict=self._is_strict,
-            is_near=self._is_near,
+            is_in_tracker_site=self._is_in_tracker_site,
         )
-        self._released = ReleasedLeases(
-            now, self._leases, is_tracker=is_tracker, is_strict=self._is_strict
-        )
+        self._released = ReleasedLeases(now, self._leases, is_strict=self._is_strict)
         self._allowed = [ipaddress.ip_network(text) for text in settings.mirror_allow]
         self._running: _Running | None = None
 
@@ -99,8 +98,8 @@ class Mirrors:
             self._running = None
             await running.close()
 
-    def _is_near(self, peer: PeerId) -> bool:
-        return self._running is not None and self._running.host.is_near(peer)
+    def _is_in_tracker_site(self, peer: PeerId) -> bool:
+        return self._running is not None and self._role.is_in_tracker_site(self._running.host, peer)
 
     def _member(self, peer: PeerId) -> Member | None:
         return self._running.host.member(peer) if self._running is not None else None

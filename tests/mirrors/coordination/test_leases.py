@@ -20,8 +20,10 @@ from strew.api.formats.mirror_values import (
 )
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import Peer
+from strew.errors import NotFoundError
 from strew.mirrors.compat.peers import ReleasedLeases
 from strew.mirrors.coordination.leases import LEASE_S, REFUSED_S, SUSPECT_S, Leases
+from strew.mirrors.coordination.roles import NODE
 from strew.protocol.messages import PeerId
 
 KEY = "0" * 64
@@ -46,9 +48,7 @@ class Table:
     def __init__(self, *, is_strict: bool = False) -> None:
         self.now = 0.0
         self.leases = Leases(lambda: self.now, is_strict=lambda: is_strict)
-        self.released = ReleasedLeases(
-            lambda: self.now, self.leases, is_tracker=False, is_strict=lambda: is_strict
-        )
+        self.released = ReleasedLeases(lambda: self.now, self.leases, is_strict=lambda: is_strict)
 
     async def ask(self, node: int, act: Any, key: str = KEY, **fields: Any) -> ReadingReport:
         peer = Peer(id_of(node), "10.0.0.1", node)
@@ -232,10 +232,18 @@ async def test_nodes_that_wait_share_an_answer_however_short_it_lasts() -> None:
 # --- a slow reader in another site ----------------------------------------------------------------
 
 
+async def test_a_node_refuses_a_question_for_trackers() -> None:
+    table = Table()
+    table.leases = Leases(lambda: table.now, admit_tracker_question=NODE.admit_tracker_question)
+    assert (await table.ask(1, "open")).reads
+    with pytest.raises(NotFoundError, match="no tracker"):
+        await table.ask(2, "open", of_tracker=True)
+
+
 async def reading_slowly(reader: int) -> Table:
     """Nodes below 10 are in the tracker's site. The reader gets 1000 bytes a second."""
     table = Table()
-    table.leases = Leases(lambda: table.now, is_tracker=True, is_near=lambda node: node < id_of(10))
+    table.leases = Leases(lambda: table.now, is_in_tracker_site=lambda node: node < id_of(10))
     await table.read(reader, BEGUN)
     table.now = 2.0
     await table.ask(reader, "read", state=BEGUN, read_bytes=2000)

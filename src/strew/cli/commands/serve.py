@@ -62,6 +62,7 @@ from strew.content.reference import Address
 from strew.dashboard import assets as dashboard
 from strew.errors import DatabaseAwayError, StrewError
 from strew.fleet_key import FleetKey
+from strew.mirrors.coordination.roles import TRACKER
 from strew.mirrors.service import Mirrors
 from strew.net.sockets.hosts import first_host
 from strew.security.access.links import LINK_S, link_token, session_token
@@ -148,7 +149,7 @@ async def _run(
     """Run until a signal comes. Returns the signal and the address of this process."""
     folder = settings.data_folder
     host = first_host(settings.listen, ())
-    served = Mirrors(settings, is_tracker=True)
+    served = Mirrors(settings, TRACKER)
     custody = await in_thread(_custody, settings, database)
     issuer = custody.issuer
     async with (

@@ -29,7 +29,6 @@ from strew.api.server.gate import source_of
 from strew.api.server.responses import json_response
 from strew.discovery.announce.address import reachable_host
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
-from strew.errors import NotFoundError
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.coordination.coordinator import caller_of
 from strew.mirrors.coordination.leases import POLL_S, REFUSED_S, Leases
@@ -72,12 +71,11 @@ class ReleasedLeases:
         now: Callable[[], float],
         leases: Leases,
         *,
-        is_tracker: bool,
         is_strict: Callable[[], bool],
     ) -> None:
         self._now = now
         self._leases = leases
-        self._is_tracker, self._is_strict = is_tracker, is_strict
+        self._is_strict = is_strict
         self._entries: BoundedMap[str, _Entry] = BoundedMap(CONTENTS_MAX)
         self._name = secrets.token_hex(8)
 
@@ -97,8 +95,8 @@ class ReleasedLeases:
         self, request: LeaseRequest, host: str, for_asker: Callable[[Source], Source]
     ) -> LeaseReport:
         """Answer a node at `host`; `for_asker` gives the address at which it reaches another."""
-        if request.of_tracker and not self._is_tracker:
-            raise NotFoundError("this process is no tracker")
+        if request.of_tracker:
+            self._leases.admit_tracker_question()
         entry = self._entries[request.key] = self._entries.get(request.key) or _Entry()
         is_reader = request.act in ("read", "leave") and entry.reader == request.node
         if is_reader:

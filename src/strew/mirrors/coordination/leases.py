@@ -36,7 +36,6 @@ from strew.api.formats.mirror_values import (
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import NEIGHBOURS, Peer
 from strew.discovery.gossip.protocol import Member, MemberState
-from strew.errors import NotFoundError
 from strew.limits.bounded import BoundedMap, evicted
 from strew.mirrors.coordination.downloads import Downloads
 from strew.mirrors.sources.retries import GONE
@@ -174,23 +173,23 @@ class _Entry:
 class Leases:
     """The table of one process. If it `is_strict`, what a node without the lease says of a content
     is passed on only to nodes that know its digests themselves. `member` looks a node up in
-    gossip, and `is_near` says whether one is known to be in the site of this process."""
+    gossip. The other two arguments come from strew.mirrors.coordination.roles."""
 
     def __init__(
         self,
         now: Callable[[], float],
         member: Callable[[PeerId], Member | None] = lambda _: None,
         *,
-        is_tracker: bool = False,
+        admit_tracker_question: Callable[[], None] = lambda: None,
         is_strict: Callable[[], bool] = bool,
-        is_near: Callable[[PeerId], bool] = lambda _: False,
+        is_in_tracker_site: Callable[[PeerId], bool] = lambda _: False,
     ) -> None:
-        self._is_near = is_near
+        self._is_in_tracker_site = is_in_tracker_site
         self._now = now
         self._member = member
         self._heard_s: BoundedMap[str, float] = BoundedMap(NODES_MAX)
         """When each node has sent its last request, unless it has left since."""
-        self._is_tracker = is_tracker
+        self.admit_tracker_question = admit_tracker_question
         self._is_strict = is_strict
         self._entries: dict[str, _Entry] = {}
         self._replying: dict[_Entry, None] = {}
@@ -203,8 +202,8 @@ class Leases:
     async def ask(self, request: ReadingRequest) -> ReadingReport:
         """Answer a node, whose address in the request was checked. Raises NotFoundError if it
         asks for a tracker, and this process is none."""
-        if request.of_tracker and not self._is_tracker:
-            raise NotFoundError("this process is no tracker")
+        if request.of_tracker:
+            self.admit_tracker_question()
         self._heard_s[request.node.id] = self._now()
         if request.act == "have":
             report = ReadingReport(state=self._trusted_state(request.key))
@@ -324,7 +323,7 @@ class Leases:
         return FASTER * tenure.read_bytes / read_s
 
     def _is_with_tracker(self, node: Peer) -> bool:
-        return self._is_tracker and self._is_near(PeerId(node.id))
+        return self._is_in_tracker_site(PeerId(node.id))
 
     def _free_s(self, entry: _Entry, request: ReadingRequest) -> float:
         """From when on the asker may have the lease."""
