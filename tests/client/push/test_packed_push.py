@@ -1,6 +1,8 @@
 """`strew push` on a slow link to its origin, and `--pack`, with real processes."""
 
+import gzip
 import os
+import random
 import time
 
 import pytest
@@ -58,6 +60,28 @@ def test_the_mode_of_a_push_holds_on_all_links(fleet, tmp_path):
         words = ("push", str(tmp_path / "three"), f"three:{tag}", "--pack", mode)
         done = node.done(fleet.result(*words)["artifact"], within_s=60)
         assert (done["saved_bytes"] > 0) == is_packed
+
+
+@pytest.mark.slow
+def test_an_update_of_a_gzip_file_says_why_it_was_sent_whole(fleet, tmp_path):
+    text = random.Random(1).randbytes(2_000_000).hex().encode()
+    (folder := tmp_path / "site").mkdir()
+
+    def said(path, name, content, *flags):
+        path.write_bytes(content)
+        pushed = folder if path.parent == folder else path
+        return fleet.run("push", str(pushed), name, *flags).err
+
+    def packed(change):
+        return gzip.compress(change + text, 1, mtime=0)
+
+    single, inner = tmp_path / "layer.TAR.GZ", folder / "data.tgz"
+    assert "gzip" not in said(single, "layer:1", packed(b""), "--stage")
+    assert "'layer.TAR.GZ' was sent whole" in said(single, "layer:2", packed(b"x" * 7), "--stage")
+    assert "gzip" not in said(single, "layer:3", packed(b"x" * 7))
+    assert "gzip" not in said(inner, "site:1", packed(b"first"))
+    assert "'data.tgz' was sent whole" in said(inner, "site:2", packed(b"the second"))
+    assert "gzip" not in said(folder / "other", "site:3", random.Random(2).randbytes(30_000_000))
 
 
 def test_the_oldest_copies_of_earlier_pushes_are_deleted(tmp_path):

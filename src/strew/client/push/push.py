@@ -28,13 +28,14 @@ from strew.client.push.goals import ActivationGoal, ImageGoal, PushGoal, Staging
 from strew.client.push.images import name_for, withdraw_outdated
 from strew.client.push.reporting import (
     DistrustWarning,
+    GzipNote,
     ModelNamesakeWarning,
     NamesakeWarning,
     OriginTraffic,
 )
 from strew.client.push.request import Push, is_id, name_to_publish
 from strew.client.push.sources import ImageSource, deliver_address, deliver_stored, local_source
-from strew.client.push.tracker_steps import Deliver, Pushed, Pushing
+from strew.client.push.tracker_steps import Deliver, Pushed, Pushing, PushStep
 from strew.client.release.rollout import require_staging
 from strew.client.release.waves import WaveRule
 from strew.client.source_addresses import check_scheme, is_address
@@ -78,10 +79,10 @@ async def _push_files(request: Push, settings: Settings, out: Listener, limit: D
             if request.stage
             else ActivationGoal(to, settings, waits=request.waits)
         )
-        source, namesakes = await _open_source(request, settings, to, limit, stack)
+        source, advice = await _open_source(request, settings, to, limit, stack)
         ending = _ending(request, to, goal, limit)
         priority = PriorityRequest(request.background, settings.pack)
-        pushing = Pushing(to, source, priority, (ending.step, namesakes, goal))
+        pushing = Pushing(to, source, priority, (ending.step, *advice, goal))
         pushed = await pushing.run()
         facts = _report_published(pushed, out)
         if request.waits and len(settings.at) == 1:  # nothing can be sent again
@@ -155,15 +156,16 @@ async def _staging_goal(to: PushDestination) -> StagingGoal:
 
 async def _open_source(
     request: Push, settings: Settings, to: PushDestination, limit: Deadline, stack: AsyncExitStack
-) -> tuple[Deliver, NamesakeWarning]:
-    """Open the source of a request in `stack`, and choose the warning that fits its file names."""
+) -> tuple[Deliver, list[PushStep]]:
+    """Open the source of a request in `stack`, and choose the warnings that fit it."""
     source = request.source
     if isinstance(source, str) and is_id(source):
-        return partial(deliver_stored, _artifact(source), to.out), NamesakeWarning(to)
+        return partial(deliver_stored, _artifact(source), to.out), [NamesakeWarning(to)]
     if isinstance(source, str) and is_address(source):
         warning = ModelNamesakeWarning if source.lower().startswith("hf://") else NamesakeWarning
-        return partial(deliver_address, source, request, to.signatory, limit, to.out), warning(to)
-    return await stack.enter_async_context(local_source(request, settings, to)), NamesakeWarning(to)
+        return partial(deliver_address, source, request, to.signatory, limit, to.out), [warning(to)]
+    deliver = await stack.enter_async_context(local_source(request, settings, to))
+    return deliver, [GzipNote(to), NamesakeWarning(to)]
 
 
 class _ImmediateEnding(msgspec.Struct, frozen=True):

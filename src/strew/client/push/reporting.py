@@ -10,9 +10,14 @@ from strew.client.output.text import counted
 from strew.client.push.destination import PushDestination
 from strew.client.push.notice import UploadNotice
 from strew.client.push.tracker_steps import Delivered, PushStep
+from strew.client.release.history import read_changes
 from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
 from strew.content.reference import Address
-from strew.errors import UnavailableError
+from strew.errors import UnavailableError, quoted
+
+GZIP_BYTES_MIN, WHOLE_RATIO = 1 << 20, 0.9
+"""A gzip file is worth a note from this size on, if this share of it was sent."""
 
 
 class DistrustWarning(PushStep):
@@ -67,6 +72,41 @@ class ModelNamesakeWarning(NamesakeWarning):
     ) -> None:
         if checked.replacing or checked.namesake:
             self._warn(checked, "push with --file-name")
+
+
+class GzipNote(PushStep):
+    """Says why an update has travelled whole, if its gzip files are the reason."""
+
+    def __init__(self, destination: PushDestination) -> None:
+        self._to = destination
+
+    async def before_name(
+        self, tracker: NodeClient, delivered: Delivered, notice: UploadNotice
+    ) -> None:
+        sent_bytes = delivered.new_bytes - delivered.saved_bytes
+        if sent_bytes < GZIP_BYTES_MIN or not await read_changes(tracker, self._to.name.name):
+            return
+        manifest = Manifest.parse(delivered.raw, is_checked=True)
+        if path := gzip_sent_whole(manifest, sent_bytes):
+            self._to.out.note(
+                f"{quoted(path)} was sent whole, because a small change alters all of a gzip file: "
+                "push it uncompressed, and an update sends only what has changed"
+            )
+
+
+def gzip_sent_whole(manifest: Manifest, sent_bytes: int) -> str:
+    """The path of the largest gzip file, if `sent_bytes` must include nearly all of it."""
+    unsent_bytes = manifest.size_bytes - sent_bytes
+    if unsent_bytes > (1 - WHOLE_RATIO) * manifest.size_bytes:  # spares reading the entries
+        return ""
+    sizes = [(manifest.size_bytes, manifest.name)]
+    if manifest.is_tree:
+        sizes = [(entry.data_bytes, entry.path) for entry in manifest.entries]
+    size_bytes, path = max(
+        (each for each in sizes if each[1].lower().endswith((".gz", ".tgz"))), default=(0, "")
+    )
+    is_whole = size_bytes >= GZIP_BYTES_MIN and unsent_bytes <= (1 - WHOLE_RATIO) * size_bytes
+    return path if is_whole else ""
 
 
 class OriginTraffic(PushStep):
