@@ -95,7 +95,7 @@ groups:
         annotations:
           summary: >-
             {{ $labels.instance }}: {{ $labels.what }} {{ $labels.name }}
-            {{ if gt $value 0.0 }}ends in {{ $value | humanizeDuration }}{{ else }}has ended{{ end }}
+            {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}
           remedy: /usr/share/doc/strew/docs/monitoring.md#strewendssoon
 
       - alert: StrewCertificateTrouble

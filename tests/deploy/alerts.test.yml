@@ -292,11 +292,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: strew, instance: one, what: authority, name: hand-made}
             exp_annotations:
-              summary: "one: authority hand-made ends in 7d 12h 0m 0s"
+              summary: "one: authority hand-made expires in 7d 12h 0m 0s"
               remedy: /usr/share/doc/strew/docs/monitoring.md#strewendssoon
           - exp_labels: {severity: warning, job: strew, instance: one, what: token, name: ci}
             exp_annotations:
-              summary: "one: token ci has ended"
+              summary: "one: token ci has expired"
               remedy: /usr/share/doc/strew/docs/monitoring.md#strewendssoon
       - eval_time: 10m
         alertname: StrewQuotaNearlySpent

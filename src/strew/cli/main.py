@@ -77,7 +77,7 @@ GROUPS: dict[str, tuple[Command, ...]] = {
         Command("token", "create, list and revoke access tokens"),
         Command("state", "move a tracker's state to a database, or back"),
         Command("encrypt", "have an upgraded fleet encrypt its links"),
-        Command("lock", "lock a running fleet into profile strict"),
+        Command("lock", "lock a running fleet, so that each machine must prove who it is"),
         Command("forget", "stop counting a retired machine as away"),
         Command("evict", "remove a machine from the fleet for good"),
         Command("config", "show settings and where their values come from"),

@@ -16,7 +16,7 @@ SITE_RATE = Setting(
     unit="bytes/s",
     lowest=1024,
     raising="this site finishes sooner",
-    lowering="leaves room on the site's link; transfers within the site keep their rate",
+    lowering="leaves capacity on the site's link; transfers within the site keep their rate",
     reloads=True,
 )
 

@@ -197,13 +197,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "run-timeout",
             parse_duration,
-            "how long the hook of --run may take, after which it is ended and counts as failed",
+            "how long the hook of --run may take, after which it is killed and counts as failed",
             default="60s",
             unit="s",
             lowest=1,
             highest=86_400,
             raising="a hook that hangs is noticed later, and 'strew push --wait' waits for it",
-            lowering="a hook that starts a large program may be ended too early",
+            lowering="a hook that starts a large program may be killed too early",
             reloads=True,
         ),
     ]
@@ -267,7 +267,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "publish-token",
             parse_yes_or_no,
-            "require a token to publish here ('strew token new'); always on in profile strict",
+            "require a token to publish here ('strew token new'); always on in a locked fleet",
             default="no",
             unit="yes|no",
             raising="a stolen fleet key is not enough to publish here; set --trust on the nodes "
@@ -280,7 +280,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "signed-requests",
             parse_yes_or_no,
-            "in profile shared-key, refuse and never send bearer tokens that can change something",
+            "in a fleet that is not locked, refuse and never send bearer tokens that can change "
+            "something",
             default="no",
             unit="yes|no",
             raising="nobody can use a token copied from the network; shuts out strew 0.1.0, and "
@@ -340,7 +341,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "tls-ca",
             parse_file,
-            "profile strict: CA certificates of this fleet, in PEM",
+            "hand-made certificates: CA certificates of this fleet, in PEM",
             unit="file",
         ),
     ]
@@ -349,7 +350,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "tls-cert",
             parse_file,
-            "profile strict: this machine's certificate, in PEM; reloaded when it changes",
+            "hand-made certificates: this machine's certificate, in PEM; reloaded when it changes",
             unit="file",
         ),
     ]
@@ -358,8 +359,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "tls-key",
             parse_file,
-            "profile strict: private key of the certificate, in PEM, readable by its owner only "
-            "(mode 0600)",
+            "hand-made certificates: this machine's private key, in PEM, readable by its owner "
+            "only (mode 0600)",
             unit="file",
         ),
     ]
@@ -368,7 +369,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "tls-issuer",
             parse_folder,
-            "profile strict: CA folder ('strew key ca') with which this process renews the "
+            "hand-made certificates: CA folder ('strew key ca') with which this process renews the "
             "certificates of nodes",
             unit="folder",
         ),
@@ -395,7 +396,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             lowest=1024,
             raising="other nodes finish sooner; above the real rate of the uplink, latency grows "
             "for all its traffic",
-            lowering="leaves room for other traffic; the whole fleet waits for its slowest uplinks",
+            lowering="leaves capacity for other traffic; the fleet waits for its slowest uplinks",
             reloads=True,
         ),
     ]
@@ -409,7 +410,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             unit="bytes/s",
             lowest=1024,
             raising="this machine finishes sooner",
-            lowering="leaves room for other traffic; below the uplink's rate it is the bottleneck",
+            lowering="leaves capacity for other traffic, and may become the bottleneck",
             reloads=True,
         ),
     ]

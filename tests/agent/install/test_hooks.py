@@ -33,7 +33,7 @@ async def test_a_hook_that_a_signal_without_a_name_ends_has_failed(tmp_path: Pat
         member(data, origin, **running(tmp_path / "into", f"kill -{number} $$")),
     ):
         publish(origin, write(tmp_path / "1/app", b"1"), "app:1")
-        await until(lambda: f"was ended by signal {number}" in ended_text(data))
+        await until(lambda: f"was killed by signal {number}" in ended_text(data))
 
 
 @pytest.mark.slow

@@ -82,5 +82,5 @@ def test_of_several_cas_only_the_issuer_counts(tmp_path: Path) -> None:
 
 def test_times_are_rounded_down() -> None:
     assert list(map(time_left, (12.9 * DAY_S, 1.9 * DAY_S, 90.0, -3.5 * DAY_S))) == [
-        *("ends in 12 days", "ends in 45 hours", "ends in 1 minute", "ended 3 days ago"),
+        *("expires in 12 days", "expires in 45 hours", "expires in 1 minute", "expired 3 days ago"),
     ]

@@ -1,4 +1,4 @@
-"""Whatever ends in a fleet renews itself, or is announced in time. The clocks skip over the quiet
+"""Whatever expires in a fleet renews itself, or is announced in time. The clocks skip the quiet
 days."""
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def test_signatures_renew_themselves_after_the_first_tracker_has_died(world: Wor
     status = second.result("status")
     [end] = [end for end in status["expiries"] if end["what"] == "signature"]
     assert end["name"] == "other:1" and 4 * DAY_S < end["left_s"] < 5 * DAY_S
-    assert "the signature of other:1 ends in 4 days; push" in text_of(second, "status")
+    assert "the signature of other:1 expires in 4 days; push" in text_of(second, "status")
     skip(world, 200)
 
     assert (node.home / "hooks").read_text().split() == ["1", "2"]
@@ -104,9 +104,11 @@ def test_tokens_and_their_uses_are_announced_and_a_scope_hides_their_names(world
     skip(world, 23)
 
     said = text_of(first, "status")
-    assert "token secret-ci ends in 6 days; make a new one" in said
+    assert "token secret-ci expires in 6 days; make a new one" in said
     assert "job" not in said and "certificate" not in said
-    assert findings(first, "lifetime") == [("warning", f"{FIRST}: token secret-ci ends in 6 days")]
+    assert findings(first, "lifetime") == [
+        ("warning", f"{FIRST}: token secret-ci expires in 6 days")
+    ]
     metrics = scraped(first, everything)
     assert 6 * DAY_S < metrics.value("strew_expiry_seconds", name=ci[:16]) < 7 * DAY_S
     assert metrics.value("strew_quota_used_ratio", what="tokens") == 0.004  # without admin.token
@@ -160,7 +162,7 @@ def test_a_machine_that_cannot_take_part_says_why(world: World) -> None:
     skip(world, 5.1)
     assert ready(left)[0] == 200
     [(level, detail)] = findings(left, "identity")
-    assert level == "failed" and "was not renewed" in detail and "ends in 45 hours" in detail
+    assert level == "failed" and "was not renewed" in detail and "expires in 45 hours" in detail
     assert [level for level, _ in findings(left, "access")] == ["warning"]
 
 
@@ -191,8 +193,8 @@ def test_a_hand_made_certificate_and_its_ca_are_announced(world: World) -> None:
     node.join(f"--trust={publisher_key(first.data).public.text}")
     skip(world, 14)
     said = text_of(first, "status")
-    assert "hand-made certificate on 2 machines (first, node): the first ends in 5 days" in said
-    assert "the hand-made authority ends in 10 days" in said
+    assert "hand-made certificate on 2 machines (first, node): the first expires in 5 days" in said
+    assert "the hand-made authority expires in 10 days" in said
     assert [level for level, _ in findings(first, "lifetime")] == ["warning", "ok"]
 
     first.result("evict", "node")

@@ -323,7 +323,7 @@ def test_each_failure_has_its_reason(empty: Site) -> None:
     result = empty.push("secret:1", "--wait", code=8)
     reasons = reasons_in(result)
     assert "--oci-private own" in reasons.pop(public.port)
-    assert "no room" in reasons.pop(small.port)
+    assert "no disk space" in reasons.pop(small.port)
     assert f"--mirror-upstream {empty.front.at}" in reasons.pop(unlisted.port)
     assert (reasons, result["nodes_done"]) == ({}, 1)
     assert empty.states("secret:1")[tracker.port] == "seeding"
@@ -357,7 +357,7 @@ def test_without_a_tracker_a_machine_needs_nobody_afterwards(empty: Site) -> Non
     empty.fleet.all_know()
     result = empty.push("app:1", "--wait", code=8)
     assert (result["nodes_done"], result["size_bytes"]) == (2, sum(app.sizes.values()))
-    assert "no room" in reasons_in(result)[small.port]
+    assert "no disk space" in reasons_in(result)[small.port]
     assert {node["port"]: node["complete"] for node in empty.call("status")["nodes"]} == {
         first.port: 1,
         second.port: 1,

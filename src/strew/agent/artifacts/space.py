@@ -81,7 +81,7 @@ STATE_BYTES = 16 << 20
 """What stays free on the store's disk for the index and the names, if the cache can give it.
 On a disk that pushes have filled exactly, their names could not be saved."""
 
-_FOR_DOWNLOAD = "a download needs the room"
+_FOR_DOWNLOAD = "a download needs the disk space"
 _BELOW_KEEP_FREE = "less than keep-free is free"
 
 _log = Logger(__name__)
@@ -204,7 +204,7 @@ class Space:
             why = "the cache takes the last of the disk"
             yield Need(why, self._folder, left_bytes - free_bytes, "cached")
         if (short_bytes := min(STATE_BYTES, left_bytes) - free_bytes) > 0:
-            need = Need("the index and the names need room", self._folder, short_bytes)
+            need = Need("the index and the names need disk space", self._folder, short_bytes)
             is_urgent = free_bytes < short_bytes
             yield need if is_urgent else need._replace(spares_up_to=math.inf)
 

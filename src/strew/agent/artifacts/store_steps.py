@@ -61,7 +61,7 @@ class StoreSteps:
                     return await self._locate(owned, transfer)
                 case Begin():
                     if (lead := owned.wishes.get(work.lead)) is None:
-                        raise UsageError("the wish for this download has ended")
+                        raise UsageError("this download was cancelled")
                     return Prepared((await self._begin(owned, transfer, work, lead)).complete)
                 case Reuse():
                     return Prepared((await self._reuse(transfer)).complete)

@@ -641,7 +641,7 @@ class Hooks:
                     async with asyncio.timeout(STOP_WITHIN_S):
                         await process.wait()
         if code < 0:
-            return f"was ended by {_signal_name(-code)}"
+            return f"was killed by {_signal_name(-code)}"
         return f"exited with code {code}" if code else ""
 
 

@@ -183,7 +183,7 @@ class Lifetimes(Collector):
     def collect(self) -> Iterator[Metric]:
         """The report as metrics. Of equal labels, the worse value counts."""
         report, labels = self.report(), ["what", "name"]
-        about = "Time until a certificate, authority, token or signature ends"
+        about = "Time until a certificate, authority, token or signature expires"
         expiry = GaugeMetricFamily("strew_expiry_seconds", about, labels=labels)
         for key, left_s in {(e.what, e.name): e.left_s for e in reversed(report.expiries)}.items():
             expiry.add_metric(key, left_s)

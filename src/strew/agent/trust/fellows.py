@@ -119,7 +119,8 @@ class Fellows:
         """Why this tracker of a locked fleet could not carry it alone."""
         if self._custody.issuer is None and self._is_locked():
             return DeniedError(
-                "this tracker has no authority, so the fleet ends a week after the other trackers",
+                "this tracker has no authority, so all certificates expire within a week "
+                "if the other trackers are lost",
                 hint="start it with the token of 'strew token new --role join --tracker'",
             )
         return next((e for e in self._errors.values() if isinstance(e, _OtherAuthorityError)), None)

@@ -117,7 +117,7 @@ _FAULTS: Final[dict[Fault, tuple[int, str, str]]] = {
     Fault.UNREADABLE: (
         401,
         "this signature has an unknown form",
-        see_manual("docs/protocol.md", "Signed requests"),
+        see_manual("src/strew/protocol/README.md", "Signed requests"),
     ),
     Fault.STALE: (
         401,

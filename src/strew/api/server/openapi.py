@@ -320,7 +320,7 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "token-revoke": DescribedOperation("Revoke a token.", TokenReport),
     "authority": DescribedOperation("The certificates that verify this process.", PEM),
     "state": DescribedOperation(
-        "Whether the fleet is clear, encrypted or locked, and what ends at this process.",
+        "Whether the fleet is clear, encrypted or locked, and what expires at this process.",
         StateReport,
     ),
     "set-state": DescribedOperation("Encrypt or lock the fleet.", StateReport, StateRequest),
@@ -401,7 +401,8 @@ def _who(row: Route) -> str:
         return (
             "For anyone." if row.admits is Pass.OPEN else "For clients that prove a token or key."
         )
-    return f"For tokens of role {', '.join(sorted(role.name.lower() for role in row.admits))}."
+    roles = ", ".join(sorted(role.name.lower() for role in row.admits))
+    return f"For tokens of role {roles}{', within their scope' if row.scoped else ''}."
 
 
 def _parameters(row: Route, operation: DescribedOperation) -> list[Schema]:

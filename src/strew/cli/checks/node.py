@@ -95,7 +95,7 @@ async def _check_access(settings: Settings) -> list[Finding]:
     state = next((report.state for report in reports.values()), None)
     if state == "locked" and any(finding.level == "failed" for finding in findings):
         detail = "the fleet is locked, and a process cannot keep its certificate"
-        findings.append(Finding("access", "warning", detail, "mend that before it ends"))
+        findings.append(Finding("access", "warning", detail, "fix that before it expires"))
     elif state == "locked":
         findings.append(Finding("access", "ok", "the fleet is locked"))
     elif state is not None:

@@ -33,7 +33,7 @@ async def access(
     async with connected_by_token(found.settings, address, admin_token(found)) as client:
         report = await client.access()
     if report.state != "locked":
-        out.line("not locked: every holder of the fleet key can get in; 'strew lock' ends that\n")
+        out.line("not locked: every holder of the fleet key can get in; 'strew lock' stops that\n")
     if report.hand_made:
         out.warn("every holder of a hand-made certificate can get in, and is not listed")
     elif not report.has_authority:

@@ -46,7 +46,7 @@ app = command_app(
     "evict",
     "Remove a machine, or the holder of a token, from the fleet for good.\n\n"
     "Run it where 'strew serve' runs, or the first node of a fleet without one. In a locked fleet, "
-    "all nodes reject its certificate within seconds. It first lists what ends with it: a "
+    "all nodes reject its certificate within seconds. It first lists what is evicted with it: a "
     "machine's join token, the tokens that an admin token has made, or the machines that a join "
     "token has let in. Those machines need --force or --alone. In another "
     "fleet, every machine with the fleet key is a member: use 'strew lock' first, or replace the "
@@ -86,9 +86,9 @@ async def evict(
         bool, flag("--user", "NODE is a token, or a certificate that was issued with --user.")
     ] = False,
     off: Annotated[bool, flag("--off", "NODE is currently offline.")] = False,
-    dry_run: Annotated[bool, flag("--dry-run", "Only list what would end.")] = False,
+    dry_run: Annotated[bool, flag("--dry-run", "Only list what would be evicted.")] = False,
     alone: Annotated[
-        bool, flag("--alone", "Keep the other tokens and machines that would end with NODE.")
+        bool, flag("--alone", "Keep the other tokens and machines that depend on NODE.")
     ] = False,
     force: Annotated[
         bool,
@@ -124,7 +124,7 @@ async def evict(
             return
         if (alone or dry_run) and not is_locked:
             raise UsageError(
-                f"{_NOT_LOCKED}, so an eviction ends all tokens and disconnects all machines",
+                f"{_NOT_LOCKED}, so an eviction revokes all tokens and disconnects all machines",
                 hint=_LOCK,
             )
         if user and not is_locked:
@@ -319,11 +319,11 @@ async def _evict_peers(
             ("token", tokens[peer].name) if peer in tokens else ("machine", machines[peer].name)
         )
         out.event("ends", what=what, id=peer, name=name)
-        out.line(one_line(f"{label} {'would end' if only_lists else 'ends'} with {shown}"))
+        out.line(one_line(f"{label} {'would be' if only_lists else 'is'} evicted with {shown}"))
     if lacks_flag and not choice.dry_run:
         raise ConfigurationError(
-            f"nothing is evicted: {len(also)} more would end with {shown}",
-            hint="give --force to end them too, as after a theft, or --alone to keep them",
+            f"nothing is evicted: {len(also)} more would be evicted with {shown}",
+            hint="give --force to evict them too, as after a theft, or --alone to keep them",
         )
     reports = previews if choice.dry_run else await _carry_out(client, shown, requests, out)
     await _print_what_remains(client, shown, named, reports, out)
@@ -350,7 +350,7 @@ async def _previews(
     if any(token.role == "join" and token.id in peers for token in await client.tokens()):
         raise UsageError(
             f"that is a join token, and {client.address} runs an older strew",
-            hint="end it with 'strew token revoke', and evict its machines one by one",
+            hint="use 'strew token revoke', and evict its machines one by one",
         )
     return []
 

@@ -66,7 +66,7 @@ def _tell_of_authority(report: StateReport, out: Output, *, is_dry: bool) -> Non
     """Print the result of --new-authority. Raises ConfigurationError if the authority should have
     been replaced, and was not."""
     if report.is_replaced:
-        out.line("the fleet has a new authority; certificates of the old one end in a minute")
+        out.line("the fleet has a new authority; certificates of the old one expire in a minute")
         out.note("machines that are off follow at their next start, and tokens stay valid")
         out.note("make a new backup of the tracker: an earlier one has the old authority")
     elif not is_dry:

@@ -54,7 +54,7 @@ from strew.version import rank
 app = command_app(
     "status",
     "Show the progress of each node for an artifact; slow nodes are last, with the cause. "
-    "Without an artifact, list the releases, failures first, the nodes, what ends within "
+    "Without an artifact, list the releases, failures first, the nodes, what expires within "
     "30 days, the versions that pods use, and the transfers.",
 )
 
@@ -282,12 +282,12 @@ def _identities(fleet: FleetStatus) -> list[str]:
 
 
 def _lifetimes(fleet: FleetStatus) -> list[str]:
-    """What ends soon and does not renew itself, and the quotas that are nearly spent."""
+    """What expires soon and does not renew itself, and the quotas that are nearly spent."""
     report, now_s = fleet.lifetimes, clocks.unix_s()
     ends = [end for end in report.ending() if end.what != "certificate"]  # those are by machine
     lines = [f"{expiry_text(end)}; {remedy_for(end.what)}" for end in ends[:ENDS_SHOWN_MAX]]
     if len(ends) > ENDS_SHOWN_MAX:
-        lines.append(f"{len(ends) - ENDS_SHOWN_MAX} more end later; --json lists them")
+        lines.append(f"{len(ends) - ENDS_SHOWN_MAX} more expire later; --json lists them")
     hand_made = [
         (node.machine.hand_made_until_s - now_s, node)
         for node in fleet.nodes

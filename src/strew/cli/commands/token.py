@@ -90,7 +90,7 @@ async def new(
     uses: Annotated[int, flag("--uses", "How many machines a join token lets in.")] = 1,
     tracker: Annotated[
         bool,
-        flag("--tracker", "The join token is for a further tracker, and gives it all secrets."),
+        flag("--tracker", "The join token is for another tracker, and gives it all secrets."),
     ] = False,
     ephemeral: Annotated[
         bool,

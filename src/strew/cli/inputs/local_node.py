@@ -116,7 +116,7 @@ class LocalMirror:
         if isinstance(error, TimeoutError):
             return ConfigurationError(
                 f"the program at {self.address} has not answered within {within_s:.0f} s",
-                hint="pulls wait for a mirror that hangs: end that program, or restart the node",
+                hint="pulls wait for a mirror that hangs: stop that program, or restart the node",
             )
         if isinstance(error, ssl.SSLError) and (refused := refusal(error, str(self.address))):
             return DeniedError(refused.message, hint=refused.hint)

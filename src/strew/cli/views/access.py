@@ -11,7 +11,7 @@ from strew.settings.quantity import format_duration
 
 def token_table(tokens: Iterable[TokenReport]) -> list[str]:
     """The lines of a table of tokens."""
-    titles = ("ID", "ROLE", "STATE", "SCOPE", "MADE", "MADE BY", "ENDS", "USED FROM", "NAME")
+    titles = ("ID", "ROLE", "STATE", "SCOPE", "MADE", "MADE BY", "EXPIRES", "USED FROM", "NAME")
     now_s = clocks.unix_s()
     return table([titles, *(_token_row(token, now_s) for token in tokens)])
 
@@ -50,7 +50,7 @@ def machine_label(machine: EnrolledMachine) -> str:
 
 def machine_table(machines: Iterable[EnrolledMachine]) -> list[str]:
     """The lines of a table of enrolled machines."""
-    titles = ("NAME", "ID", "ADDRESS", "ZONE", "KIND", "SEEN", "ENDS", "LET IN BY", "MADE BY")
+    titles = ("NAME", "ID", "ADDRESS", "ZONE", "KIND", "SEEN", "EXPIRES", "LET IN BY", "MADE BY")
     now_s = clocks.unix_s()
     rows = [_machine_row(machine, now_s) for machine in machines]
     return table([titles, *rows], cuts=("NAME",))

@@ -1,4 +1,4 @@
-"""The words for what ends and for quotas, in `strew status` and `strew doctor`."""
+"""The words for what expires and for quotas, in `strew status` and `strew doctor`."""
 
 from typing import Final
 
@@ -20,12 +20,11 @@ _REMEDIES: Final = {
 
 
 def time_left(left_s: float) -> str:
-    """The time left as text: `ends in 12 days`, `ends in 5 hours` or `ended 3 days ago`, rounded
-    down."""
+    """The time left as text: `expires in 12 days` or `expired 3 days ago`, rounded down."""
     units = ((2 * DAY_S, DAY_S, "day"), (7200.0, 3600.0, "hour"), (0.0, 60.0, "minute"))
     length_s, word = next(unit[1:] for unit in units if abs(left_s) >= unit[0])
     span = counted(int(abs(left_s) // length_s), word)
-    return f"ends in {span}" if left_s > 0 else f"ended {span} ago"
+    return f"expires in {span}" if left_s > 0 else f"expired {span} ago"
 
 
 def remedy_for(what: str) -> str:
@@ -34,7 +33,7 @@ def remedy_for(what: str) -> str:
 
 
 def expiry_text(end: Expiry) -> str:
-    """An expiry as text, such as `token ci ends in 12 days`."""
+    """An expiry as text, such as `token ci expires in 12 days`."""
     if end.what == "token":
         subject = f"token {end.name}"
     elif end.what == "signature":

@@ -6,11 +6,11 @@ from strew.settings.settings import Settings
 _WHAT_IS_OPEN: dict[FleetState, tuple[str, str]] = {
     "clear": (
         "files travel in clear, and each machine can publish or pass as another",
-        "'strew encrypt' ends the first, 'strew lock' both",
+        "'strew encrypt' stops the first, 'strew lock' both",
     ),
     "encrypted": (
         "traffic is encrypted, but each machine can publish or pass as another",
-        "'strew lock' ends that",
+        "'strew lock' stops that",
     ),
 }
 """The fact and its remedy, by state."""

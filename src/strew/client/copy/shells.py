@@ -333,7 +333,7 @@ class Session:
     def _failure(self) -> StrewError:
         """The error for a shell that has ended too early."""
         lines, code, strew = self._lines_said(), self._process.returncode, self._shell.strew
-        last = lines[-1] if lines else f"{self._command[0]} ended with exit code {code}"
+        last = lines[-1] if lines else f"{self._command[0]} exited with code {code}"
         if self._refused:
             return UnavailableError(
                 f"ssh has no terminal for its question: {self._refused}",

@@ -152,7 +152,8 @@ class Prefetcher:
         for flag, limit_bytes in limits.items():
             if limit_bytes is not None and size_bytes > limit_bytes:
                 raise DiskError(
-                    f"no room for {format_size(size_bytes)}: {flag} is {format_size(limit_bytes)}",
+                    f"no disk space for {format_size(size_bytes)}: "
+                    f"{flag} is {format_size(limit_bytes)}",
                     hint="raise it, and restart this node",
                 )
 

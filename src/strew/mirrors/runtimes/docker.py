@@ -88,7 +88,7 @@ class Docker(Runtime):
     def add(self, mirror: Mirror) -> Coverage:
         if mirror.certificates:  # it counts 127.0.0.0/8 as insecure, and reads no certs.d for that
             raise ConfigurationError(
-                "docker shows no client certificate on loopback, and profile strict needs one",
+                "docker sends no client certificate on loopback, and this node requires one",
                 hint="use containerd or podman with this node",
             )
         for where, flags in self._flags.items():

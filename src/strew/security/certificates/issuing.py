@@ -312,7 +312,9 @@ def _not_enrolled() -> NotFoundError:
 
 
 def _too_late(node: str) -> DeniedError:
-    return DeniedError(f"{node} was let in after its credential had ended", hint=_AGAIN)
+    return DeniedError(
+        f"{node} was let in after its credential had expired or was revoked", hint=_AGAIN
+    )
 
 
 def _now_ms() -> int:

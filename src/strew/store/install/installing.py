@@ -127,7 +127,7 @@ def _unshare_edited(copy: LocalCopy) -> None:
         raise DiskError(
             f"files of {copy.root!r} were edited while its next version was prepared, such as "
             f"{copy.manifest.entries[edited[0]].path!r}",
-            hint="if a command has ended with this, repeat it",
+            hint="if a command has failed with this, repeat it",
         )
 
 

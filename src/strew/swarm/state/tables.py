@@ -88,7 +88,7 @@ PEER_STATES: Mapping[str, State] = {
     "dialling": State("`Dialler`", "linked, or known with one failure more"),
     "linked": State("`Node`", "joins swarms"),
     "neighbour": State("`SwarmState.neighbours`", "exchanges chunks of one artifact"),
-    "banned": State("`Bans`", "disconnected, and not linked until the ban ends"),
+    "banned": State("`Bans`", "disconnected, and not linked until the ban expires"),
 }
 
 NEIGHBOUR_STATES: Mapping[str, State] = {

@@ -178,7 +178,7 @@ class RecordingFiles:
         except OSError as error:
             raise DiskError(
                 f"cannot keep a recording in {self._folder}: {error.strerror}",
-                hint="make room there; the transfer itself is not touched by it",
+                hint="free disk space there; the transfer itself is not touched by it",
             ) from None
         for path in self._folder.glob("[0-9a-f]" * _DIGEST_CHARS + "-*.json"):
             if path.name not in names:

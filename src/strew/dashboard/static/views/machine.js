@@ -58,7 +58,7 @@ export function Machine({ subject }) {
       <${Copy} command=${curl(path)} path=${path} />
     </header>
     <section class="panel figures row" aria-label="numbers"><dl>
-      <${Figure} name="Last contact" value=${`${format.seconds(value.silent_s ?? node.away_s)} ago`} note=${node.lease_s !== undefined ? `lease ends in ${format.seconds(node.lease_s)}` : ""} />
+      <${Figure} name="Last contact" value=${`${format.seconds(value.silent_s ?? node.away_s)} ago`} note=${node.lease_s !== undefined ? `lease expires in ${format.seconds(node.lease_s)}` : ""} />
       <${Figure} name="Artifacts" value=${format.count(node.complete)} note=${`complete, of ${format.count(node.holdings)}`} />
       ${node.version && html`<${Figure} name="strew" value=${html`<${Version} version=${node.version} />`} note="version" tone="long" />`}
       ${node.disk_bytes > 0 &&
