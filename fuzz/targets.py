@@ -22,7 +22,7 @@ from cryptography import x509
 
 from fuzz import seeds
 from fuzz.streams import streams
-from strew.agent.artifacts.versions import VERSIONS_FILE, Versions
+from strew.agent.artifacts.retention.versions import VERSIONS_FILE, Versions
 from strew.api.formats.problem import error_of_answer
 from strew.api.formats.values import (
     PADDING_CHARS_MAX,

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from strew.agent.artifacts.versions import VERSIONS_FILE
+from strew.agent.artifacts.retention.versions import VERSIONS_FILE
 from strew.agent.fleet.known_tokens import READERS_FILE
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.install.hooks import HOOKS_FILE, STARTS_FILE

@@ -203,9 +203,9 @@ def test_no_failure_of_any_kind_passes_for_an_answer() -> None:
 @pytest.mark.parametrize(
     ("calls", "owner"),
     [
-        (r"\bOpened\(\s+artifact|\bClosed\(", "agent/artifacts/swarms.py"),
-        (r"swarms\.(open|change|close)\(", "agent/artifacts/runner.py"),
-        (r"store\.(abandon|uninstall|drop|gc)\b", "agent/artifacts/deleting.py"),
+        (r"\bOpened\(\s+artifact|\bClosed\(", "agent/artifacts/running/swarms.py"),
+        (r"swarms\.(open|change|close)\(", "agent/artifacts/running/runner.py"),
+        (r"store\.(abandon|uninstall|drop|gc)\b", "agent/artifacts/disk/deleting.py"),
     ],
 )
 def test_one_module_of_a_process_opens_swarms_and_one_deletes(calls: str, owner: str) -> None:

@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 from aiohttp import web
 
-from strew.agent.artifacts.cached import CachedSwarms
-from strew.agent.artifacts.name_holds import NameHolds
-from strew.agent.artifacts.retention import Retention
-from strew.agent.artifacts.versions import Versions
+from strew.agent.artifacts.contents.cached import CachedSwarms
+from strew.agent.artifacts.retention.name_holds import NameHolds
+from strew.agent.artifacts.retention.retention import Retention
+from strew.agent.artifacts.retention.versions import Versions
 from strew.agent.fleet.gossip_events import GossipEvents
 from strew.agent.fleet.gossip_fleet import NodeGossip
 from strew.agent.fleet.publishing import GossipPublisher

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING
 
 from msgspec import structs
 
-from strew.agent.artifacts.deleting import Deleter
-from strew.agent.artifacts.repairs import Repairs
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.space import Space
-from strew.agent.artifacts.steps import KeepAll, RetentionPolicy
-from strew.agent.artifacts.streaming import Streams
-from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.contents.streaming import Streams
+from strew.agent.artifacts.disk.deleting import Deleter
+from strew.agent.artifacts.disk.space import Space
+from strew.agent.artifacts.downloads.repairs import Repairs
+from strew.agent.artifacts.downloads.steps import KeepAll, RetentionPolicy
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.swarms import Swarms
 from strew.agent.driver import Driver
 from strew.agent.fallbacks import Fallbacks
 from strew.agent.fleet.gossiping import Gossiping

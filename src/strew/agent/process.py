@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 
 from aiohttp import web
 
-from strew.agent.artifacts.feeding import Feeds
-from strew.agent.artifacts.reports import Reports
-from strew.agent.artifacts.steps import Steps
-from strew.agent.artifacts.transfer import Transfer
-from strew.agent.artifacts.twins import Twins
+from strew.agent.artifacts.contents.feeding import Feeds
+from strew.agent.artifacts.downloads.reports import Reports
+from strew.agent.artifacts.downloads.steps import Steps
+from strew.agent.artifacts.downloads.twins import Twins
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.observe.metrics import Readings, watch_event_loop
 from strew.agent.observe.telemetry_reporter import TelemetryReporter
 from strew.agent.observe.tracing import tracing_of

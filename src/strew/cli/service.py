@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec import structs
 
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.member import MemberProcess
 from strew.agent.reloading import Reloader
 from strew.cli.inputs.flags import FlagGroup, own_configuration

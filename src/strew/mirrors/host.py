@@ -2,7 +2,7 @@
 
 An artifact is kept by *holds*. Whoever finds an artifact takes a hold first, and then checks that
 the store has it. A `Download` is a hold too: it goes on while anybody holds it, and what a
-provisional one has got by then may stay as a remnant (strew.agent.artifacts.resuming).
+provisional one has got by then may stay as a remnant (strew.agent.artifacts.contents.resuming).
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, S
 from contextlib import asynccontextmanager
 from typing import Any, Self
 
-from strew.agent.artifacts.feeding import Feed, OnData, Read
-from strew.agent.artifacts.holds import HoldHandle, Wish
-from strew.agent.artifacts.streaming import PIECE_BYTES
+from strew.agent.artifacts.contents.feeding import Feed, OnData, Read
+from strew.agent.artifacts.contents.streaming import PIECE_BYTES
+from strew.agent.artifacts.running.holds import HoldHandle, Wish
 from strew.agent.install.images import FetchImage, ImageAttempt
 from strew.agent.observe.image_pulls import ImagePulls
 from strew.agent.origin import OriginProcess

@@ -8,11 +8,11 @@ import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from strew.agent.artifacts.deleting import AT_ONCE, Deleter, abandon_elsewhere
-from strew.agent.artifacts.name_holds import NameHolds
-from strew.agent.artifacts.retention import Retention
-from strew.agent.artifacts.space import Space
-from strew.agent.artifacts.targets import Followed
+from strew.agent.artifacts.disk.deleting import AT_ONCE, Deleter, abandon_elsewhere
+from strew.agent.artifacts.disk.space import Space
+from strew.agent.artifacts.retention.name_holds import NameHolds
+from strew.agent.artifacts.retention.retention import Retention
+from strew.agent.artifacts.running.targets import Followed
 from strew.errors import DiskError, NotFoundError
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.store.values import StoredArtifact

@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
-from strew.agent.artifacts.feeding import long_chunk_bytes
-from strew.agent.artifacts.holds import Wish
-from strew.agent.artifacts.targets import GivenPath
+from strew.agent.artifacts.contents.feeding import long_chunk_bytes
+from strew.agent.artifacts.running.holds import Wish
+from strew.agent.artifacts.running.targets import GivenPath
 from strew.agent.process import Process
 from strew.agent.roles.guest import open_guest
 from strew.api.formats.values import NoticeRequest

@@ -8,8 +8,8 @@ from functools import partial
 
 import pytest
 
-from strew.agent.artifacts import store_steps, twins
-from strew.agent.artifacts.steps import Steps
+from strew.agent.artifacts.downloads import store_steps, twins
+from strew.agent.artifacts.downloads.steps import Steps
 from strew.agent.install.late import UNAVAILABLE_S
 from strew.lifecycle.holds import HoldKind
 from strew.tasks import stoppable

@@ -13,8 +13,8 @@ import pytest
 from aiohttp import web
 from structlog.testing import capture_logs
 
-from strew.agent.artifacts.holds import Wish
-from strew.agent.artifacts.targets import Followed
+from strew.agent.artifacts.running.holds import Wish
+from strew.agent.artifacts.running.targets import Followed
 from strew.agent.roles.guest import open_guest
 from strew.api.client.connection import REFERRED
 from strew.api.formats.problem import CONTENT_TYPE, Problem

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 from msgspec.structs import replace
 
-from strew.agent.artifacts.retention import CHECK_EVERY_S
+from strew.agent.artifacts.retention.retention import CHECK_EVERY_S
 from strew.agent.fleet.tracker_copies import TrackerCopies
 from strew.lifecycle.holds import HoldKind
 from tests.agent.artifacts.test_holds import DATA

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import aiohttp
 import pytest
 
-from strew.agent.artifacts import http_readers
-from strew.agent.artifacts.http_readers import COPIES_MAX, FINISH_S, IDLE_S, HttpReaders
-from strew.agent.artifacts.retention import CHECK_EVERY_S
+from strew.agent.artifacts.retention.retention import CHECK_EVERY_S
+from strew.agent.artifacts.running import http_readers
+from strew.agent.artifacts.running.http_readers import COPIES_MAX, FINISH_S, IDLE_S, HttpReaders
 from strew.api.handlers.files import PART_WITHIN_S
 from strew.errors import NoRoomError, NotFoundError
 from strew.lifecycle.holds import Hold, HoldKind
@@ -128,7 +128,7 @@ async def test_a_reader_does_not_keep_a_push_from_a_full_disk(tmp_path, monkeypa
         await chunk(origin, old, 0)
         await next_version(origin, tmp_path, "app:now")
         await origin.retention.check()
-        monkeypatch.setattr("strew.agent.artifacts.space.unused_bytes", lambda folder: 0)
+        monkeypatch.setattr("strew.agent.artifacts.disk.space.unused_bytes", lambda folder: 0)
         error = NoRoomError("full", need_bytes=1, folder=str(tmp_path))
         assert await origin.space.make_room(Hold(HoldKind.UPLOAD), error, origin.retention.check)
         assert not origin.store.find(old)

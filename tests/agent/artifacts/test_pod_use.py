@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 import strew
-from strew.agent.artifacts.pod_use import OwnPods
+from strew.agent.artifacts.retention.pod_use import OwnPods
 from strew.agent.volumes.calls import Release, Take
 from strew.agent.volumes.keeping import VolumeUse
 from strew.protocol.releases import VOLUMES_MAX, Deployment, Pods

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from strew.agent.artifacts import priorities
-from strew.agent.artifacts.priorities import PRIORITIES_FILE, Priorities
+from strew.agent.artifacts.running import priorities
+from strew.agent.artifacts.running.priorities import PRIORITIES_FILE, Priorities
 from strew.content.digest import artifact_id_of
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.pacing import Priority

@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from strew.agent.artifacts import cached
-from strew.agent.artifacts.repairs import Repairs
+from strew.agent.artifacts.contents import cached
+from strew.agent.artifacts.downloads.repairs import Repairs
 from strew.lifecycle.holds import HoldKind
 from strew.protocol.messages import Invited
 from tests.agent.artifacts.test_deleting import node as node

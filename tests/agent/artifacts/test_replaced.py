@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from strew.agent.artifacts.http_readers import IDLE_S
-from strew.agent.artifacts.retention import CHECK_EVERY_S
+from strew.agent.artifacts.retention.retention import CHECK_EVERY_S
+from strew.agent.artifacts.running.http_readers import IDLE_S
 from strew.errors import NoRoomError
 from strew.lifecycle.holds import Hold, HoldKind
 from tests.agent.artifacts.test_http_readers import DATA, chunk

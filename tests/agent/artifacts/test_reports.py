@@ -2,7 +2,7 @@
 
 import pytest
 
-from strew.agent.artifacts.targets import Followed, GivenPath
+from strew.agent.artifacts.running.targets import Followed, GivenPath
 from strew.errors import DiskError, NotFoundError, UsageError
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.protocol.messages import ChunksWanted, Closed, Declined, StateChanged

@@ -9,7 +9,8 @@ from unittest import mock
 
 import pytest
 
-from strew.agent.artifacts import retention, space
+from strew.agent.artifacts.disk import space
+from strew.agent.artifacts.retention import retention
 from strew.agent.process import Process
 from strew.api.formats.values import PublishRequest
 from strew.content.digest import ArtifactId

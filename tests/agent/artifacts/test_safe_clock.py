@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from strew.agent.artifacts.safe_clock import CONFIRMED_S, JUMP_S, SafeClock, SavedClock
+from strew.agent.artifacts.retention.safe_clock import CONFIRMED_S, JUMP_S, SafeClock, SavedClock
 
 
 @pytest.mark.parametrize("seed", range(5))

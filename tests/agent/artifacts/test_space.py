@@ -10,9 +10,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from strew import clocks
-from strew.agent.artifacts import space
-from strew.agent.artifacts.targets import Followed
-from strew.agent.artifacts.unused import RECENT_S
+from strew.agent.artifacts.disk import space
+from strew.agent.artifacts.disk.unused import RECENT_S
+from strew.agent.artifacts.running.targets import Followed
 from strew.errors import NoRoomError
 from strew.lifecycle.holds import Hold, HoldKind, Inside
 from strew.store.disk import DiskStore
@@ -107,7 +107,9 @@ def disk_with(tmp_path, monkeypatch, without_retention):
                 await disk.add(*names)
                 yield disk
 
-    monkeypatch.setattr("strew.agent.artifacts.space.is_folder_in_memory", lambda folder: False)
+    monkeypatch.setattr(
+        "strew.agent.artifacts.disk.space.is_folder_in_memory", lambda folder: False
+    )
     return disk_with
 
 

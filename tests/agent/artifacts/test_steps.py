@@ -5,7 +5,7 @@ import os
 import pytest
 from msgspec.structs import replace
 
-from strew.agent.artifacts.targets import Followed, GivenPath
+from strew.agent.artifacts.running.targets import Followed, GivenPath
 from strew.errors import DiskError, IntegrityError, UsageError
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.lifecycle.states import LifeState

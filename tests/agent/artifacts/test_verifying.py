@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from strew.agent.artifacts.runner import Artifacts
+from strew.agent.artifacts.running.runner import Artifacts
 from strew.agent.process import Process
 from strew.agent.requests import transfers
 from strew.client.push.local_input import ingested

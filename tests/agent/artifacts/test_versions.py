@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from strew.agent.artifacts.name_holds import NameHolds
-from strew.agent.artifacts.safe_clock import CONFIRMED_S, SafeClock
-from strew.agent.artifacts.targets import NoFolder
-from strew.agent.artifacts.versions import Versions
+from strew.agent.artifacts.retention.name_holds import NameHolds
+from strew.agent.artifacts.retention.safe_clock import CONFIRMED_S, SafeClock
+from strew.agent.artifacts.retention.versions import Versions
+from strew.agent.artifacts.running.targets import NoFolder
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.naming import withdrawal_of
 from strew.protocol.history import History, SavedHistory

@@ -17,7 +17,7 @@ from unittest import mock
 import msgspec
 import pytest
 
-from strew.agent.artifacts import retention
+from strew.agent.artifacts.retention import retention
 from strew.agent.process import Process
 from strew.agent.requests import notices
 from strew.agent.roles.guest import open_guest

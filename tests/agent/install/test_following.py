@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent.artifacts.runner import Artifacts, DeletionOrder
+from strew.agent.artifacts.running.runner import Artifacts, DeletionOrder
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.install import following
 from strew.agent.process import Process

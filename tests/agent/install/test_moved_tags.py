@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from strew.agent.artifacts.retention import CHECK_EVERY_S
+from strew.agent.artifacts.retention.retention import CHECK_EVERY_S
 from strew.store.disk import DiskStore
 from strew.store.system.posix import no_room_error
 from tests.agent.gossiping_fleet import content, serving, until, write

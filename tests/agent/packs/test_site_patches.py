@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from strew.agent.artifacts.retention import CHECK_EVERY_S
+from strew.agent.artifacts.retention.retention import CHECK_EVERY_S
 from strew.agent.fallbacks import NO_SENDER
 from strew.agent.packs.packs import KEPT_S, SWEEP_EVERY_S
 from strew.protocol.messages import swarm_key_of

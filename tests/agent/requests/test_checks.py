@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent.artifacts import space
+from strew.agent.artifacts.disk import space
 from strew.agent.process import Process
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import CheckRequest

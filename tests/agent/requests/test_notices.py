@@ -5,7 +5,7 @@ import time
 import pytest
 from msgspec.structs import replace
 
-from strew.agent.artifacts.targets import Followed
+from strew.agent.artifacts.running.targets import Followed
 from strew.agent.install.early_downloads import RUNNING_MAX
 from strew.lifecycle.holds import HoldKind
 from strew.protocol.messages import Invited

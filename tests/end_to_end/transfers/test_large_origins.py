@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent.artifacts import retention, space
+from strew.agent.artifacts.disk import space
+from strew.agent.artifacts.retention import retention
 from strew.client.push import sources
 from strew.node import discovery
 from strew.store.ingest import scanning

@@ -10,7 +10,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass
 from typing import Any
 
-from strew.agent.artifacts.twins import SHARED_BYTES_MIN, STALLED_S
+from strew.agent.artifacts.downloads.twins import SHARED_BYTES_MIN, STALLED_S
 from strew.agent.links.arrivals import Arrival, Arrivals
 from strew.content.manifest import Manifest
 from tests.fleets.checkers.causes import DESTROYING, DISKS, OUTAGES

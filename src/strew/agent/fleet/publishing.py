@@ -7,8 +7,8 @@ from collections.abc import Mapping
 import msgspec
 
 from strew import clocks
-from strew.agent.artifacts.retention import Retention
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.retention.retention import Retention
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.saved_names import SavedNames
 from strew.agent.trust.trusting import Trusting

@@ -8,9 +8,9 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from strew.agent.artifacts.holds import Wish
-from strew.agent.artifacts.retention import Retention
-from strew.agent.artifacts.runner import Artifacts
+from strew.agent.artifacts.retention.retention import Retention
+from strew.agent.artifacts.running.holds import Wish
+from strew.agent.artifacts.running.runner import Artifacts
 from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.content.digest import ArtifactId
 from strew.lifecycle.holds import HoldKind

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.running.swarms import Swarms
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.fleet.site_reporter import SiteReporter

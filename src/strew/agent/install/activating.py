@@ -17,7 +17,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 from strew import clocks
-from strew.agent.artifacts.runner import Artifacts
+from strew.agent.artifacts.running.runner import Artifacts
 from strew.agent.driver import Driver
 from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.hooks import Hooks

@@ -16,9 +16,9 @@ import contextlib
 from msgspec import Struct
 
 from strew import clocks
-from strew.agent.artifacts.holds import Wish
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.targets import Followed
+from strew.agent.artifacts.running.holds import Wish
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.targets import Followed
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.install.places import Places

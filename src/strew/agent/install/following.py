@@ -18,12 +18,12 @@ from collections.abc import Collection
 from pathlib import Path
 
 from strew import clocks
-from strew.agent.artifacts.holds import Wish
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.targets import NEWER_ARE_KEPT, WAS_REMOVED, Followed
-from strew.agent.artifacts.transfer import Transfer
-from strew.agent.artifacts.versions import Versions
+from strew.agent.artifacts.retention.versions import Versions
+from strew.agent.artifacts.running.holds import Wish
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.swarms import Swarms
+from strew.agent.artifacts.running.targets import NEWER_ARE_KEPT, WAS_REMOVED, Followed
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.agent.install.activating import Activator

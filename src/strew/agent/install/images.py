@@ -23,9 +23,9 @@ from itertools import count
 import msgspec
 
 from strew import clocks
-from strew.agent.artifacts.deleting import Deleter
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.disk.deleting import Deleter
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.swarms import Swarms
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.agent.install.installer import HINTS_MAX, REFUSED_MAX, RETRY, START_WITHIN_S
@@ -286,7 +286,7 @@ class Prefetches:
 
     async def _delete(self, artifact: ArtifactId) -> None:
         """Delete the file of a push that another one has replaced. That of a withdrawn name goes as
-        any artifact does (strew.agent.artifacts.retention)."""
+        any artifact does (strew.agent.artifacts.retention.retention)."""
         seen_s = self._driver.now()
         stored = await in_thread(self._store.find, artifact)
         if stored is not None and not self._names.index().was_withdrawn(artifact):

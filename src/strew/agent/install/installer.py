@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from typing import Protocol
 
-from strew.agent.artifacts.targets import FollowedFolder, NoFolder
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.running.targets import FollowedFolder, NoFolder
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.limits.backoff import Backoff

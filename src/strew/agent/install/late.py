@@ -12,9 +12,9 @@ from collections.abc import Collection
 
 from msgspec import Struct, field
 
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.swarms import Swarms
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.install.followed_names import FollowedNames
 from strew.lifecycle.life import IDLE_S
 from strew.protocol.publication import Publication

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Any
 
 from strew import clocks
-from strew.agent.artifacts.cached import CachedSwarms
-from strew.agent.artifacts.retention import Retention
+from strew.agent.artifacts.contents.cached import CachedSwarms
+from strew.agent.artifacts.retention.retention import Retention
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.install.images import Prefetches

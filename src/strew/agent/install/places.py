@@ -14,7 +14,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Protocol
 
-from strew.agent.artifacts.targets import Followed
+from strew.agent.artifacts.running.targets import Followed
 from strew.agent.install.followed_names import FollowedNames
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.errors import NotFoundError

@@ -8,10 +8,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from strew.agent.artifacts.priorities import Priorities
-from strew.agent.artifacts.repairs import Repairs
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.downloads.repairs import Repairs
+from strew.agent.artifacts.running.priorities import Priorities
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.swarms import Swarms
 from strew.agent.driver import Driver
 from strew.agent.fallbacks import Fallbacks
 from strew.agent.links.arrivals import Arrivals

@@ -22,7 +22,7 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from strew import __version__
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.observe.image_pulls import ImagePulls
 from strew.agent.observe.sampling import Sampler

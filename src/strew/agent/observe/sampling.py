@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from strew import clocks
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.links.traffic import EnteredBytes, LinkBytes
 from strew.agent.observe.event_log import EventLog

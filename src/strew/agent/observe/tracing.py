@@ -19,7 +19,7 @@ from strew.logs import Logger
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
 
-    from strew.agent.artifacts.transfer import Transfer
+    from strew.agent.artifacts.running.transfer import Transfer
     from strew.protocol.messages import PeerId
     from strew.settings.settings import Settings
 

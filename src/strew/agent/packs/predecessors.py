@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.packs.packs import Packs
 from strew.content.digest import ArtifactId, digest_of

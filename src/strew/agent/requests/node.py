@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
-from strew.agent.artifacts.space import Space
+from strew.agent.artifacts.disk.space import Space
 from strew.agent.driver import Driver
 from strew.agent.fleet.gossip_fleet import NodeGossip
 from strew.agent.trust.trusting import Trusting

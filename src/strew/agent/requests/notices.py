@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 
 from strew import clocks
-from strew.agent.artifacts.runner import Artifacts
+from strew.agent.artifacts.running.runner import Artifacts
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.trust.trusting import Trusting
 from strew.api.formats.problem import refusal_of_decision, untrusted_record

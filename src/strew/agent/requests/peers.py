@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 from typing import Any
 
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.swarms import Swarms
 from strew.agent.driver import Driver
 from strew.agent.fallbacks import Fallbacks
 from strew.agent.fleet.gossiping import Gossiping

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection
 
-from strew.agent.artifacts.priorities import Priorities
-from strew.agent.artifacts.repairs import Repairs
-from strew.agent.artifacts.retention import Retention
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.downloads.repairs import Repairs
+from strew.agent.artifacts.retention.retention import Retention
+from strew.agent.artifacts.running.priorities import Priorities
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.swarms import Swarms
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.trackers import Trackers
 from strew.agent.install.installer import Installer

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 from functools import partial
 from types import MappingProxyType
 
-from strew.agent.artifacts.pod_use import OwnPods
-from strew.agent.artifacts.versions import Versions
+from strew.agent.artifacts.retention.pod_use import OwnPods
+from strew.agent.artifacts.retention.versions import Versions
 from strew.agent.fleet.known_tokens import KnownTokens
 from strew.agent.install.activating import Activator
 from strew.agent.install.following import Follower

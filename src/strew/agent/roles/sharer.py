@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from types import MappingProxyType
 
-from strew.agent.artifacts.versions import Versions
+from strew.agent.artifacts.retention.versions import Versions
 from strew.agent.install.installer import NoInstaller
 from strew.agent.origin import OriginProcess, OriginStorage
 from strew.agent.roles.ticket import ticket_core, ticket_guard, ticket_membership, ticket_network

@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 from functools import partial
 from types import MappingProxyType
 
-from strew.agent.artifacts.pod_use import PodsOfFleet
-from strew.agent.artifacts.tracker_retention import TrackerRetention
-from strew.agent.artifacts.versions import Versions
+from strew.agent.artifacts.retention.pod_use import PodsOfFleet
+from strew.agent.artifacts.retention.tracker_retention import TrackerRetention
+from strew.agent.artifacts.retention.versions import Versions
 from strew.agent.fleet.known_names import TrackerNames
 from strew.agent.fleet.known_tokens import KnownTokens
 from strew.agent.fleet.trackers import Trackers

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.fleet.trackers import Trackers
 from strew.agent.trust.trusting import Trusting
 from strew.errors import StrewError

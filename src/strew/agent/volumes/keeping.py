@@ -18,9 +18,9 @@ from collections.abc import Callable
 import msgspec
 
 from strew.agent import control
-from strew.agent.artifacts.holds import HoldHandle, Wish
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.running.holds import HoldHandle, Wish
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.swarms import Swarms
 from strew.agent.driver import Driver
 from strew.agent.fleet.gossip_fleet import NodeGossip
 from strew.agent.fleet.known_names import run_checks

@@ -597,7 +597,7 @@ class FetchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TransferReport(msgspec.Struct, frozen=True, kw_only=True):
-    """A transfer of another process. `stage` as strew.agent.artifacts.transfer.Stage; `code` and
+    """A transfer of another process. `stage` as the agent's `transfer.Stage`; `code` and
     `reason` say why it is `paused` or `failed`; `saved_bytes` is the part of `fetched_bytes` that
     packing kept off the links. Earlier releases count both only when all of it is there."""
 

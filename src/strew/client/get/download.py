@@ -25,7 +25,7 @@ from strew.store.system.posix import as_disk_errors
 from strew.tasks import Tasks, in_thread, stoppable, uninterrupted
 
 if TYPE_CHECKING:
-    from strew.agent.artifacts.transfer import Transfer
+    from strew.agent.artifacts.running.transfer import Transfer
     from strew.store.disk import DiskStore
     from strew.store.merge.chunk_survey import ChunkSurvey
     from strew.store.merge.target_paths import TargetPaths
@@ -163,7 +163,7 @@ async def _close(store: DiskStore, data: Path | None, at: TargetPaths | None) ->
 async def _transfer(job: Job, engine: object, out: Listener) -> Transfer:
     """Wish for the artifact, and show the progress until it is in place. Raises StrewError if that
     fails or cannot continue."""
-    from strew.agent.artifacts.targets import GivenPath
+    from strew.agent.artifacts.running.targets import GivenPath
     from strew.lifecycle.holds import Inside
 
     method, is_waiting = job.method, False

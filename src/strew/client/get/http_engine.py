@@ -6,9 +6,9 @@ import secrets
 from functools import partial
 from typing import Never
 
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.store_steps import StoreSteps
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.downloads.store_steps import StoreSteps
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.observe.tracing import Tracing, tracing_of
 from strew.client.chunks.reader import Supply
 from strew.content.bitfield import Bitfield

@@ -19,8 +19,8 @@ from strew.content.manifest import Manifest
 from strew.tasks import Tasks
 
 if TYPE_CHECKING:
-    from strew.agent.artifacts.holds import Place, Wish
-    from strew.agent.artifacts.transfer import Transfer
+    from strew.agent.artifacts.running.holds import Place, Wish
+    from strew.agent.artifacts.running.transfer import Transfer
     from strew.client.get.http_engine import HttpEngine
     from strew.packing.bases import Base
     from strew.store.disk import DiskStore

@@ -27,9 +27,9 @@ from strew.content.manifest import Manifest
 from strew.content.selection import Selection
 
 if TYPE_CHECKING:
-    from strew.agent.artifacts.holds import Place, Wish
-    from strew.agent.artifacts.runner import Artifacts
-    from strew.agent.artifacts.transfer import Transfer
+    from strew.agent.artifacts.running.holds import Place, Wish
+    from strew.agent.artifacts.running.runner import Artifacts
+    from strew.agent.artifacts.running.transfer import Transfer
     from strew.packing.bases import Base
     from strew.store.disk import DiskStore
 

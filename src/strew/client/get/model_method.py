@@ -27,7 +27,7 @@ from strew.settings.settings import Settings
 from strew.tasks import Tasks, in_thread
 
 if TYPE_CHECKING:
-    from strew.agent.artifacts.holds import Place, Wish
+    from strew.agent.artifacts.running.holds import Place, Wish
     from strew.agent.process import Process
 
 

@@ -28,8 +28,8 @@ from strew.protocol.messages import ChunksFound, swarm_key_of
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
-    from strew.agent.artifacts.holds import Place, Wish
-    from strew.agent.artifacts.transfer import Transfer
+    from strew.agent.artifacts.running.holds import Place, Wish
+    from strew.agent.artifacts.running.transfer import Transfer
     from strew.agent.process import Process
     from strew.packing.bases import Base
     from strew.store.disk import DiskStore

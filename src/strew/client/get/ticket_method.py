@@ -29,7 +29,7 @@ from strew.store.system.posix import as_disk_errors
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
-    from strew.agent.artifacts.holds import Place, Wish
+    from strew.agent.artifacts.running.holds import Place, Wish
     from strew.agent.process import Process
     from strew.store.disk import DiskStore
 

@@ -1,5 +1,5 @@
 """The work that the state machines of a node order (strew.lifecycle.messages.Work). It adds the
-fleet and the node's other artifacts to strew.agent.artifacts.store_steps."""
+fleet and the node's other artifacts to strew.agent.artifacts.downloads.store_steps."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ import os
 from pathlib import Path
 from typing import Never, Protocol
 
-from strew.agent.artifacts.deleting import Deleter, abandon_elsewhere
-from strew.agent.artifacts.earlier_manifest import earlier_manifest
-from strew.agent.artifacts.holds import Wish
-from strew.agent.artifacts.reports import Reports
-from strew.agent.artifacts.runner import Artifacts, Owned
-from strew.agent.artifacts.space import Space
-from strew.agent.artifacts.store_steps import StoreSteps
-from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.targets import Followed
-from strew.agent.artifacts.transfer import Transfer
-from strew.agent.artifacts.twins import Twins
+from strew.agent.artifacts.disk.deleting import Deleter, abandon_elsewhere
+from strew.agent.artifacts.disk.space import Space
+from strew.agent.artifacts.downloads.earlier_manifest import earlier_manifest
+from strew.agent.artifacts.downloads.reports import Reports
+from strew.agent.artifacts.downloads.store_steps import StoreSteps
+from strew.agent.artifacts.downloads.twins import Twins
+from strew.agent.artifacts.running.holds import Wish
+from strew.agent.artifacts.running.runner import Artifacts, Owned
+from strew.agent.artifacts.running.swarms import Swarms
+from strew.agent.artifacts.running.targets import Followed
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.trackers import Trackers
@@ -49,7 +49,7 @@ OFFER_EVERY_S = 0.1
 
 
 class RetentionPolicy(Protocol):
-    """Decides what stays on the disk. strew.agent.artifacts.retention describes the methods."""
+    """Decides what stays on the disk. `Retention` describes the methods."""
 
     def named(self, publication: Publication) -> None: ...
     async def pushed(self, artifact: ArtifactId) -> None: ...
@@ -67,7 +67,7 @@ class KeepAll:
 
 
 class Steps(StoreSteps):
-    """The worker of strew.agent.artifacts.runner in a node."""
+    """The worker of strew.agent.artifacts.running.runner in a node."""
 
     def __init__(
         self,

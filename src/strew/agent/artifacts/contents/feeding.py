@@ -18,11 +18,11 @@ import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
 
-from strew.agent.artifacts.holds import Wish
-from strew.agent.artifacts.resuming import Resuming
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.contents.resuming import Resuming
+from strew.agent.artifacts.running.holds import Wish
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.swarms import Swarms
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest

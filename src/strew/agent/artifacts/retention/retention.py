@@ -1,7 +1,7 @@
 """Decides which artifacts a long-running process keeps on its disk, and has the others deleted.
 
 An artifact with a name stays: its origin pins it. One without a name stays until its room is needed
-(strew.agent.artifacts.space), and so does a download that has ended incomplete. When a name is
+(strew.agent.artifacts.disk.space), and so does a download that has ended incomplete. When a name is
 withdrawn, by `strew rm` or by the settings `keep` and `keep_for`, all machines delete its artifact
 as soon as nothing holds it.
 
@@ -22,7 +22,7 @@ An installed version that a program or container uses (strew.store.system.usage)
 when nobody uses it any more.
 
 `check` derives all of this from the known names and the store's index. Only the artifacts that
-moved tags named earlier have to be recorded, for `keep` (strew.agent.artifacts.versions).
+moved tags named earlier have to be recorded, for `keep` (strew.agent.artifacts.retention.versions).
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ from typing import NamedTuple
 from msgspec import structs
 
 from strew import clocks
-from strew.agent.artifacts.deleting import Deleter, is_only_installed
-from strew.agent.artifacts.holds import HoldHandle
-from strew.agent.artifacts.name_holds import NameHolds
-from strew.agent.artifacts.repairs import Repairs
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.targets import NEWER_ARE_KEPT, WAS_REMOVED, FollowedFolder
-from strew.agent.artifacts.versions import Versions
+from strew.agent.artifacts.disk.deleting import Deleter, is_only_installed
+from strew.agent.artifacts.downloads.repairs import Repairs
+from strew.agent.artifacts.retention.name_holds import NameHolds
+from strew.agent.artifacts.retention.versions import Versions
+from strew.agent.artifacts.running.holds import HoldHandle
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.targets import NEWER_ARE_KEPT, WAS_REMOVED, FollowedFolder
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.agent.install.places import RELEASES

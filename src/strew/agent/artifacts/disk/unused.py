@@ -19,7 +19,7 @@ from itertools import takewhile
 from typing import Literal, NamedTuple
 
 from strew import clocks
-from strew.agent.artifacts.runner import Artifacts
+from strew.agent.artifacts.running.runner import Artifacts
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.limits.bounded import BoundedMap

@@ -1,7 +1,7 @@
 """The swarms that this node takes part in, and their manifests.
 
 This is the only module that opens and closes swarms, and it does so only for the runner of the
-artifacts' state machines (strew.agent.artifacts.runner). Everybody else only reads here.
+artifacts' state machines (strew.agent.artifacts.running.runner). Everybody else only reads here.
 """
 
 from __future__ import annotations

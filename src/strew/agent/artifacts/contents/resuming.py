@@ -1,7 +1,7 @@
 """Passes what a reading of a source has left to the next one (strew.store.reuse.remnants).
 
 A remnant stays until a reading has taken its files, its content has come in another way, or its
-room is needed (strew.agent.artifacts.space). One that no reading could use is deleted at once.
+room is needed (strew.agent.artifacts.disk.space). One that no reading could use is deleted at once.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping
 
-from strew.agent.artifacts.runner import Artifacts
+from strew.agent.artifacts.running.runner import Artifacts
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import DiskError

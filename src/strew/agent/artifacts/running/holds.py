@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
-from strew.agent.artifacts.targets import Followed, GivenPath
-from strew.agent.artifacts.transfer import Transfer, new_result
+from strew.agent.artifacts.running.targets import Followed, GivenPath
+from strew.agent.artifacts.running.transfer import Transfer, new_result
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError

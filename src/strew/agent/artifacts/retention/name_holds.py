@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from strew.agent.artifacts.deleting import is_only_installed
-from strew.agent.artifacts.targets import FollowedFolder
-from strew.agent.artifacts.versions import Versions
+from strew.agent.artifacts.disk.deleting import is_only_installed
+from strew.agent.artifacts.retention.versions import Versions
+from strew.agent.artifacts.running.targets import FollowedFolder
 from strew.agent.fleet.known_names import KnownNames
 from strew.content.digest import ArtifactId
 from strew.store.values import StoredArtifact

@@ -16,10 +16,10 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
-from strew.agent.artifacts.holds import HoldHandle, Place, Wish
-from strew.agent.artifacts.http_readers import HttpReaders
-from strew.agent.artifacts.targets import Followed, GivenPath
-from strew.agent.artifacts.transfer import STAGES, Transfer, set_result
+from strew.agent.artifacts.running.holds import HoldHandle, Place, Wish
+from strew.agent.artifacts.running.http_readers import HttpReaders
+from strew.agent.artifacts.running.targets import Followed, GivenPath
+from strew.agent.artifacts.running.transfer import STAGES, Transfer, set_result
 from strew.api.client.arriving import Arriving
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
@@ -122,7 +122,7 @@ class Clock(Protocol):
 
 
 class ChunkExchange(Protocol):
-    """Moves the chunks of the artifacts that are opened in it: strew.agent.artifacts.swarms. It
+    """Moves the chunks of the artifacts that are opened in it: the module `swarms`. It
     calls `Artifacts.on_filled` when an artifact has got its last chunk."""
 
     def __contains__(self, artifact: ArtifactId) -> bool: ...
@@ -145,14 +145,14 @@ class ChunkExchange(Protocol):
 
 
 class Worker(Protocol):
-    """Does the work of the state machines: strew.agent.artifacts.steps."""
+    """Does the work of the state machines: strew.agent.artifacts.downloads.steps."""
 
     async def run(self, owned: Owned, work: Work) -> WorkResult:
         """Do one piece of work. Raises StrewError."""
 
 
 class Reporter(Protocol):
-    """Is told of the course of transfers: strew.agent.artifacts.reports."""
+    """Is told of the course of transfers: strew.agent.artifacts.downloads.reports."""
 
     def began(self, transfer: Transfer) -> None: ...
 

@@ -6,10 +6,10 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator
 
-from strew.agent.artifacts.deleting import Deleter
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.swarms import ReadPosition, Swarms
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.disk.deleting import Deleter
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.swarms import ReadPosition, Swarms
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError

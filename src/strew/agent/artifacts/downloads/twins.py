@@ -11,8 +11,8 @@ import asyncio
 from collections.abc import Container, Mapping
 from functools import partial
 
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.lifecycle.states import LifeState

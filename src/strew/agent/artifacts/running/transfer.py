@@ -16,7 +16,7 @@ from typing import Literal
 
 from msgspec import Struct, field
 
-from strew.agent.artifacts.targets import Followed
+from strew.agent.artifacts.running.targets import Followed
 from strew.api.client.arriving import Arriving
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest

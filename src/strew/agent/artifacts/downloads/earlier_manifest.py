@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import suppress
 
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import StrewError

@@ -10,7 +10,7 @@ that were in use successfully. Whatever the settings are, these versions are kep
         version was ever activated or `keep` is 2 or more
     those that undoing the rollout of an activated version needs, until that has proved itself
     the last one whose hook succeeded, or that was installed where no hook is set
-    each that a pod has mounted or waits for (strew.agent.artifacts.pod_use)
+    each that a pod has mounted or waits for (strew.agent.artifacts.retention.pod_use)
 
 A version that is published or activated again counts as newest. Each NAME is judged by itself.
 Files that several NAMEs share are *surplus* if none of them keeps these, and *unwanted* in the
@@ -30,7 +30,7 @@ from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
-from strew.agent.artifacts.safe_clock import SavedClock
+from strew.agent.artifacts.retention.safe_clock import SavedClock
 from strew.agent.install.followed_names import all_tags
 from strew.api.server.loop_turns import LoopTurns
 from strew.content.digest import ArtifactId

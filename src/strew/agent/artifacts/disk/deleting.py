@@ -17,9 +17,9 @@ from collections.abc import Container, Iterable
 from itertools import islice
 from pathlib import Path
 
-from strew.agent.artifacts.runner import Artifacts, DeletionOrder, Owned
-from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.running.runner import Artifacts, DeletionOrder, Owned
+from strew.agent.artifacts.running.swarms import Swarms
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.install.places import has_own_folder, remove_empty_folder, remove_unused_folders
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest

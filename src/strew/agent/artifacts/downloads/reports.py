@@ -5,10 +5,10 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Container
 
-from strew.agent.artifacts.deleting import Deleter
-from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.targets import FollowedFolder
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.disk.deleting import Deleter
+from strew.agent.artifacts.running.swarms import Swarms
+from strew.agent.artifacts.running.targets import FollowedFolder
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.trackers import Trackers
 from strew.agent.observe.metrics import AgentMetrics
@@ -29,7 +29,7 @@ _log = Logger(__name__)
 
 
 class Reports:
-    """The reporter of strew.agent.artifacts.runner.
+    """The reporter of strew.agent.artifacts.running.runner.
 
     `on_transfer` is called once for each transfer that is not quiet, unless its artifact is among
     the `internal` ones, which mean nothing to users.

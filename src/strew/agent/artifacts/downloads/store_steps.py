@@ -9,10 +9,10 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-from strew.agent.artifacts.holds import Wish
-from strew.agent.artifacts.runner import Clock, Owned
-from strew.agent.artifacts.targets import GivenPath
-from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.running.holds import Wish
+from strew.agent.artifacts.running.runner import Clock, Owned
+from strew.agent.artifacts.running.targets import GivenPath
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -43,8 +43,8 @@ from strew.tasks import Step, in_thread, stoppable
 
 
 class StoreSteps:
-    """The worker of strew.agent.artifacts.runner for a store with one artifact, whose wish brings
-    the manifest. strew.agent.artifacts.steps extends it for a node."""
+    """The worker of the runner for a store with one artifact, whose wish brings the manifest.
+    strew.agent.artifacts.downloads.steps extends it for a node."""
 
     def __init__(self, clock: Clock, store: DiskStore) -> None:
         self._clock = clock

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Final
 
-from strew.agent.artifacts.versions import Outdated
+from strew.agent.artifacts.retention.versions import Outdated
 from strew.agent.driver import Driver
 from strew.api.client.client import Clients
 from strew.api.formats.values import NodeReport

@@ -1,6 +1,6 @@
 """The keeper of a process's disks: it alone deletes artifacts for their space.
 
-What nothing holds is a cache (strew.agent.artifacts.unused). Only as much of it goes as is needed.
+What nothing holds is a cache (see the module `unused`). Only as much of it goes as is needed.
 
 Room is needed above `store-limit` and `mirror-keep`, for a download that does not fit, and when too
 little of a disk is free, whoever has taken it. The cache begins to go a third above `keep-free`, so
@@ -20,11 +20,11 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from typing import Any, Literal, Never
 
-from strew.agent.artifacts.deleting import CACHE_HOLDS, Deleter
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.targets import FollowedFolder
-from strew.agent.artifacts.unused import Need, Unused
+from strew.agent.artifacts.disk.deleting import CACHE_HOLDS, Deleter
+from strew.agent.artifacts.disk.unused import Need, Unused
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.swarms import Swarms
+from strew.agent.artifacts.running.targets import FollowedFolder
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.content.sizes import format_size

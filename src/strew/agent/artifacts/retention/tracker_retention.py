@@ -1,4 +1,4 @@
-"""What a tracker adds to the rules of strew.agent.artifacts.retention. It is the origin of all that
+"""What a tracker adds to the rules of the module `retention`. It is the origin of all that
 it has, and removes old versions for the whole fleet."""
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from collections.abc import Collection
 from functools import cache
 from typing import Any
 
-from strew.agent.artifacts.retention import Retention
+from strew.agent.artifacts.retention.retention import Retention
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import name_of
 from strew.errors import NotFoundError

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Never
 
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.swarms import Swarms
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-from strew.agent.artifacts.deleting import Deleter
-from strew.agent.artifacts.reports import report_notes
-from strew.agent.artifacts.runner import Artifacts
-from strew.agent.artifacts.targets import FollowedFolder
+from strew.agent.artifacts.disk.deleting import Deleter
+from strew.agent.artifacts.downloads.reports import report_notes
+from strew.agent.artifacts.running.runner import Artifacts
+from strew.agent.artifacts.running.targets import FollowedFolder
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest

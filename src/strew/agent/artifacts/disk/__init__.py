@@ -1,0 +1,1 @@
+"""Deletes artifacts from the store, and keeps disk space free."""

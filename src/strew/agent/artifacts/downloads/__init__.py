@@ -1,0 +1,1 @@
+"""The steps of a download, its reports, and the repair of damaged copies."""
