@@ -94,7 +94,7 @@ class Ending:
         return ""
 
     def _has_lost_its_tag(self, content: Content | None, name: str) -> bool:
-        """With the layout flat, `rm` does not reach what its tag named earlier (releases.md)."""
+        """With the layout flat, `rm` does not reach what its tag named earlier."""
         pushes = self._fleet.records.of("push", name=name)
         return self._fleet.shape.layout == "flat" and any(
             push.arguments["content"] is content and later.version == push.version

@@ -90,7 +90,7 @@ class Reports:
             case "push" if command.code == NOT_FOUND:
                 keeps_one = any(shape.settings.get(o, {}).get("keep") == 1 for o in shape.origins)
                 is_overtaken = keeps_one and "was removed, so" in command.last.get("message", "")
-                removing = ("remove", "push") if is_overtaken else ("remove",)  # see files.md
+                removing = ("remove", "push") if is_overtaken else ("remove",)
                 return command.arguments["source"] == "id" or bool(self._rivals(command, *removing))
             case "push":
                 is_bad = command.arguments["content"].is_bad
