@@ -101,6 +101,10 @@ FOUND: dict[str, list[Scenario]] = {
         step("rollback", fails_if_away=True),
         disk_calls_s=(0.0002, 0.0002, 0.0002),
     ),
+    "a rollback waits for a busy machine that gossip gives up during the listing": scenarios(
+        *(PUSH, PUSH, step("hasty_reboot", slow=["node3"], take_s=8), step("rollback")),
+        disk_calls_s=(0.0002, 0.0002, 0.0002),
+    ),
 }
 
 if __name__ == "__main__":

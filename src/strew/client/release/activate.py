@@ -234,9 +234,13 @@ class _Waves:
 
     async def _until_ready(self, began_s: float) -> Readiness:
         """Find out which machines have the version. Raises PartialError if too few have it."""
-        await self._rollout.pointing.state(self._out)  # it waits for machines that reconnect
-        await self._rollout.away_at_start()
-        readiness, published, now_s = await self._readiness(), self._published, clocks.unix_s()
+        while True:
+            await self._rollout.pointing.state(self._out)  # it waits for machines that reconnect
+            await self._rollout.away_at_start()
+            readiness = await self._readiness()
+            if not await self._rollout.misses_machines():
+                break
+        published, now_s = self._published, clocks.unix_s()
         if not all(wave.is_all for wave in self._request.waves):
             # a machine that installs at once would take part in the first wave
             current = Name(self._name.name, CURRENT)

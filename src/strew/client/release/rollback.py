@@ -193,6 +193,8 @@ async def roll_back(
         limit.reached = rollout.reached
         was_away = await rollout.away_at_start()
         nodes = {node.id: node for node in await rollout.machines()}
+        if await rollout.misses_machines():
+            continue  # reading the state waits for them
         has_failed = hook_results(nodes.values(), name, choice.target.artifact)[0] > 0
         try:
             record = await _point(rollout, request, state, choice, names, out, again=has_failed)

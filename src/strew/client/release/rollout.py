@@ -103,6 +103,15 @@ class Rollout:
         self._absent.update(machine.id for machine in away)
         return away
 
+    async def misses_machines(self) -> bool:
+        """Whether a tracker that has just started waits for followers. To be asked after
+        `machines`: while those are listed, gossip may give up a busy one that seemed to be back."""
+        try:
+            report = await waiting.retrying(partial(self.client.history, self._name, held=True))
+        except (NotFoundError, DeniedError):  # an earlier release, or a token for some tags
+            return False
+        return report.returning_s > 0.0
+
     async def machines(self) -> list[NodeReport]:
         """All machines that activate versions of this NAME, and report it."""
         nodes = await waiting.retrying(lambda: self.client.nodes(deployments=True))
