@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 from tests.fleets.releasing.running import Releasing
-from tests.fleets.releasing.scenarios import FOLLOWS_CURRENT
+from tests.fleets.releasing.scenarios import FOLLOWS_CURRENT, draw_scenario
 from tests.fleets.running import run_scenario
 from tests.fleets.scenarios import Scenario, Shape, Step
 
@@ -101,10 +101,10 @@ FOUND: dict[str, list[Scenario]] = {
         step("rollback", fails_if_away=True),
         disk_calls_s=(0.0002, 0.0002, 0.0002),
     ),
-    "a rollback waits for a busy machine that gossip gives up during the listing": scenarios(
-        *(PUSH, PUSH, step("hasty_reboot", slow=["node3"], take_s=8), step("rollback")),
-        disk_calls_s=(0.0002, 0.0002, 0.0002),
-    ),
+    "a rollback waits for a busy machine that gossip gives up during the listing": [
+        # The order of gossip's probes decides, and no short history has the right one.
+        draw_scenario(93075)
+    ],
 }
 
 if __name__ == "__main__":
