@@ -112,7 +112,7 @@ def test_hosts_that_fail_are_named_and_the_others_finish(hosts: Hosts) -> None:
     failed = {host["host"]: f"{host['message']}; {host['hint']}" for host in done.final["failed"]}
     assert "No route to host; check that the host is up" in failed["dead"]
     assert "(publickey).; ssh must log in without a prompt" in failed["locked"]
-    assert "exit code 3; check that this works: " in failed["odd"]
+    assert "exited with code 3; check that this works: " in failed["odd"]
     assert "too old; install the same version" in failed["old"]
     assert {line.split(" ", 1)[1] for line in (hosts.folder / "commands").open()} == {"sh\n"}
     assert hosts.leftovers() == []
