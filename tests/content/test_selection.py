@@ -11,8 +11,8 @@ from strew.content.excerpt import Excerpt
 from strew.content.manifest import Manifest
 from strew.content.selection import PATTERNS_MAX, Selection
 from strew.errors import NotFoundError, UsageError
-from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.remote import Inline, Remote, RemoteFile
+from strew.mirrors.sources.reading.description import Expected
+from strew.mirrors.sources.reading.remote import Inline, Remote, RemoteFile
 from strew.store.ingest.ingest import SourceStream, read_manifest
 from strew.store.ingest.scanning import KeptAttributes, scan, size_of
 

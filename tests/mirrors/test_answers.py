@@ -40,12 +40,12 @@ from strew.mirrors.oci.images import ADMITTED_S, ANONYMOUS, Images, Rights
 from strew.mirrors.oci.lookups import Lookups
 from strew.mirrors.oci.registry import RegistryHandlers
 from strew.mirrors.serving.sending import read_all
-from strew.mirrors.sources.caching import fresh_for_s
-from strew.mirrors.sources.logins import REFRESH_USER, Login
-from strew.mirrors.sources.registries import ANY_MANIFEST, CONTENT_DIGEST
-from strew.mirrors.sources.retries import SourceRefused
-from strew.mirrors.sources.upstream import unreadable
-from strew.mirrors.sources.web import Location, headers_in
+from strew.mirrors.sources.http.caching import fresh_for_s
+from strew.mirrors.sources.http.upstream import unreadable
+from strew.mirrors.sources.http.web import Location, headers_in
+from strew.mirrors.sources.reading.retries import SourceRefused
+from strew.mirrors.sources.registry.logins import REFRESH_USER, Login
+from strew.mirrors.sources.registry.registries import ANY_MANIFEST, CONTENT_DIGEST
 from tests.agent.gossiping_fleet import member, until
 from tests.mirrors.coordination.test_leases import (
     COMPLETE,

@@ -27,7 +27,7 @@ def lean_aiohttp() -> Iterator[None]:
     """Keep an import of aiohttp from loading what strew never needs.
 
     The public certificate authorities take a tenth of a command's time. A fleet has its own
-    authority, and sources get their TLS settings from strew.mirrors.sources.authorities. The
+    authority, and sources get their TLS settings from strew.mirrors.sources.http.authorities. The
     compiled lists of signal handlers bring the C++ library, which takes 1 MiB of memory."""
     before = {name: os.environ.get(name) for name in _LEAN_AIOHTTP}
     os.environ.update(_LEAN_AIOHTTP)

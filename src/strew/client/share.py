@@ -228,7 +228,7 @@ def own_address(process: Process) -> Address:
 async def _allowing(address: str, settings: Settings) -> Settings:
     """Settings with which the node may read an address that its own user has typed: from that host,
     wherever it is, and from the hosts on the internet to which it redirects."""
-    from strew.mirrors.sources.buckets import access_to
+    from strew.mirrors.sources.buckets.buckets import access_to
 
     allowed = ["*", *settings.mirror_upstream]
     with suppress(OSError, ValueError):  # reading it fails with a better message

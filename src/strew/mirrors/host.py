@@ -31,8 +31,8 @@ from strew.discovery.gossip.protocol import Member
 from strew.errors import StrewError
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.lifecycle.states import LifeState
-from strew.mirrors.sources.kept import Kept
-from strew.mirrors.sources.silence import SilentHosts
+from strew.mirrors.sources.http.silence import SilentHosts
+from strew.mirrors.sources.reading.kept import Kept
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.store.cache.spool import Spool

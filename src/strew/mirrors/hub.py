@@ -31,7 +31,8 @@ from strew.errors import (
 from strew.fleet_key import bearer_of
 from strew.mirrors.serving.forwarding import forward
 from strew.mirrors.serving.sending import response_to
-from strew.mirrors.sources.repositories import (
+from strew.mirrors.sources.http.web import ERROR_CODE, REPO_COMMIT, Location
+from strew.mirrors.sources.hub.repositories import (
     KINDS,
     CommitView,
     HubCaller,
@@ -39,7 +40,6 @@ from strew.mirrors.sources.repositories import (
     Repositories,
     checked_path,
 )
-from strew.mirrors.sources.web import ERROR_CODE, REPO_COMMIT, Location
 
 PATHS_BYTES_MAX = 1 << 20
 

@@ -28,8 +28,8 @@ from strew.mirrors.serving.relaying import NOT_CACHED, log_not_cached
 from strew.mirrors.serving.resumes import Resumes
 from strew.mirrors.serving.sending import Sender, read_all, refusal_of
 from strew.mirrors.sources.addresses import Sources
-from strew.mirrors.sources.repositories import PAGE_BYTES_MAX, HubPage
-from strew.mirrors.sources.web import Location
+from strew.mirrors.sources.http.web import Location
+from strew.mirrors.sources.hub.repositories import PAGE_BYTES_MAX, HubPage
 from strew.mirrors.url import UrlMirror
 from strew.settings.settings import Settings
 

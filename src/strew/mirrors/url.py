@@ -50,15 +50,15 @@ from strew.mirrors.serving.sending import (
     reply_of,
     response_to,
 )
-from strew.mirrors.sources import caching
-from strew.mirrors.sources.description import VERSION_CHARS, Description
-from strew.mirrors.sources.passing import PASSED
-from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.retries import BRIEF, ONCE, SourceRefused, is_outage
-from strew.mirrors.sources.source import Source
-from strew.mirrors.sources.upstream import read_body, url_from
-from strew.mirrors.sources.urls import Urls
-from strew.mirrors.sources.web import CONTENT_BASE, Location, headers_in
+from strew.mirrors.sources.http import caching
+from strew.mirrors.sources.http.passing import PASSED
+from strew.mirrors.sources.http.upstream import read_body, url_from
+from strew.mirrors.sources.http.urls import Urls
+from strew.mirrors.sources.http.web import CONTENT_BASE, Location, headers_in
+from strew.mirrors.sources.reading.description import VERSION_CHARS, Description
+from strew.mirrors.sources.reading.prefetch import Pieces
+from strew.mirrors.sources.reading.retries import BRIEF, ONCE, SourceRefused, is_outage
+from strew.mirrors.sources.reading.source import Source
 from strew.tasks import in_thread
 
 PREFIX = "/url/"

@@ -27,11 +27,11 @@ from strew.mirrors.engine.stored import FILE_NAME
 from strew.mirrors.host import Host
 from strew.mirrors.imports.stored_files import find_file
 from strew.mirrors.serving.sending import read_all
-from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.kept import Kept
-from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.retries import Patience
-from strew.mirrors.sources.verifier import Verifier
+from strew.mirrors.sources.reading.description import Expected
+from strew.mirrors.sources.reading.kept import Kept
+from strew.mirrors.sources.reading.prefetch import Pieces
+from strew.mirrors.sources.reading.retries import Patience
+from strew.mirrors.sources.reading.verifier import Verifier
 from strew.store.cache.spool import Spool
 from strew.store.values import SourceKeys
 from tests.agent.gossiping_fleet import member, until

@@ -34,12 +34,13 @@ from strew.errors import (
     UsageError,
 )
 from strew.limits.backoff import Backoff
-from strew.mirrors.sources import buckets, object_stores, retries
-from strew.mirrors.sources.buckets import Buckets
-from strew.mirrors.sources.checksums import Checksum
-from strew.mirrors.sources.kept import SAMPLED_ONE_IN
-from strew.mirrors.sources.remote import Remote
-from strew.mirrors.sources.upstream import Allowed
+from strew.mirrors.sources.buckets import buckets, object_stores
+from strew.mirrors.sources.buckets.buckets import Buckets
+from strew.mirrors.sources.http.upstream import Allowed
+from strew.mirrors.sources.reading import retries
+from strew.mirrors.sources.reading.checksums import Checksum
+from strew.mirrors.sources.reading.kept import SAMPLED_ONE_IN
+from strew.mirrors.sources.reading.remote import Remote
 from tests.mirrors.sources.test_buckets import KEYS, az, endpoint, gs, put_at
 from tests.mirrors.sources.test_cloud_settings import own_environment
 from tests.mirrors.sources.test_resuming import node_in
@@ -642,7 +643,7 @@ async def test_a_gateway_may_have_other_etags_in_its_lists(bucket: Bucket, conte
 async def test_only_selected_objects_count_for_the_limit(
     bucket: Bucket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in ("buckets", "remote"):
+    for module in ("buckets.buckets", "reading.remote"):
         monkeypatch.setattr(f"strew.mirrors.sources.{module}.FILES_MAX", 2)
     bucket.put(dict.fromkeys("abcd", b"1"))
     assert (await bucket.read("/", Selection.of("d", None)))[0] == {"d": b"1"}

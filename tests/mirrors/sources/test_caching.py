@@ -29,8 +29,8 @@ from strew.api.formats.mirror_values import (
 )
 from strew.errors import ProtocolError
 from strew.mirrors.serving.indexes import rewritten
-from strew.mirrors.sources import passing
-from strew.mirrors.sources.caching import fresh_for_s, with_max_age
+from strew.mirrors.sources.http import passing
+from strew.mirrors.sources.http.caching import fresh_for_s, with_max_age
 from tests.mirrors.coordination.test_leases import COMPLETE, FINAL, KEY, Table
 from tests.mirrors.pulls import Answer, request
 from tests.mirrors.test_url import CUT, MIRROR, WITHIN_S, content, read_by_all, saved_by, through

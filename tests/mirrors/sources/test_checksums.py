@@ -9,9 +9,9 @@ import pytest
 from multidict import CIMultiDict, CIMultiDictProxy
 
 from strew.errors import IntegrityError
-from strew.mirrors.sources.checksums import Checksum, Stated, checksum_in
-from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.verifier import Verifier
+from strew.mirrors.sources.reading.checksums import Checksum, Stated, checksum_in
+from strew.mirrors.sources.reading.description import Expected
+from strew.mirrors.sources.reading.verifier import Verifier
 
 CONTENT = b"123456789"
 DIGESTS = {"crc32": "cbf43926", "crc32c": "e3069283", "crc64nvme": "ae8b14860a799888"}

@@ -35,7 +35,7 @@ from strew.client.share_request import Share
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError, StrewError, UnavailableError
 from strew.limits.backoff import Backoff
-from strew.mirrors.sources import retries
+from strew.mirrors.sources.reading import retries
 from strew.settings.config import load
 from tests.client.listening import Heard
 from tests.mirrors.sources.test_cloud_settings import (

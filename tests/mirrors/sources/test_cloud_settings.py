@@ -22,11 +22,11 @@ from yarl import URL
 
 from strew import clocks
 from strew.errors import ConfigurationError, DeniedError, StrewError
-from strew.mirrors.sources import credentials
-from strew.mirrors.sources.buckets import Buckets, access_to
-from strew.mirrors.sources.remote import Remote
-from strew.mirrors.sources.retries import SourceRefused
-from strew.mirrors.sources.upstream import Allowed
+from strew.mirrors.sources.buckets.buckets import Buckets, access_to
+from strew.mirrors.sources.clouds import credentials
+from strew.mirrors.sources.http.upstream import Allowed
+from strew.mirrors.sources.reading.remote import Remote
+from strew.mirrors.sources.reading.retries import SourceRefused
 from tests.security.certificates.issued import Issuer
 
 botocore_session = pytest.importorskip("botocore.session")

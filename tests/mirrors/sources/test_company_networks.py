@@ -18,12 +18,12 @@ from yarl import URL
 
 from strew.content.image import Repository
 from strew.errors import DeniedError, UnavailableError, UsageError
-from strew.mirrors.sources import authorities
-from strew.mirrors.sources.logins import Login
-from strew.mirrors.sources.proxy import proxy_for
-from strew.mirrors.sources.registries import ANY_MANIFEST, Registries, RegistrySession
-from strew.mirrors.sources.upstream import AddressScope, Allowed, Upstream
-from strew.mirrors.sources.web import Location
+from strew.mirrors.sources.http import authorities
+from strew.mirrors.sources.http.proxy import proxy_for
+from strew.mirrors.sources.http.upstream import AddressScope, Allowed, Upstream
+from strew.mirrors.sources.http.web import Location
+from strew.mirrors.sources.registry.logins import Login
+from strew.mirrors.sources.registry.registries import ANY_MANIFEST, Registries, RegistrySession
 from strew.settings.setting import parse_upstream
 from tests.security.certificates.issued import company
 

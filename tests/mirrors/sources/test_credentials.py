@@ -8,8 +8,14 @@ import threading
 import pytest
 
 from strew.errors import ConfigurationError, DeniedError, StrewError, UnavailableError
-from strew.mirrors.sources import credentials
-from strew.mirrors.sources.credentials import ANONYMOUS, RETRY_S, Credentials, RequestSigner, fixed
+from strew.mirrors.sources.clouds import credentials
+from strew.mirrors.sources.clouds.credentials import (
+    ANONYMOUS,
+    RETRY_S,
+    Credentials,
+    RequestSigner,
+    fixed,
+)
 
 VALID_S = 3600.0
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from strew.errors import ConfigurationError
-from strew.mirrors.sources.hub_token import token_of_machine
+from strew.mirrors.sources.hub.hub_token import token_of_machine
 from strew.settings.config import load
 from strew.settings.hub import PUBLIC_HUB
 from tests.mirrors.sources.test_resuming import node_in

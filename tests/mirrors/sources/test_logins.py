@@ -9,8 +9,8 @@ import pytest
 
 from strew.content.image import parse_image
 from strew.errors import ConfigurationError
-from strew.mirrors.sources import logins
-from strew.mirrors.sources.logins import REFRESH_USER, Login, login_in, login_of_machine
+from strew.mirrors.sources.registry import logins
+from strew.mirrors.sources.registry.logins import REFRESH_USER, Login, login_in, login_of_machine
 
 ALICE = Login("alice", "pass:word")
 HUB = "https://index.docker.io/v1/"

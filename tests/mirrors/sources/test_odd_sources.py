@@ -14,9 +14,9 @@ import pytest
 
 from strew.content.image import MANIFEST_BYTES_MAX, parse_manifest
 from strew.errors import ProtocolError, UnavailableError
-from strew.mirrors.sources.retries import ONCE
-from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
-from strew.mirrors.sources.web import DESCRIBING, REFUSING, Location
+from strew.mirrors.sources.http.upstream import Allowed, Upstream, url_from
+from strew.mirrors.sources.http.web import DESCRIBING, REFUSING, Location
+from strew.mirrors.sources.reading.retries import ONCE
 from tests.mirrors.pulls import request
 from tests.mirrors.registry import digest_of
 from tests.mirrors.web_server import Source

@@ -14,12 +14,12 @@ from aiohttp import hdrs
 
 from strew.errors import InputChangedError
 from strew.limits.backoff import Backoff
-from strew.mirrors.sources.description import Description
-from strew.mirrors.sources.signed_urls import resource_at
-from strew.mirrors.sources.source import OneRequest
-from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
-from strew.mirrors.sources.urls import Urls
-from strew.mirrors.sources.web import Location
+from strew.mirrors.sources.http.signed_urls import resource_at
+from strew.mirrors.sources.http.upstream import Allowed, Upstream, url_from
+from strew.mirrors.sources.http.urls import Urls
+from strew.mirrors.sources.http.web import Location
+from strew.mirrors.sources.reading.description import Description
+from strew.mirrors.sources.reading.source import OneRequest
 from tests.mirrors.pulls import request
 from tests.mirrors.sources.test_source import LONG_AGO, joined
 from tests.mirrors.web_server import Source
@@ -32,7 +32,7 @@ ETAG = f'"{hashlib.sha256(ONE).hexdigest()[:16]}"'
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Source]:
     """Two files with one size, time and ETag, as nginx serves those of a reproducible build."""
-    monkeypatch.setattr("strew.mirrors.sources.retries.BACKOFF", Backoff(0.0, 0.0))
+    monkeypatch.setattr("strew.mirrors.sources.reading.retries.BACKOFF", Backoff(0.0, 0.0))
 
     def answer_conditions(asked: BaseHTTPRequestHandler) -> None:
         server.has_etag = asked.headers.get("If-None-Match") == ETAG

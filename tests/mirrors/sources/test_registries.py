@@ -11,10 +11,10 @@ from aiohttp.test_utils import RawTestServer
 
 from strew.content.image import Descriptor, Repository
 from strew.errors import DeniedError, UnavailableError
-from strew.mirrors.sources.logins import REFRESH_USER, Login
-from strew.mirrors.sources.registries import ANY_MANIFEST, Registries
-from strew.mirrors.sources.retries import SourceRefused
-from strew.mirrors.sources.upstream import Allowed
+from strew.mirrors.sources.http.upstream import Allowed
+from strew.mirrors.sources.reading.retries import SourceRefused
+from strew.mirrors.sources.registry.logins import REFRESH_USER, Login
+from strew.mirrors.sources.registry.registries import ANY_MANIFEST, Registries
 
 BODY = b'{"schemaVersion": 2}'
 DIGEST = f"sha256:{hashlib.sha256(BODY).hexdigest()}"

@@ -9,11 +9,11 @@ import pytest
 
 from strew.errors import DeniedError, NotFoundError, UsageError
 from strew.limits.backoff import Backoff
-from strew.mirrors.sources import retries
 from strew.mirrors.sources.addresses import Sources
-from strew.mirrors.sources.models import at_hub, parse_address
-from strew.mirrors.sources.repositories import HubCaller, HubRepository, Repositories
-from strew.mirrors.sources.retries import SourceRefused
+from strew.mirrors.sources.hub.models import at_hub, parse_address
+from strew.mirrors.sources.hub.repositories import HubCaller, HubRepository, Repositories
+from strew.mirrors.sources.reading import retries
+from strew.mirrors.sources.reading.retries import SourceRefused
 from strew.settings.config import load
 from tests.mirrors.sources.test_source import joined
 from tests.mirrors.test_hub import COMMIT, FILES, LARGE, NEXT_COMMIT, REPOSITORY, publish

@@ -10,10 +10,10 @@ import pytest
 from aiohttp import hdrs
 
 from strew.errors import UnavailableError
-from strew.mirrors.sources.description import Description, Expected
-from strew.mirrors.sources.remote import Remote, RemoteFile
-from strew.mirrors.sources.retries import SourceRefused
-from strew.mirrors.sources.source import RANGE_BYTES_MAX, Source, SourceAnswer
+from strew.mirrors.sources.reading.description import Description, Expected
+from strew.mirrors.sources.reading.remote import Remote, RemoteFile
+from strew.mirrors.sources.reading.retries import SourceRefused
+from strew.mirrors.sources.reading.source import RANGE_BYTES_MAX, Source, SourceAnswer
 
 pytestmark = pytest.mark.virtual
 

@@ -28,9 +28,10 @@ from strew.mirrors.imports import imports
 from strew.mirrors.parts import MirrorParts
 from strew.mirrors.service import _Running
 from strew.mirrors.serving.sending import read_all
-from strew.mirrors.sources import retries, silence
-from strew.mirrors.sources.kept import SAMPLE_BYTES_MAX, SAMPLES_MAX, sample_ranges
-from strew.mirrors.sources.request_scheduler import RequestScheduler
+from strew.mirrors.sources.http import silence
+from strew.mirrors.sources.reading import retries
+from strew.mirrors.sources.reading.kept import SAMPLE_BYTES_MAX, SAMPLES_MAX, sample_ranges
+from strew.mirrors.sources.reading.request_scheduler import RequestScheduler
 from strew.store.chunks.journal import WrittenRanges
 from tests.agent import gossiping_fleet
 from tests.mirrors.imports.test_publishing import content_of

@@ -15,16 +15,16 @@ import pytest
 from strew.content.manifest import READER_KEY_BYTES, Manifest
 from strew.errors import InputChangedError, IntegrityError, UnavailableError, UsageError
 from strew.limits.backoff import Backoff
-from strew.mirrors.sources.description import Description, Expected
-from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.remote import Inline, Remote, RemoteFile
-from strew.mirrors.sources.retries import BRIEF, SourceRefused
-from strew.mirrors.sources.signed_urls import without_signature
-from strew.mirrors.sources.source import NoRanges
-from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
-from strew.mirrors.sources.urls import file_name
-from strew.mirrors.sources.verifier import Verifier
-from strew.mirrors.sources.web import Location
+from strew.mirrors.sources.http.signed_urls import without_signature
+from strew.mirrors.sources.http.upstream import Allowed, Upstream, url_from
+from strew.mirrors.sources.http.urls import file_name
+from strew.mirrors.sources.http.web import Location
+from strew.mirrors.sources.reading.description import Description, Expected
+from strew.mirrors.sources.reading.prefetch import Pieces
+from strew.mirrors.sources.reading.remote import Inline, Remote, RemoteFile
+from strew.mirrors.sources.reading.retries import BRIEF, SourceRefused
+from strew.mirrors.sources.reading.source import NoRanges
+from strew.mirrors.sources.reading.verifier import Verifier
 from strew.store.ingest.scanning import scan
 from tests.mirrors.web_server import Source as Server
 
@@ -37,7 +37,7 @@ both_ways = pytest.mark.parametrize("range_bytes", [0, RANGE_BYTES], ids=["one-g
 
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
-    monkeypatch.setattr("strew.mirrors.sources.retries.BACKOFF", Backoff(0.0, 0.0))
+    monkeypatch.setattr("strew.mirrors.sources.reading.retries.BACKOFF", Backoff(0.0, 0.0))
     with Server({"/file": OLD}) as server:
         yield server
 

@@ -6,7 +6,7 @@ import pytest
 from yarl import URL
 
 from strew.errors import DeniedError, UsageError
-from strew.mirrors.sources.upstream import Allowed, Upstream
+from strew.mirrors.sources.http.upstream import Allowed, Upstream
 from strew.mirrors.url import url_in
 from tests.mirrors.web_server import Source
 

@@ -18,12 +18,12 @@ import pytest
 
 from strew.errors import DeniedError, InputChangedError, UnavailableError
 from strew.limits.backoff import Backoff
-from strew.mirrors.sources.netrc import login_for
-from strew.mirrors.sources.remote import Remote
-from strew.mirrors.sources.retries import SourceRefused
-from strew.mirrors.sources.signed_urls import valid_for_s
-from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
-from strew.mirrors.sources.urls import Urls
+from strew.mirrors.sources.http.netrc import login_for
+from strew.mirrors.sources.http.signed_urls import valid_for_s
+from strew.mirrors.sources.http.upstream import Allowed, Upstream, url_from
+from strew.mirrors.sources.http.urls import Urls
+from strew.mirrors.sources.reading.remote import Remote
+from strew.mirrors.sources.reading.retries import SourceRefused
 from tests.mirrors.pulls import request
 from tests.mirrors.sources.test_source import LATER, LONG_AGO, NEW, OLD, joined
 from tests.mirrors.test_url import saved_by
@@ -37,7 +37,7 @@ LOGIN = "Basic " + base64.b64encode(b"me:secret").decode()
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Source]:
     for module in ("retries", "source"):
-        monkeypatch.setattr(f"strew.mirrors.sources.{module}.BACKOFF", Backoff(0.0, 0.0))
+        monkeypatch.setattr(f"strew.mirrors.sources.reading.{module}.BACKOFF", Backoff(0.0, 0.0))
     with Source({"/file": OLD}) as server:
         yield server
 

@@ -14,7 +14,7 @@ from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.stored import StoredContents
 from strew.mirrors.host import Host
 from strew.mirrors.serving.sending import cut
-from strew.mirrors.sources.prefetch import Pieces
+from strew.mirrors.sources.reading.prefetch import Pieces
 
 
 async def send_copy(

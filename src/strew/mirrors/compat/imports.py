@@ -19,7 +19,7 @@ from strew.store.disk import DiskStore
 from strew.store.values import CacheEntry, StoredArtifact
 
 if TYPE_CHECKING:
-    from strew.mirrors.sources.remote import Remote
+    from strew.mirrors.sources.reading.remote import Remote
 
 _JOB_FOLDERS = "[0-9a-f]" * 16 + "/"
 """Matches the folders of import jobs. Other names may be a user's."""

@@ -38,7 +38,7 @@ from strew.discovery.announce.protocol import NEIGHBOURS, Peer
 from strew.discovery.gossip.protocol import Member, MemberState
 from strew.limits.bounded import BoundedMap, evicted
 from strew.mirrors.coordination.downloads import Downloads
-from strew.mirrors.sources.retries import GONE
+from strew.mirrors.sources.reading.retries import GONE
 from strew.protocol.messages import PeerId
 
 RENEW_S = 1.0

@@ -29,7 +29,7 @@ from strew.content.digest import ArtifactId
 from strew.errors import InputChangedError, IntegrityError, NotFoundError, StrewError
 from strew.mirrors.engine.originals import Original, description_of
 from strew.mirrors.host import PIECE_BYTES, ContentHold, Download
-from strew.mirrors.sources.prefetch import Pieces
+from strew.mirrors.sources.reading.prefetch import Pieces
 from strew.store.cache.spool import Spool
 from strew.tasks import in_thread
 

@@ -29,8 +29,8 @@ from strew.mirrors.engine.reading import Reading
 from strew.mirrors.engine.reports import ContentReports
 from strew.mirrors.engine.stored import StoredContents
 from strew.mirrors.host import Host
-from strew.mirrors.sources.caching import UnsharedError
-from strew.mirrors.sources.retries import GONE, SourceRefused
+from strew.mirrors.sources.http.caching import UnsharedError
+from strew.mirrors.sources.reading.retries import GONE, SourceRefused
 from strew.tasks import Tasks
 
 RUNNING_MAX = 1024

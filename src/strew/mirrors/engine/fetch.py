@@ -43,8 +43,8 @@ from strew.mirrors.engine.reading import (
 )
 from strew.mirrors.engine.trial import Trial
 from strew.mirrors.host import Download
-from strew.mirrors.sources.caching import fresh_for_s
-from strew.mirrors.sources.retries import is_outage
+from strew.mirrors.sources.http.caching import fresh_for_s
+from strew.mirrors.sources.reading.retries import is_outage
 from strew.protocol.messages import PeerId
 from strew.tasks import Tasks, in_thread
 

@@ -30,8 +30,8 @@ from strew.mirrors.engine.content import Check, Content, ContentStage
 from strew.mirrors.engine.originals import AtRemote
 from strew.mirrors.engine.stored import StoredContent, StoredContents
 from strew.mirrors.host import Download, Feeding, Host
-from strew.mirrors.sources.caching import UnsharedError
-from strew.mirrors.sources.retries import GONE, SourceRefused
+from strew.mirrors.sources.http.caching import UnsharedError
+from strew.mirrors.sources.reading.retries import GONE, SourceRefused
 from strew.store.cache.spool import Spool
 from strew.store.values import SourceKeys
 from strew.tasks import in_thread

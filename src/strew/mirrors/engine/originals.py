@@ -13,16 +13,16 @@ from msgspec import structs
 from strew.api.formats.mirror_values import FRESH_S, SourceRecord
 from strew.content.listing import Entry
 from strew.mirrors.engine.stored import FILE_NAME
-from strew.mirrors.sources import passing
-from strew.mirrors.sources.caching import UnsharedError, may_share
-from strew.mirrors.sources.description import VERSION_CHARS, Description
-from strew.mirrors.sources.kept import Kept, resumed
-from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.remote import FILE_MODE, Remote
-from strew.mirrors.sources.retries import LONG, Outages, Patience, SourceRefused
-from strew.mirrors.sources.source import Source, may_refuse_ranges
-from strew.mirrors.sources.verifier import Verifier
-from strew.mirrors.sources.web import CONTENT_BASE, Location, headers_in
+from strew.mirrors.sources.http import passing
+from strew.mirrors.sources.http.caching import UnsharedError, may_share
+from strew.mirrors.sources.http.web import CONTENT_BASE, Location, headers_in
+from strew.mirrors.sources.reading.description import VERSION_CHARS, Description
+from strew.mirrors.sources.reading.kept import Kept, resumed
+from strew.mirrors.sources.reading.prefetch import Pieces
+from strew.mirrors.sources.reading.remote import FILE_MODE, Remote
+from strew.mirrors.sources.reading.retries import LONG, Outages, Patience, SourceRefused
+from strew.mirrors.sources.reading.source import Source, may_refuse_ranges
+from strew.mirrors.sources.reading.verifier import Verifier
 from strew.store.values import SourceKeys
 
 OUTAGE_S = 120.0

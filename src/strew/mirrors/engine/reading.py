@@ -42,12 +42,12 @@ from strew.mirrors.engine.content import first_error
 from strew.mirrors.engine.intake import SPOOLED_BYTES_MAX, Intake, TooLargeError
 from strew.mirrors.engine.originals import AtLocation, AtRemote, Original
 from strew.mirrors.host import Feeding
-from strew.mirrors.sources.caching import UnsharedError, may_be_stale
-from strew.mirrors.sources.kept import Kept
-from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.retries import BRIEF, ONCE, SourceRefused, is_limited, is_outage
-from strew.mirrors.sources.silence import SilentHosts
-from strew.mirrors.sources.upstream import status_of
+from strew.mirrors.sources.http.caching import UnsharedError, may_be_stale
+from strew.mirrors.sources.http.silence import SilentHosts
+from strew.mirrors.sources.http.upstream import status_of
+from strew.mirrors.sources.reading.kept import Kept
+from strew.mirrors.sources.reading.prefetch import Pieces
+from strew.mirrors.sources.reading.retries import BRIEF, ONCE, SourceRefused, is_limited, is_outage
 from strew.tasks import in_thread
 
 ADMITTED_BYTES_MAX = 4 << 20

@@ -41,8 +41,8 @@ from strew.mirrors.host import ContentHold, Host
 from strew.mirrors.imports.stored_files import remember_files
 from strew.mirrors.oci.prefetch import Prefetcher
 from strew.mirrors.sources.addresses import Sources, lasting_part
-from strew.mirrors.sources.remote import Remote
-from strew.mirrors.sources.retries import Outages, Patience, SourceRefused, retried
+from strew.mirrors.sources.reading.remote import Remote
+from strew.mirrors.sources.reading.retries import Outages, Patience, SourceRefused, retried
 from strew.tasks import Tasks, in_thread
 
 WAIT_S, PUBLISHER_WAIT_S = 1.0, 0.25

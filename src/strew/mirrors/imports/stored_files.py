@@ -10,8 +10,8 @@ from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.mirrors.engine.stored import look_up
 from strew.mirrors.host import Host
-from strew.mirrors.sources.remote import Remote
-from strew.mirrors.sources.stored_first import StoredFile
+from strew.mirrors.sources.reading.remote import Remote
+from strew.mirrors.sources.reading.stored_first import StoredFile
 from strew.store.disk import DiskStore
 from strew.store.values import CacheEntry, StoredArtifact
 

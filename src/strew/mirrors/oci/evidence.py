@@ -20,8 +20,8 @@ from strew.content.image import Image, Repository, platforms_of
 from strew.errors import StrewError
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.host import ImagePulls
-from strew.mirrors.sources.registries import CONTENT_DIGEST, Registries
-from strew.mirrors.sources.retries import SourceRefused
+from strew.mirrors.sources.reading.retries import SourceRefused
+from strew.mirrors.sources.registry.registries import CONTENT_DIGEST, Registries
 
 COUNTED_MAX = 10_000
 

@@ -47,12 +47,24 @@ from strew.mirrors.oci.lists import Lists
 from strew.mirrors.oci.lookups import Lookups
 from strew.mirrors.oci.presence import Presence
 from strew.mirrors.serving.sending import read_all
-from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.logins import REFRESH_USER, Login, login_of_machine
-from strew.mirrors.sources.recent import Recent
-from strew.mirrors.sources.registries import ANY_MANIFEST, Kind, Registries, RegistrySession
-from strew.mirrors.sources.retries import HIDDEN, ONCE, Patience, SourceRefused, is_outage, retried
-from strew.mirrors.sources.web import Location
+from strew.mirrors.sources.http.recent import Recent
+from strew.mirrors.sources.http.web import Location
+from strew.mirrors.sources.reading.description import Expected
+from strew.mirrors.sources.reading.retries import (
+    HIDDEN,
+    ONCE,
+    Patience,
+    SourceRefused,
+    is_outage,
+    retried,
+)
+from strew.mirrors.sources.registry.logins import REFRESH_USER, Login, login_of_machine
+from strew.mirrors.sources.registry.registries import (
+    ANY_MANIFEST,
+    Kind,
+    Registries,
+    RegistrySession,
+)
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
 

@@ -10,11 +10,11 @@ from aiohttp import hdrs
 from yarl import URL
 
 from strew.mirrors.oci.presence import Presence
-from strew.mirrors.sources.recent import Recent
-from strew.mirrors.sources.registries import RegistrySession
-from strew.mirrors.sources.retries import SourceRefused
-from strew.mirrors.sources.upstream import read_body
-from strew.mirrors.sources.web import headers_in, pieces_of, refusal_in
+from strew.mirrors.sources.http.recent import Recent
+from strew.mirrors.sources.http.upstream import read_body
+from strew.mirrors.sources.http.web import headers_in, pieces_of, refusal_in
+from strew.mirrors.sources.reading.retries import SourceRefused
+from strew.mirrors.sources.registry.registries import RegistrySession
 
 LIST_BYTES_MAX = 16 << 20
 

@@ -18,11 +18,11 @@ from strew.content.listing import Entry
 from strew.errors import ProtocolError, StrewError
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import layout_of_file
-from strew.mirrors.sources.description import NOTHING_KNOWN, VERSION_CHARS
-from strew.mirrors.sources.kept import Kept
-from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.retries import HIDDEN, Patience, SourceRefused, is_outage
-from strew.mirrors.sources.verifier import Verifier
+from strew.mirrors.sources.reading.description import NOTHING_KNOWN, VERSION_CHARS
+from strew.mirrors.sources.reading.kept import Kept
+from strew.mirrors.sources.reading.prefetch import Pieces
+from strew.mirrors.sources.reading.retries import HIDDEN, Patience, SourceRefused, is_outage
+from strew.mirrors.sources.reading.verifier import Verifier
 from strew.store.values import SourceKeys
 from strew.tasks import Tasks
 

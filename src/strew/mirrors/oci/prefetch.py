@@ -38,9 +38,9 @@ from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import AtLocation
 from strew.mirrors.host import Host, ImageAttempt
 from strew.mirrors.oci.images import ImagePart, Images, Rights
-from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.remote import Inline, Remote, RemoteFile
-from strew.mirrors.sources.retries import HIDDEN, SourceRefused
+from strew.mirrors.sources.reading.description import Expected
+from strew.mirrors.sources.reading.remote import Inline, Remote, RemoteFile
+from strew.mirrors.sources.reading.retries import HIDDEN, SourceRefused
 from strew.protocol.prefetches import Prefetch, file_name_for, require_name_of
 from strew.settings.quantity import format_size
 from strew.tasks import together

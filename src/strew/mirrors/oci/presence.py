@@ -16,10 +16,10 @@ from aiohttp import hdrs
 
 from strew.content.image import MANIFEST_TYPES, Descriptor
 from strew.errors import DeniedError, UnavailableError
-from strew.mirrors.sources.recent import Recent
-from strew.mirrors.sources.registries import Kind, RegistrySession
-from strew.mirrors.sources.retries import SourceRefused
-from strew.mirrors.sources.silence import SilentHosts
+from strew.mirrors.sources.http.recent import Recent
+from strew.mirrors.sources.http.silence import SilentHosts
+from strew.mirrors.sources.reading.retries import SourceRefused
+from strew.mirrors.sources.registry.registries import Kind, RegistrySession
 from strew.tasks import Tasks
 
 SLOW_S, SILENT_S = 1.0, 3.0

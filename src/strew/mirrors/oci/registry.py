@@ -46,16 +46,22 @@ from strew.mirrors.engine.originals import AtLocation
 from strew.mirrors.oci.evidence import Evidence
 from strew.mirrors.oci.images import ImagePart, Images, Rights
 from strew.mirrors.serving.sending import INERT, Sender, cut, response_to
-from strew.mirrors.sources.description import VERSION_CHARS
-from strew.mirrors.sources.logins import login_in
-from strew.mirrors.sources.registries import (
+from strew.mirrors.sources.http.web import (
+    headers_in,
+    next_query_in,
+    pieces_of,
+    redirect_in,
+    refusal_in,
+)
+from strew.mirrors.sources.reading.description import VERSION_CHARS
+from strew.mirrors.sources.reading.retries import HIDDEN, ONCE, Patience, SourceRefused, retried
+from strew.mirrors.sources.registry.logins import login_in
+from strew.mirrors.sources.registry.registries import (
     ANY_MANIFEST,
     CONTENT_DIGEST,
     RegistrySession,
     same_origin,
 )
-from strew.mirrors.sources.retries import HIDDEN, ONCE, Patience, SourceRefused, retried
-from strew.mirrors.sources.web import headers_in, next_query_in, pieces_of, redirect_in, refusal_in
 
 MANIFEST_WITHIN_S, BLOB_WITHIN_S = 10.0, 20.0
 """The timeouts until the headers of an answer. Lower: a busy fleet sends runtimes to the registry;

@@ -31,8 +31,8 @@ from strew.mirrors.engine.content import Content, Verdict
 from strew.mirrors.engine.originals import description_of
 from strew.mirrors.serving.relaying import NOT_CACHED, log_not_cached, read_part
 from strew.mirrors.serving.resumes import Sent
-from strew.mirrors.sources.retries import ONCE
-from strew.mirrors.sources.web import Location
+from strew.mirrors.sources.http.web import Location
+from strew.mirrors.sources.reading.retries import ONCE
 from strew.tasks import Tasks
 
 WITHHELD_BYTES = 64 << 10

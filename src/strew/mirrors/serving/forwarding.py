@@ -16,8 +16,8 @@ from aiohttp import hdrs, web
 
 from strew.errors import DeniedError, StrewError
 from strew.mirrors.serving.sending import INERT, cut
-from strew.mirrors.sources.upstream import SILENCE_S, Upstream, url_from
-from strew.mirrors.sources.web import DESCRIBING, REFUSING, headers_in, pieces_of
+from strew.mirrors.sources.http.upstream import SILENCE_S, Upstream, url_from
+from strew.mirrors.sources.http.web import DESCRIBING, REFUSING, headers_in, pieces_of
 
 _OF_REQUESTS = (
     *(hdrs.AUTHORIZATION, hdrs.USER_AGENT, hdrs.ACCEPT, hdrs.ACCEPT_ENCODING, hdrs.CACHE_CONTROL),

@@ -8,11 +8,11 @@ from strew.api.handlers.files import ByteRange
 from strew.errors import DiskError, StrewError
 from strew.logs import Logger
 from strew.mirrors.engine.intake import TooLargeError
-from strew.mirrors.sources.description import Description, Expected
-from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.source import NoRanges, Source
-from strew.mirrors.sources.verifier import Verifier
-from strew.mirrors.sources.web import Location
+from strew.mirrors.sources.http.web import Location
+from strew.mirrors.sources.reading.description import Description, Expected
+from strew.mirrors.sources.reading.prefetch import Pieces
+from strew.mirrors.sources.reading.source import NoRanges, Source
+from strew.mirrors.sources.reading.verifier import Verifier
 from strew.tasks import in_thread
 
 NOT_CACHED = (DiskError, TooLargeError)

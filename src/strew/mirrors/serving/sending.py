@@ -37,14 +37,14 @@ from strew.mirrors.engine.content import Content, Verdict
 from strew.mirrors.serving.body import Body
 from strew.mirrors.serving.relaying import NOT_CACHED
 from strew.mirrors.serving.resumes import Resumes, Sent
-from strew.mirrors.sources import passing
-from strew.mirrors.sources.caching import age_s
-from strew.mirrors.sources.description import Description, unix_s
-from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.retries import SourceRefused
-from strew.mirrors.sources.signed_urls import without_signature
-from strew.mirrors.sources.upstream import status_of
-from strew.mirrors.sources.web import DESCRIBING, REFUSING, Location, headers_in, passed_in
+from strew.mirrors.sources.http import passing
+from strew.mirrors.sources.http.caching import age_s
+from strew.mirrors.sources.http.signed_urls import without_signature
+from strew.mirrors.sources.http.upstream import status_of
+from strew.mirrors.sources.http.web import DESCRIBING, REFUSING, Location, headers_in, passed_in
+from strew.mirrors.sources.reading.description import Description, unix_s
+from strew.mirrors.sources.reading.prefetch import Pieces
+from strew.mirrors.sources.reading.retries import SourceRefused
 
 DESCRIBED_WITHIN_S = 4.0
 """Headers that are known already wait this long for the source: if it refuses, the client can still

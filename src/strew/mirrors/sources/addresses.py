@@ -9,16 +9,16 @@ from functools import partial
 from strew.content.reference import BUCKET_SCHEMES, unknown_scheme
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
-from strew.mirrors.sources.buckets import Buckets
-from strew.mirrors.sources.hub_token import renewed_token
-from strew.mirrors.sources.models import at_hub, parse_address
-from strew.mirrors.sources.remote import Remote
-from strew.mirrors.sources.repositories import HubCaller, ReadPage, Repositories
-from strew.mirrors.sources.retries import LONG, Patience, retried
-from strew.mirrors.sources.signed_urls import without_signature
-from strew.mirrors.sources.stored_first import FindStored
-from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
-from strew.mirrors.sources.urls import Urls
+from strew.mirrors.sources.buckets.buckets import Buckets
+from strew.mirrors.sources.http.signed_urls import without_signature
+from strew.mirrors.sources.http.upstream import Allowed, Upstream, url_from
+from strew.mirrors.sources.http.urls import Urls
+from strew.mirrors.sources.hub.hub_token import renewed_token
+from strew.mirrors.sources.hub.models import at_hub, parse_address
+from strew.mirrors.sources.hub.repositories import HubCaller, ReadPage, Repositories
+from strew.mirrors.sources.reading.remote import Remote
+from strew.mirrors.sources.reading.retries import LONG, Patience, retried
+from strew.mirrors.sources.reading.stored_first import FindStored
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
 

@@ -1,0 +1,1 @@
+"""Lists and reads the objects of S3, Google Cloud Storage and Azure Blob Storage."""

@@ -1,0 +1,1 @@
+"""The endpoints and credentials of AWS, Google Cloud and Azure."""

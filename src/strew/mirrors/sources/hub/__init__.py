@@ -1,0 +1,1 @@
+"""Reads the repositories of a Hugging Face hub."""

@@ -1,0 +1,1 @@
+"""Requests to container registries, and their logins."""
