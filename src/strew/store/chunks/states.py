@@ -16,10 +16,15 @@ class CopyState(Enum):
     """The state of a `LocalCopy`."""
 
     FILLING = "filling"
+    """A `.part` beside the place, with a list of its chunks."""
     STALE = "stale"
+    """A `.part` that the next attempt opens anew."""
     PLACED = "placed"
+    """In place, not yet in the index."""
     COMPLETE = "complete"
+    """In place; chunks can be lost."""
     REPAIRING = "repairing"
+    """In place and locked."""
 
 
 class CopyEvent(Enum):
@@ -35,7 +40,6 @@ class Rules(NamedTuple):
     """What applies in a state. `is_hidden` says that the files are in a `.part`, where users do not
     write."""
 
-    description: str
     is_hidden: bool
     takes_chunks: bool
     transitions: Mapping[CopyEvent, CopyState]
@@ -43,31 +47,26 @@ class Rules(NamedTuple):
 
 STATES: Mapping[CopyState, Rules] = {
     CopyState.FILLING: Rules(
-        "a `.part` beside the place, with a list of its chunks",
         is_hidden=True,
         takes_chunks=True,
         transitions={CopyEvent.FILE_MISSED: CopyState.STALE, CopyEvent.SWAPPED: CopyState.PLACED},
     ),
     CopyState.STALE: Rules(
-        "a `.part` that the next attempt opens anew",
         is_hidden=True,
         takes_chunks=True,
         transitions={CopyEvent.SWAPPED: CopyState.PLACED},
     ),
     CopyState.PLACED: Rules(
-        "in place, not yet in the index",
         is_hidden=False,
         takes_chunks=False,
         transitions={CopyEvent.RECORDED: CopyState.COMPLETE},
     ),
     CopyState.COMPLETE: Rules(
-        "in place; chunks can be lost",
         is_hidden=False,
         takes_chunks=False,
         transitions={CopyEvent.REPAIR_BEGUN: CopyState.REPAIRING},
     ),
     CopyState.REPAIRING: Rules(
-        "in place and locked",
         is_hidden=False,
         takes_chunks=True,
         transitions={
