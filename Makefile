@@ -3,6 +3,7 @@
 #   make lab          real processes over shaped links, rivals beside them (Debian, root)
 #   make test         static checks, quick tests and stories of fleets: minutes, for any user
 #   make test-all     every test, fresh seeds and other Pythons: hours, or less with PACKAGE=store
+#   make test-cluster the Helm chart in a real Kubernetes cluster (Debian, root)
 #   make checks       only format, lint, types and layering
 #   make fuzz         every reader of bytes from outside under a fuzzer, FUZZ_SECONDS=60 each
 #   make bench        what strew costs on this machine
@@ -83,8 +84,8 @@ CONTAINER_TOOLS := conmon crun
 UNPACKED := docker-registry:docker-registry containerd:containerd podman:podman
 SUDO := $(shell [ "$$(id -u)" -eq 0 ] || echo sudo)
 
-.PHONY: help demo lab checks test test-setup test-guards test-seeds test-all test-programs \
-	system-python lab-tools test-tools package-tools fleet-tools unpacked-tools \
+.PHONY: help demo lab checks test test-setup test-guards test-seeds test-all test-cluster \
+	test-programs system-python lab-tools test-tools package-tools fleet-tools unpacked-tools \
 	fuzz bench figures packages fmt clean
 
 help:
@@ -209,6 +210,10 @@ test-all: UNPACKED += dockerd:docker.io runc:runc
 test-all: checks $(VENV)/.programs-stamp build/minimum/.stamp build/pythons/.stamp \
 		$(if $(SUDO),,test-programs fleet-tools build/slurm/.stamp)
 	@$(BIN)/python -m tests.tiers.everything --workers $(WORKERS) $(PACKAGE)
+
+# These tests need the whole machine, so they run one at a time. test-all includes them.
+test-cluster: test-programs
+	$(BIN)/pytest -q tests/cluster $(TEST_ARGS)
 
 # Made anew whenever a minimum changes.
 build/minimum/.stamp: $(VENV)/.run-stamp tests/support/minimum.py
