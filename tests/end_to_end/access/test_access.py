@@ -37,7 +37,7 @@ def instance(tracker: Host, name: str, token: str) -> Host:
     return Host(tracker.world, name, STREW_JOIN_TOKEN=token).join()
 
 
-@pytest.mark.guard("An eviction ends a certificate")
+@pytest.mark.guard("An eviction revokes a certificate")
 def test_a_forgotten_machine_is_listed_with_its_token_until_it_is_evicted(virtual: World) -> None:
     tracker = with_key(virtual, "tracker").start("serve")
     assert printed(tracker, "access").startswith("not locked: every holder of the fleet key")
@@ -76,7 +76,7 @@ def test_a_forgotten_machine_is_listed_with_its_token_until_it_is_evicted(virtua
     assert tracker.run("token", "new", "--role=publish", "--scope=").code == 2
 
 
-@pytest.mark.guard("An eviction ends a certificate")
+@pytest.mark.guard("An eviction revokes a certificate")
 def test_an_eviction_first_names_the_tokens_that_end_with_it(virtual: World) -> None:
     tracker = locked(virtual)
     laptop, stolen = (tracker.token("admin", f"--name={name}") for name in ("laptop", "stolen"))
@@ -108,7 +108,7 @@ def test_an_eviction_first_names_the_tokens_that_end_with_it(virtual: World) -> 
     assert (right["token"], right["token_name"]) == (thief[:16], "thief") and "token" not in wrong
 
 
-@pytest.mark.guard("An eviction ends a certificate")
+@pytest.mark.guard("An eviction revokes a certificate")
 def test_one_command_evicts_all_that_a_leaked_join_token_has_let_in(
     virtual: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -292,7 +292,7 @@ def test_certificates_renew_themselves_also_after_a_month(computers: list[Comput
     assert "was evicted" in gone.run(*gone.node_words(), code=6)
 
 
-@pytest.mark.guard("UDP", "An eviction ends a certificate")
+@pytest.mark.guard("UDP", "An eviction revokes a certificate")
 def test_an_eviction_ends_all_that_a_machine_has_and_stops_nobody_else(
     computers: list[Computer],
 ) -> None:
@@ -325,7 +325,7 @@ def test_an_eviction_ends_all_that_a_machine_has_and_stops_nobody_else(
     push(tracker, 3, one, two, gone)
 
 
-@pytest.mark.guard("An eviction ends a certificate")
+@pytest.mark.guard("An eviction revokes a certificate")
 def test_a_laptop_is_evicted_by_its_token_once_the_fleet_is_locked(
     computers: list[Computer],
 ) -> None:

@@ -95,7 +95,7 @@ def test_a_key_from_a_setting_is_reported_at_once(tmp_path: Path) -> None:
     assert serve.stop() == 0
 
 
-@pytest.mark.guard("An eviction ends a certificate")
+@pytest.mark.guard("An eviction revokes a certificate")
 @pytest.mark.virtual
 def test_in_strict_a_certificate_ends_on_all_members(tmp_path: Path) -> None:
     with Strict(tmp_path) as fleet:

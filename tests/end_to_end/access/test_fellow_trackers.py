@@ -149,7 +149,7 @@ def test_a_lock_makes_the_authority_of_trackers_that_join_each_other(
     push(computers[1 - locker], 1, one, STREW_FLEET_KEY=key)
 
 
-@pytest.mark.guard("A replaced authority ends")
+@pytest.mark.guard("A replaced authority is refused")
 def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     computers: list[Computer],
 ) -> None:

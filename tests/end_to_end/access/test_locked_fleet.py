@@ -194,7 +194,7 @@ def test_a_push_at_the_tracker_is_credited_to_it_and_hooks_get_no_join_token(
 
 
 @pytest.mark.slow
-@pytest.mark.guard("An eviction ends a certificate")
+@pytest.mark.guard("An eviction revokes a certificate")
 def test_an_evicted_node_that_restarts_at_once_is_not_listed_again(virtual: World) -> None:
     tracker, one, gone = started(virtual, "serve")
     peer = (gone.data / "node.id").read_text().strip()
