@@ -12,7 +12,15 @@ import strew
 from bench.manual.measurements import MEASUREMENTS, Results
 from bench.manual.record import Conditions, Record, conditions_of
 from bench.manual.running import ROOT, FiguresError, Samples, run_module
-from bench.manual.tables import MANUAL, SECTIONS, blocks_of, measurements_of, write_pages
+from bench.manual.tables import (
+    MANUAL,
+    PLOT,
+    SECTIONS,
+    blocks_of,
+    measurements_of,
+    plot_of,
+    write_pages,
+)
 
 
 def measure(
@@ -59,6 +67,8 @@ def _measure_and_write(names: Iterable[str]) -> None:
     finally:
         blocks = blocks_of(record.results, record.conditions)
         write_pages(ROOT, blocks)
+        if plot := plot_of(record.results):
+            (ROOT / PLOT).write_text(plot)
         print(f"wrote these sections of {MANUAL}: {', '.join(blocks)}")
 
 

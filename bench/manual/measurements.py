@@ -64,6 +64,9 @@ def _simulation(flags: str) -> Measurement:
     return Measurement(f"strew sim {flags}", "--nodes 4 --size 8M")
 
 
+GROWTH = {f"growth-{nodes}": _fleet(nodes, "12M", "1Mbit", rounds=1) for nodes in (8, 56, 112, 200)}
+"""The fleets of the plot. Their links are slow, so that two cores can run 200 machines."""
+
 MEASUREMENTS = {
     # a round of this case has three samples
     "startup": Measurement("bench startup --rounds 1", ""),
@@ -96,8 +99,7 @@ MEASUREMENTS = {
     "fleet-2": _fleet(2, "100M", "1Gbit"),
     "fleet-20": _fleet(20, "7M", "1.5Mbit"),
     "fleet-56": _fleet(56, "20M", "4Mbit"),
-    "fleet-112": _fleet(112, "10M", "1Mbit", rounds=1),
-    "fleet-200": _fleet(200, "12M", "1Mbit", rounds=1),
+    **GROWTH,
     # These come last, because their clock is virtual and so other work does not disturb them.
     "simulated-200": _simulation("--nodes 200 --size 12M --rate 1Mbit"),
     "simulated-1000": _simulation("--nodes 1000 --size 5GB --rate 5Gbit COSTS --cpu-cores 4"),

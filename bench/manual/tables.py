@@ -9,12 +9,13 @@ from typing import NamedTuple
 
 from bench.cases import in_fleet
 from bench.harness.figures import MIB, number
-from bench.manual.measurements import CONTENDERS, MEASUREMENTS, Results
+from bench.manual.measurements import CONTENDERS, GROWTH, MEASUREMENTS, Results
+from bench.manual.plot import growth_svg
 from bench.manual.record import Conditions
 from bench.manual.running import FiguresError, Samples
 from bench.networks import updating
 
-MANUAL, README = "docs/performance.md", "README.md"
+MANUAL, README, PLOT = "docs/performance.md", "README.md", "docs/pictures/growth.svg"
 
 FULL = "†"
 """Marks a time if the cores were full in one of its rounds."""
@@ -50,8 +51,11 @@ class _Transfer(NamedTuple):
         text = f"{median(seconds):{form}} s"
         if len(seconds) > 1:
             text += f" ({min(seconds):{form}} to {max(seconds):{form}})"
-        was_full = any(self.samples[f"{self.contender} cores_full"].values)
-        return f"{text} {FULL}" if was_full else text
+        return text + self.mark
+
+    @property
+    def mark(self) -> str:
+        return f" {FULL}" if any(self.samples[f"{self.contender} cores_full"].values) else ""
 
     @property
     def case(self) -> str:
@@ -81,13 +85,17 @@ def _fleets(*measured: Samples) -> str:
     return _table(("case", "program", *times, "CPU s/GiB", "origin's link", "memory"), rows)
 
 
-def _large_fleets(large: Samples, largest: Samples, simulated: Samples) -> str:
-    real, virtual = _Transfer(largest), _Transfer(simulated, "swarm")
-    comparison = _paragraph(
-        f"For {virtual.case}, the simulator gives {virtual.median('ratio_to_line'):.2f} times one "
-        f"download, where the real fleet took {real.median('ratio_to_line'):.2f}."
+def _largest_fleet(largest: Samples, simulated: Samples) -> str:
+    own, rival, chain, virtual = (
+        run.median("ratio_to_line")
+        for run in (*(_Transfer(largest, n) for n in CONTENDERS), _Transfer(simulated, "swarm"))
     )
-    return f"{_fleets(large, largest)}\n\n{comparison}"
+    return _paragraph(
+        f"In the largest real fleet that was tried, strew sends {_Transfer(largest).case} in "
+        f"**{own:.2f}** times the time of one download; its simulator predicts {virtual:.2f}. "
+        f"libtorrent takes {rival:.2f}{_Transfer(largest, 'libtorrent').mark}, and a chain of "
+        f"`nc | tee`, which neither encrypts nor verifies, takes {chain:.2f}."
+    )
 
 
 def _transfers(*measured: Samples) -> str:
@@ -189,7 +197,8 @@ class Section(NamedTuple):
 
 SECTIONS = {
     "fleets": Section(_fleets, ("fleet-8", "fleet-2", "fleet-20", "fleet-56")),
-    "large-fleets": Section(_large_fleets, ("fleet-112", "fleet-200", "simulated-200")),
+    "growth": Section(_fleets, tuple(GROWTH)),
+    "largest-fleet": Section(_largest_fleet, ("growth-200", "simulated-200")),
     "transfers": Section(_transfers, tuple(_COMMANDS)),
     "rivals": Section(_rivals, ("copy", "small-copy")),
     "updating": Section(_updating, ("updating",)),
@@ -224,6 +233,20 @@ def blocks_of(results: Results, conditions: Conditions) -> dict[str, str]:
             blocks[name] = f"{text}\n\n{_paragraph(legend + source if FULL in text else source)}"
     commands = (f"    python -m {each.command}" for each in MEASUREMENTS.values())
     return blocks | {"commands": "\n".join(commands)}
+
+
+def plot_of(results: Results) -> str | None:
+    """Return the picture of the section `growth`, or None if it lacks a measurement."""
+    if not GROWTH.keys() <= results.keys():
+        return None
+    own = [_Transfer(results[name]) for name in GROWTH]
+    lines = {
+        "strew": [run.median("seconds_last") for run in own],
+        "libtorrent": [_Transfer(run.samples, "libtorrent").median("seconds_last") for run in own],
+        "one download": [run.median("line_seconds") for run in own],
+    }
+    title = own[-1].case.replace(" to ", " to at most ")
+    return growth_svg([run.median("nodes") for run in own], lines, title)
 
 
 def _quantity(samples: Samples, name: str) -> str:

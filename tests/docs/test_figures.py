@@ -7,12 +7,13 @@ import sys
 from functools import partial
 from pathlib import Path
 from typing import Any
+from xml.etree import ElementTree
 
 import pytest
 
 from bench.cases import in_fleet
 from bench.manual.__main__ import measure
-from bench.manual.measurements import MEASUREMENTS, Measurement
+from bench.manual.measurements import GROWTH, MEASUREMENTS, Measurement
 from bench.manual.record import Conditions, Record, conditions_of
 from bench.manual.running import ROOT, FiguresError, Samples, Series
 from bench.manual.tables import (
@@ -22,6 +23,7 @@ from bench.manual.tables import (
     blocks_in,
     blocks_of,
     measurements_of,
+    plot_of,
     write_pages,
 )
 
@@ -49,16 +51,15 @@ def pages(tmp_path: Path) -> Path:
 
 def test_the_readme_has_the_figures_of_the_manual() -> None:
     headline = blocks_in(ROOT / README)
-    assert "transfers" in headline
+    assert {"largest-fleet", "large-push"} <= headline.keys()
     assert headline.items() <= blocks_in(ROOT / MANUAL).items()
 
 
 def test_medians_replace_only_the_text_between_markers(pages: Path) -> None:
     write_pages(pages, blocks_of(RESULTS, CONDITIONS))
+    assert "| 2.0 s (1.0 to 9.0) † | **2.00** |" in blocks_in(pages / MANUAL)["transfers"]
     for page in (MANUAL, README):
-        written = blocks_in(pages / page)
-        assert "| 2.0 s (1.0 to 9.0) † | **2.00** |" in written["transfers"]
-        assert "commit c0ffee00," in written["transfers"]
+        assert "commit c0ffee00," in blocks_in(pages / page)["large-push"]
     write_pages(pages, blocks_in(ROOT / MANUAL))
     for page in (MANUAL, README):
         assert (pages / page).read_text().split() == (ROOT / page).read_text().split()
@@ -66,10 +67,27 @@ def test_medians_replace_only_the_text_between_markers(pages: Path) -> None:
 
 def test_only_sections_with_all_their_measurements_are_written(pages: Path) -> None:
     before = blocks_in(pages / MANUAL)
-    names = [*measurements_of(["fleets"]), "fleet-200"]
+    names = [*measurements_of(["fleets"]), "growth-200"]
     write_pages(pages, blocks_of({name: AnySamples() for name in names}, CONDITIONS))
     assert dict(blocks_in(pages / MANUAL).items() - before.items()).keys() == {"fleets"}
     assert measurements_of(SECTIONS) == list(MEASUREMENTS)
+
+
+def test_the_plot_has_a_point_for_each_fleet_in_proportion_to_its_time() -> None:
+    def fleet(nodes: int) -> Samples:
+        values = {"strew nodes": nodes, "strew seconds_last": 150, "strew line_seconds": 100}
+        values["libtorrent seconds_last"] = 2 * nodes
+        return AnySamples({name: Series([value]) for name, value in values.items()})
+
+    results = dict(zip(GROWTH, map(fleet, (25, 50, 100, 200)), strict=True))
+    paths = ElementTree.fromstring(plot_of(results)).findall("{*}path")
+    lines = {path.get("class"): path.get("d") for path in paths}
+    assert lines["axis"] == "M64 344.0H550"
+    assert lines["curve h0"] == "M124.8 310.0L185.5 276.0L307.0 208.0L550.0 72.0"
+    assert lines["curve best"] == "M124.8 242.0L185.5 242.0L307.0 242.0L550.0 242.0"
+    assert lines["bound"].endswith("L550.0 276.0")
+    del results["growth-56"]
+    assert plot_of(results) is None
 
 
 @pytest.mark.parametrize(("rounds", "marks"), [([0.0, 0.0, 0.0], 0), ([0.0, 1.0, 0.0], 3)])
@@ -80,7 +98,7 @@ def test_one_round_on_full_cores_marks_a_time(rounds: list[float], marks: int) -
 
 
 def test_no_page_is_written_if_a_marker_is_wrong(pages: Path) -> None:
-    (pages / README).write_text((ROOT / README).read_text().replace("begin transfers", "begin x"))
+    (pages / README).write_text((ROOT / README).read_text().replace("begin large-push", "begin x"))
     with pytest.raises(FiguresError, match="markers: x"):
         write_pages(pages, blocks_of(RESULTS, CONDITIONS))
     assert (pages / MANUAL).read_text() == (ROOT / MANUAL).read_text()

@@ -116,9 +116,7 @@ def completion_svg(
     height = max(TOP + PLOT_HEIGHT + BOTTOM, TOP + LEGEND_STEP * len(ends))
     machines = machines or max(map(len, drawn.values()))
     parts = [
-        f'<rect class="surface" width="{WIDTH}" height="{height}" rx="8"/>',
-        _text(20, 32, title, "title"),
-        _text(20, 52, f"machines that are done{', logarithmic time' if log_time else ''}", "quiet"),
+        text(20, 52, f"machines that are done{', logarithmic time' if log_time else ''}", "quiet"),
         *_grid(axis),
         *(f'<path class="bound" d="M{axis.x(s)} {TOP}v{PLOT_HEIGHT}"/>' for s in bounds.values()),
         *(_curve(axis, drawn[name], machines, looks[name]) for name in shown),
@@ -127,11 +125,18 @@ def completion_svg(
         x, y = WIDTH - RIGHT + 16, TOP + 8 + LEGEND_STEP * place
         short = name if len(name) <= NAME_CHARS else name[: NAME_CHARS - 1] + "…"
         parts.append(f'<path class="{looks[name]}" d="M{x} {y}h22"/>')
-        parts.append(_text(x + 30, y + 4.5, f"{short} {duration(end_s)}", "name"))
+        parts.append(text(x + 30, y + 4.5, f"{short} {duration(end_s)}", "name"))
+    return document(title, WIDTH, height, parts)
+
+
+def document(title: str, width: int, height: int, parts: Sequence[str]) -> str:
+    """Return an SVG with a background, a heading, and these elements."""
+    surface = f'<rect class="surface" width="{width}" height="{height}" rx="8"/>'
+    body = "\n".join([surface, text(20, 32, title, "title"), *parts])
     return (
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" '
-        f'width="{WIDTH}" height="{height}" role="img">\n<title>{escape(title)}</title>\n'
-        f"<style>{_style()}</style>\n" + "\n".join(parts) + "\n</svg>\n"
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" '
+        f'width="{width}" height="{height}" role="img">\n<title>{escape(title)}</title>\n'
+        f"<style>{_style()}</style>\n{body}\n</svg>\n"
     )
 
 
@@ -141,11 +146,11 @@ def _grid(axis: _Axis) -> list[str]:
     for percent in (0, 25, 50, 75, 100):
         y, look = _y(percent / 100), "grid" if percent else "axis"
         parts.append(f'<path class="{look}" d="M{LEFT} {y}H{WIDTH - RIGHT}"/>')
-        parts.append(_text(LEFT - 8, y + 4.5, f"{percent} %", "quiet", "end"))
+        parts.append(text(LEFT - 8, y + 4.5, f"{percent} %", "quiet", "end"))
     for tick_s in axis.ticks_s:
         x, bottom = axis.x(tick_s), TOP + PLOT_HEIGHT
         parts.append(f'<path class="axis" d="M{x} {bottom}v5"/>')
-        parts.append(_text(x, bottom + 21, _tick_name(tick_s), "quiet tick", "middle"))
+        parts.append(text(x, bottom + 21, _tick_name(tick_s), "quiet tick", "middle"))
     return parts
 
 
@@ -159,8 +164,8 @@ def _curve(axis: _Axis, seconds: Sequence[float], machines: int, look: str) -> s
     return f'<path class="{look}" d="{"".join(path)}"/>'
 
 
-def _text(x: float, y: float, text: str, look: str, anchor: str = "start") -> str:
-    return f'<text class="{look}" x="{x}" y="{y}" text-anchor="{anchor}">{escape(text)}</text>'
+def text(x: float, y: float, words: str, look: str, anchor: str = "start") -> str:
+    return f'<text class="{look}" x="{x}" y="{y}" text-anchor="{anchor}">{escape(words)}</text>'
 
 
 def _y(share: float) -> float:
