@@ -22,6 +22,7 @@ from strew.client.output.listener import Listener
 from strew.client.output.text import counted
 from strew.client.release.aborted import refuse_if_aborted, warn_if_rolled_back
 from strew.client.release.history import CHANGED_PAUSE_S, version_text
+from strew.client.release.pointing import require_files
 from strew.client.release.readiness import Readiness, Wave
 from strew.client.release.rollback import roll_back
 from strew.client.release.rollback_choice import Rollback
@@ -317,7 +318,9 @@ class _Waves:
     async def _publish_again(self) -> None:
         """Publish the version's own tag again. Machines with the layout flat then install it."""
         await self._refuse_if_aborted()
-        await self._rollout.pointing.publish(self._name.tag)
+        name = self._name
+        await require_files(self._process, name.name, self._published.artifact, str(name))
+        await self._rollout.pointing.publish(name.tag)
 
     async def _refuse_if_aborted(self, history: History | None = None) -> None:
         if not self._request.force:

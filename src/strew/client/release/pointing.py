@@ -10,8 +10,9 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
+from strew.api.client.connection import NoAnswerError
 from strew.client.fleet import waiting
-from strew.client.naming import keep_published, own_signatory, publish, withdraw
+from strew.client.naming import keep_published, own_signatory, publish, until_accepted, withdraw
 from strew.client.output.listener import Listener
 from strew.client.release.history import (
     Change,
@@ -30,6 +31,22 @@ from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, PREVIOUS
 from strew.protocol.tags import tag_in
 from strew.settings.settings import Settings
+
+
+async def require_files(process: NodeClient, name: str, artifact: str, shown: str) -> None:
+    """Raises NotFoundError if the process cannot publish a version for lack of its files. Only a
+    tracker's `keep` withdraws the names of what it deletes, so a published version may be gone."""
+    try:
+        await until_accepted(lambda: process.draft(Name(name, CURRENT), ArtifactId(artifact)), None)
+    except NoAnswerError:
+        raise
+    except (NotFoundError, UnavailableError):
+        await process.names()  # raises if the process itself is unavailable
+        raise NotFoundError(
+            f"{process.address} no longer has the files of {shown}",
+            hint="push it again, name a machine that has it with --at, or choose another version: "
+            "strew activate NAME:TAG",
+        ) from None
 
 
 class Pointing:

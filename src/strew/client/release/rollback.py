@@ -6,7 +6,6 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
-from strew.api.client.connection import NoAnswerError
 from strew.api.formats.values import NodeReport
 from strew.client.connection import connected
 from strew.client.deadlines import Deadline
@@ -14,11 +13,10 @@ from strew.client.fleet import waiting
 from strew.client.fleet.away import away_from, finish
 from strew.client.fleet.patience import for_restart
 from strew.client.fleet.roster import listed, tell_of
-from strew.client.naming import until_accepted
 from strew.client.output.listener import Listener
 from strew.client.release.history import CHANGED_PAUSE_S, NameState, read_history, version_text
 from strew.client.release.pointers import pointers_in
-from strew.client.release.pointing import Pointing
+from strew.client.release.pointing import Pointing, require_files
 from strew.client.release.rollback_choice import Rollback, RollbackChoice, choose_rollback
 from strew.client.release.rollout import Rollout
 from strew.client.release.wave_progress import (
@@ -36,7 +34,6 @@ from strew.errors import (
     InputChangedError,
     NotFoundError,
     PartialError,
-    UnavailableError,
 )
 from strew.protocol.history import Activation, History
 from strew.protocol.messages import PeerId
@@ -264,7 +261,9 @@ async def _point(
         return await pointing.activate(CURRENT, state, known, out, again=again)
     current = known.get(CURRENT) if choice.target is history.active else None
     try:
-        await _require_files(process, name, choice.target)
+        await require_files(
+            process, name, choice.target.artifact, version_text(name, choice.target)
+        )
     except NotFoundError as lack:
         if current is None:
             raise
@@ -280,23 +279,6 @@ async def _point(
         ]
         _warn_of_staying(rollout, name, tried, out)
     return await pointing.roll_back(choice.left, known, state, out, failed=has_failed)
-
-
-async def _require_files(process: NodeClient, name: str, choice: Activation) -> None:
-    """Raises NotFoundError if the process cannot publish a version for lack of its files. Only a
-    tracker's `keep` withdraws the names of what it deletes, so a published version may be gone."""
-    artifact = ArtifactId(choice.artifact)
-    try:
-        await until_accepted(lambda: process.draft(Name(name, CURRENT), artifact), None)
-    except NoAnswerError:
-        raise
-    except (NotFoundError, UnavailableError):
-        await process.names()  # raises if the process itself is unavailable
-        raise NotFoundError(
-            f"{process.address} no longer has the files of {version_text(name, choice)}",
-            hint="push it again, name a machine that has it with --at, or choose another version: "
-            "strew activate NAME:TAG",
-        ) from None
 
 
 def _warn_of_staying(rollout: Rollout, name: str, nodes: list[NodeReport], out: Listener) -> None:

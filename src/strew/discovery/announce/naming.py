@@ -283,7 +283,7 @@ def _refusal(artifact: ArtifactId, view: RegistryView) -> Refused | None:
     return Refused(
         "conflict",
         f"no node that is alive holds all of {artifact}",
-        "let its node announce it first",
+        "start a machine that has it, or push it again",
         retry_after_s=1.0,
     )
 
