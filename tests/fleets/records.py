@@ -116,6 +116,8 @@ class Records:
     """By the artifact's id, as pushes have reported it."""
     users_files: list[tuple[str, str]] = field(default_factory=list)
     """The machine and the digest of each file that a user has written."""
+    frozen_s: dict[int, float] = field(default_factory=dict)
+    """When a process was frozen for good, by its pid. It is killed later."""
 
     def is_calm(self, began_s: float, ended_s: float, machine: str | None = None) -> bool:
         """Whether no fault was felt in that time, at one machine or at any."""

@@ -55,7 +55,9 @@ FAMILIES = {
     "tests.fleets": ("13-162,196,781,913,512342,894749", 50),
     # In 81006 two pushes at once follow a version that was only staged.
     # In 82067 all machines are away after a push has succeeded.
-    "tests.fleets.releasing": ("1-42,81006,82067", 12),
+    # In 94026 a version is removed twice with a key. In 94030 one is activated whose files are
+    # gone. In 94036 a machine freezes before it has reported.
+    "tests.fleets.releasing": ("1-42,81006,82067,94026,94030,94036", 12),
     "tests.fleets.lasting": ("1-12", 4),
 }
 """For each family: the fixed seeds that must reach its minimums, and the number of fresh seeds."""

@@ -170,7 +170,8 @@ class Facts:
     def heard_until_s(self, host: Host) -> float:
         """Until when an origin has surely got the reports of a machine that is away. Only
         trackers get them unasked, and they save them when they stop in order."""
-        fleet, left_s = self._fleet, self._ended_s[host.service.pid]
+        fleet, pid = self._fleet, host.service.pid
+        left_s = fleet.records.frozen_s.get(pid, self._ended_s[pid])
         involved = {host.name, *fleet.shape.tracker_names}
         faults = [f for f in fleet.records.disturbances if involved & {*f.machines}]
         ends = [f.began_s for f in faults if f.began_s <= left_s <= f.ended_s]
@@ -179,7 +180,7 @@ class Facts:
             is_recent = fault.began_s < until_s < fault.ended_s + RECOVERS_S
             if is_recent or (fault.ended_s > until_s and fault.kind != "restart"):
                 return 0.0
-        is_settled = self._started_s[host.service.pid] < until_s
+        is_settled = self._started_s[pid] < until_s
         return until_s if fleet.shape.trackers and is_settled else 0.0
 
     def of(self, host: Host, name: str, records: list[Record]) -> Fact:

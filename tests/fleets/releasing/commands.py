@@ -129,7 +129,8 @@ class Commands:
         kept = {state.current} if all(machine.is_flat for machine in machines) else set()
         if tags := [tag for tag, build in state.versions.items() if build not in kept]:
             tag = _pick(tags, pick)
-            self._take(Line("remove", name, ["rm", f"{name}:{tag}"], lambda c: c.remove(tag)))
+            expect = partial(Course.remove, tag=tag, has_own_key=not self._fleet.shape.trackers)
+            self._take(Line("remove", name, ["rm", f"{name}:{tag}"], expect))
 
     def repeat(self, name: str, how: dict[str, Any]) -> None:
         """A job runs again."""

@@ -106,8 +106,11 @@ class Machines(Faults):
             self.stop(host)
         elif way == "power":
             self._world.switch_off(host.machine)
+        elif way == "kill":
+            self.signal_all(machine, signal.SIGKILL)
         else:
-            self.signal_all(machine, signal.SIGKILL if way == "kill" else signal.SIGSTOP)
+            self._fleet.records.frozen_s[host.service.pid] = self._fleet.now
+            self.signal_all(machine, signal.SIGSTOP)
 
     def signal_all(self, machine: str, number: int) -> None:
         """Send a signal to a node and its hooks."""

@@ -384,9 +384,10 @@ class Course:
         code = self._code(listed, bool(failed) or len(followers) < expects, fails_if_away, tag)
         return Result(code, build, failed=failed, awaited=_names(followers))
 
-    def remove(self, tag: str) -> Result:
+    def remove(self, tag: str, *, has_own_key: bool = False) -> Result:
+        """A command with `--sign-with` signs the removal of a removed version again."""
         if tag not in self.state.tags:
-            return Result(NOT_FOUND)
+            return Result(0 if has_own_key else NOT_FOUND)
         self.state.removed.add(self.state.tags.pop(tag))
         return Result(0)
 
