@@ -242,6 +242,23 @@ def test_a_repair_does_not_guess_the_version_in_a_release_folder(tmp_path: Path)
         assert path.read_text() == "1"
 
 
+def test_verify_follows_the_link_to_the_active_version(tmp_path: Path) -> None:
+    for name in ("edited", "untouched"):
+        write(tmp_path / "site", name, name)
+    with Fleet(tmp_path) as fleet:
+        node = fleet.node("one", *SIDE_BY_SIDE)
+        fleet.knows("one")
+        assert wait_for(fleet, "push", str(tmp_path / "site"), "app:1", "--wait")[0] == 0
+        link = node.into / "app/current"
+        words = ("verify", str(link), "--data", str(node.data))
+        assert wait_for(fleet, *words)[1]["intact"]
+        write(link, "EDITED", "edited")
+        done = call(*words, env=fleet.env, cwd=fleet.folder)
+        assert done.code == 4 and "untouched: shares a damaged chunk" in done.out
+        assert wait_for(fleet, *words, "--repair")[0] == 0
+        assert link.is_symlink() and (link / "edited").read_text() == "edited"
+
+
 def test_members_without_a_tracker_share_the_history(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         one = fleet.member("one", follow="app:*")

@@ -140,7 +140,7 @@ async def _subject(found: Configuration, what: str, expected: str | None, out: O
     """Find manifest and path. An existing path takes precedence over a name."""
     path = Path(what)
     if _is_there(path):
-        return await _subject_at(found, path, expected, out)
+        return await _subject_at(found, _behind_link(found, path), expected, out)
     if expected is not None:
         raise NotFoundError(f"nothing at {what!r}", hint="give the path of an installed artifact")
     if "/" in what and ":" not in what:
@@ -157,6 +157,11 @@ async def _subject(found: Configuration, what: str, expected: str | None, out: O
             hint="give its path, or the data folder of its store with --data",
         )
     return _Subject(known.manifest, known.path, reference, kept_signatures(found, artifact))
+
+
+def _behind_link(found: Configuration, path: Path) -> Path:
+    """The installed files to which a link such as `current` leads, or else the path itself."""
+    return path.resolve() if path.is_symlink() and placed_at(found, path) is not None else path
 
 
 async def _subject_at(
@@ -188,7 +193,7 @@ async def _subject_at(
                 raise NotFoundError(
                     f"no local store knows {str(path)!r}, and no trusted publisher has published "
                     f"{name!r}",
-                    hint="give the expected artifact with --as",
+                    hint="give the whole installed folder or NAME:TAG, or add --as NAME:TAG",
                 )
             if _is_in_release(path) and len({record.artifact for record in named}) > 1:
                 raise NotFoundError(  # the newest would replace the files of another version
@@ -330,12 +335,17 @@ def _print_damage(subject: _Subject, damage: Damage, out: Output) -> None:
             f"{subject.path}: {len(damage.bad_chunks)} of {manifest.chunk_count} chunks are "
             f"damaged, {format_size(damage.bad_bytes)}"
         )
-    files = dict.fromkeys(
-        manifest.entries[span.entry_index].path
+    chunks = [
+        [manifest.entries[span.entry_index].path for span in manifest.spans(index)]
         for index in damage.bad_chunks
-        for span in manifest.spans(index)
-    )
-    lines = [*damage.differences, *(f"{path}: content differs" for path in files)]
+    ]
+    sure = dict.fromkeys(paths[0] for paths in chunks if len(paths) == 1)
+    unsure = dict.fromkeys(path for paths in chunks for path in paths if path not in sure)
+    lines = [
+        *damage.differences,
+        *(f"{path}: content differs" for path in sure),
+        *(f"{path}: shares a damaged chunk with other files" for path in unsure),
+    ]
     for line in lines[:SHOWN_MAX]:
         out.line(f"  {line}")
     if len(lines) > SHOWN_MAX:
