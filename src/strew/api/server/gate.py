@@ -395,7 +395,7 @@ class Gate:
         came."""
         if self._is_locked and (shown := _proved.get()) is not None:
             if not _is_secured(request):
-                raise _locked_out("it takes only TLS")
+                raise _locked_out("it takes only TLS, so use https://")
             self._check_lock(request, shown.grant)
         record, vault = self._record_shown(), self.guard.vault
         if record is not None and vault is not None and record.state(vault.now()) != "live":
@@ -435,7 +435,7 @@ class Gate:
         may_be_plain = row.op in PLAIN_WHEN_LOCKED or row.admits is Pass.MIRROR
         if self._is_locked and not (may_be_plain or _is_secured(request)):
             self.count_wrong(request)
-            raise _locked_out("it takes only TLS")
+            raise _locked_out("it takes only TLS, so use https://")
         if row.admits is Pass.OPEN or row.admits is Pass.JOIN:
             if not row.uncounted:
                 self._charge(request, self._visitors)
