@@ -86,15 +86,14 @@ def _fleets(*measured: Samples) -> str:
 
 
 def _largest_fleet(largest: Samples, simulated: Samples) -> str:
-    own, rival, chain, virtual = (
-        run.median("ratio_to_line")
-        for run in (*(_Transfer(largest, n) for n in CONTENDERS), _Transfer(simulated, "swarm"))
-    )
+    runs = [_Transfer(largest, name) for name in CONTENDERS]
+    own, rival, chain = (f"{run.median('ratio_to_line'):.2f}{run.mark}" for run in runs)
+    virtual = _Transfer(simulated, "swarm").median("ratio_to_line")
     return _paragraph(
-        f"In the largest real fleet that was tried, strew sends {_Transfer(largest).case} in "
-        f"**{own:.2f}** times the time of one download; its simulator predicts {virtual:.2f}. "
-        f"libtorrent takes {rival:.2f}{_Transfer(largest, 'libtorrent').mark}, and a chain of "
-        f"`nc | tee`, which neither encrypts nor verifies, takes {chain:.2f}."
+        f"The largest real fleet that was tried has {runs[0].median('nodes'):.0f} machines. "
+        f"strew takes **{own}** times as long as one download, where its simulator predicts "
+        f"{virtual:.2f}. libtorrent takes {rival}, and a chain of `nc | tee`, which neither "
+        f"encrypts nor verifies, takes {chain}."
     )
 
 
