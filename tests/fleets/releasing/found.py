@@ -101,6 +101,10 @@ FOUND: dict[str, list[Scenario]] = {
         step("rollback", fails_if_away=True),
         disk_calls_s=(0.0002, 0.0002, 0.0002),
     ),
+    "a rollback keeps the files of a last way back that has no tag": scenarios(
+        *(PUSH, step("push", stages=True, reuses="tag"), step("push", is_bad=True)),
+        step("rollback", leaves="last"),
+    ),
     "a rollback waits for a busy machine that gossip gives up during the listing": [
         # The order of gossip's probes decides, and no short history has the right one.
         draw_scenario(93075)

@@ -246,35 +246,43 @@ class Pointing:
     async def _point_all(self, known: Pointers, out: Listener, state: NameState) -> Publication:
         way = state.history.activating(self._artifact, 0, self.build[1]).rollback_target()
         # first: machines with one version of each file install what is published last
-        await self._point_back(known, way, state.number, out)
+        outdated = await self._point_back(known, way, state.number, out)
+        # A withdrawal deletes files without another name, so `current` must have those first.
+        is_target = outdated is not None and outdated.artifact == self._artifact
+        if outdated is not None and not is_target:
+            await self._withdraw(outdated)
         named = await self.publish(CURRENT, replaces=state.number)
+        if outdated is not None and is_target:
+            await self._withdraw(outdated)
         await self.withdraw_waves(known)
         return named
 
     async def _point_back(
         self, known: Pointers, way: Activation | None, replaces: int | None, out: Listener
-    ) -> None:
+    ) -> Publication | None:
         """Have `previous` name the version to which a rollback leads. That keeps its files on all
-        machines, also without a tag, and it is all that released versions know of the history."""
+        machines, also without a tag, and it is all that released versions know of the history.
+        Returns its present record if that cannot be replaced, and must be withdrawn."""
         before = known.get(PREVIOUS)
         if way is not None:
             if before is not None and way.is_of(before.artifact):
-                return
+                return None
             try:
                 await self.publish(PREVIOUS, ArtifactId(way.artifact), replaces)
                 self._on_previous(out)
-                return
+                return None
             except (NotFoundError, UnavailableError) as error:
                 version = version_text(self._name, way)
                 out.warn(f"a rollback to {version} may fail: {error.message}")
-        if before is not None:
-            with contextlib.suppress(NotFoundError):
-                await withdraw(self.client, before, self._settings, self._signatory)
+        return before
+
+    async def _withdraw(self, record: Publication) -> None:
+        with contextlib.suppress(NotFoundError):
+            await withdraw(self.client, record, self._settings, self._signatory)
 
     async def withdraw_waves(self, known: Pointers) -> None:
         """Withdraw the names of waves: what is current counts on all machines then. The oldest
         goes first, or its version would become active again for a moment."""
         for record in sorted(waves_in(known), key=lambda record: record.version):
             self._named.pop(record.reference.rpartition(":")[2], None)
-            with contextlib.suppress(NotFoundError):
-                await withdraw(self.client, record, self._settings, self._signatory)
+            await self._withdraw(record)
