@@ -104,7 +104,7 @@ _UNPROTECTED = "used_unix_s=0 AND (state='partial' OR kind='held') AND NOT (pinn
 
 _LATER_INDEXES = (
     f"CREATE INDEX IF NOT EXISTS artifacts_unprotected ON artifacts (number) WHERE {_UNPROTECTED}",
-    "CREATE INDEX IF NOT EXISTS artifacts_name ON artifacts (name, added_unix_s)",
+    "CREATE INDEX IF NOT EXISTS artifacts_name ON artifacts (name, used_unix_s, added_unix_s)",
     "CREATE INDEX IF NOT EXISTS artifacts_kind ON artifacts (kind, size_bytes)",
     "CREATE INDEX IF NOT EXISTS artifacts_state ON artifacts (state) WHERE state='partial'",
     "CREATE INDEX IF NOT EXISTS artifacts_used ON artifacts (used_unix_s, kind, size_bytes)",
@@ -300,13 +300,13 @@ class Index:
 
     def ids(self) -> set[ArtifactId]:
         # in one row, because each row releases the interpreter's lock
-        rows = self._run(f"SELECT group_concat(artifact, ' ') FROM artifacts WHERE +{_NOT_CACHED}")
+        rows = self._run(f"SELECT group_concat(artifact, ' ') FROM artifacts WHERE {_NOT_CACHED}")
         return set((rows[0][0] or "").split())
 
     def named(self, name: str) -> list[IndexRow]:
         """The last artifacts with this file name, oldest first."""
         newest = f"ORDER BY added_unix_s DESC, number DESC LIMIT {VERSIONS_MAX}"
-        return self._rows(f"WHERE name=? AND +{_NOT_CACHED} {newest}", name)[::-1]
+        return self._rows(f"WHERE name=? AND {_NOT_CACHED} {newest}", name)[::-1]
 
     def has_alike(self, name: str, size_bytes: int) -> bool:
         """Whether an artifact has this name or this size."""
