@@ -175,7 +175,7 @@ def test_runtimes_pull_through_the_node_and_without_it(
         if flags:
             words = ("install", "podman", "--listen", node.at, "--root", str(host.root))
             refused = host.fleet.call("mirror", *words)
-            assert refused.code == 9 and "no client certificate" in refused.final["message"]
+            assert refused.code == 9 and "profile strict" in refused.final["message"]
         for runtime in ("containerd", "podman"):
             assert front.at in host.mirror("install", runtime, *flags[:-2])["registries"]
         kubelet = host.containerd()
