@@ -39,7 +39,7 @@ cd /tmp
 {install} 1/strew*
 strew --version
 /usr/lib/strew/bin/python -c 'import strew.mirrors.sources.clouds.aws as a; a.access_to("b")'
-/usr/lib/strew/bin/python -c 'from strew.mirrors.sources import azure_tokens, google_tokens'
+/usr/lib/strew/bin/python -c 'from strew.mirrors.sources.clouds import azure_tokens, google_tokens'
 /usr/lib/strew/bin/python -c 'import anycrc'
 test -s /usr/share/doc/strew/docs/troubleshooting.md
 private() {{ test "$(stat -c '%a %U %G' /etc/strew/*.toml | uniq)" = '600 strew strew'; }}
