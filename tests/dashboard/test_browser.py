@@ -141,7 +141,9 @@ def test_a_transfer_is_shown_live(shown: Shown, chromium: Browser) -> None:
         look.has("every machine has it")
         look.picture("transfer-over")
         until(lambda: look.filled() > 0.97, "the map to be full", every_s=0.25)
-        assert curve_at_the_end(look) == "100 %"
+        board = f"swarms/{artifact}/board"
+        until(lambda: len(shown.fleet.api.json(board)["times_s"]) == 4, "the time of each machine")
+        until(lambda: curve_at_the_end(look) == "100 %", "the curve to reach all machines")
         assert look.text(".many").split() == ["4", "of", "4", "machines"]
 
 
@@ -152,8 +154,9 @@ def curve_at_the_end(look: Look) -> str:
     box = chart.bounding_box()
     assert box is not None
     value = look.page.get_by_role("img", name="machines done").locator(".u-series .u-value").nth(1)
-    for part in range(98, 2, -2):
-        look.page.mouse.move(box["x"] + box["width"] * part / 100, box["y"] + box["height"] / 2)
+    # The legend shows the nearest step, and the last two may be only a few pixels apart.
+    for left in range(int(box["width"]) - 1, 0, -2):
+        look.page.mouse.move(box["x"] + left, box["y"] + box["height"] / 2)
         text = value.inner_text()
         if text.endswith("%"):
             return text

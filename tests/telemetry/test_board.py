@@ -161,7 +161,19 @@ def test_each_completion_time_is_recorded_once() -> None:
     transfer.add_announce(machine(1), NOW_S)
     for _ in range(2):
         transfer.add_announce(machine(1, "seeding", done_unix_s=PUBLISHED_S + 7.25), NOW_S)
+    transfer.mark_left(peer(1), NOW_S)
+    transfer.add_announce(machine(1, "seeding", done_unix_s=PUBLISHED_S + 7.25), NOW_S)
     assert transfer.times_s == [7.25]
+
+
+def test_a_completion_time_that_is_known_after_the_state_is_recorded() -> None:
+    """A restarted machine seems to have had the files before, until it reports its traffic."""
+    transfer, done_s = board(), PUBLISHED_S + 600.0
+    transfer.add_announce(machine(1, "seeding", done_unix_s=done_s), done_s)
+    assert transfer.times_s == []
+    traffic = Traffic(received_bytes=SIZE_BYTES)
+    transfer.add_announce(machine(1, "seeding", done_unix_s=done_s, traffic=traffic), done_s)
+    assert transfer.times_s == [600.0]
 
 
 def test_the_bound_uses_configured_rates_or_the_best_second() -> None:

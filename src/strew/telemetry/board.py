@@ -255,12 +255,17 @@ class Board:
         if row.state == "seeding" and row.bits != self._full:
             row.bits = self._full
         self._count(row, row.bits)
-        if was != "seeding" and row.state == "seeding" and row.done_unix_s is not None:
-            done_s = row.done_s(self.facts.published_unix_s)
-            if done_s is not None and not row.is_origin:
-                self.times_s.append(done_s)
+        self._list_time(row)
         self.changes.note(number, urgent=was != row.state)
         return row
+
+    def _list_time(self, row: Row) -> None:
+        """List the time of a complete machine once. It may become known after the state."""
+        if row.state == "seeding" and not (row.is_time_listed or row.is_origin):
+            done_s = row.done_s(self.facts.published_unix_s)
+            if done_s is not None:
+                self.times_s.append(done_s)
+                row.is_time_listed = True
 
     def add_telemetry(
         self,
@@ -288,6 +293,7 @@ class Board:
             self._count(row, row.bits)
         row.add_telemetry(telemetry, now, self.facts.published_unix_s)
         row.rates = rates
+        self._list_time(row)
         self._count_waiting(row)
         self.reported_s = now
         self.changes.note(number)

@@ -116,6 +116,8 @@ class Row(msgspec.Struct, eq=False):
     has_own_time: bool = False
     """Whether `done_unix_s` is from the machine itself, which is more precise than the time of the
     report."""
+    is_time_listed: bool = False
+    """Whether the board's list of completion times has this machine's."""
     down: tuple[float, ...] = ()
     """Shares of recent time by Downlink; empty before the first message."""
     up: tuple[float, ...] = ()
