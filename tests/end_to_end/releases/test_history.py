@@ -257,6 +257,8 @@ def test_verify_follows_the_link_to_the_active_version(tmp_path: Path) -> None:
         assert done.code == 4 and "untouched: shares a damaged chunk" in done.out
         assert wait_for(fleet, *words, "--repair")[0] == 0
         assert link.is_symlink() and (link / "edited").read_text() == "edited"
+        assert wait_for(fleet, "push", str(tmp_path / "site/edited"), "app:2", "--wait")[0] == 0
+        assert wait_for(fleet, *words)[1]["path"].endswith("app/releases/2/edited")
 
 
 def test_members_without_a_tracker_share_the_history(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ import math
 import os
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
@@ -160,8 +161,13 @@ async def _subject(found: Configuration, what: str, expected: str | None, out: O
 
 
 def _behind_link(found: Configuration, path: Path) -> Path:
-    """The installed files to which a link such as `current` leads, or else the path itself."""
-    return path.resolve() if path.is_symlink() and placed_at(found, path) is not None else path
+    """The installed files to which a link such as `current` leads, or else the path itself. A
+    release of one file lies in a folder of its own."""
+    if not path.is_symlink():
+        return path
+    real = Path(os.path.realpath(path))
+    inside = real.glob("*") if real.parent.name == "releases" else ()
+    return next((each for each in chain([real], inside) if placed_at(found, each)), path)
 
 
 async def _subject_at(
