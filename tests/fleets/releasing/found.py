@@ -105,6 +105,10 @@ FOUND: dict[str, list[Scenario]] = {
         *(PUSH, step("push", stages=True, reuses="tag"), step("push", is_bad=True)),
         step("rollback", leaves="last"),
     ),
+    "the history keeps a rollback that was cut, if the version is activated again": [
+        # The deadline must end between two requests, which takes the links of this seed.
+        draw_scenario(97062).only([12, 15, 16, 17, 19, 24, 25])
+    ],
     "a rollback waits for a busy machine that gossip gives up during the listing": [
         # The order of gossip's probes decides, and no short history has the right one.
         draw_scenario(93075)

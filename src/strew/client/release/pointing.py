@@ -145,12 +145,15 @@ class Pointing:
         return [tag for tag in alike if not self.has_published(known[tag])]
 
     async def _mark(self, tag: str, known: Pointers, state: NameState, out: Listener) -> None:
-        """Save which version the next pointer with this tag means, unless that is evident."""
+        """Save which version the next pointer with this tag means, unless that is evident. Also
+        save the last rollback: if its command was cut, only the present pointers show it."""
         if state.tags is None or not self._version:
             return
         evident, before = state.tags.evident, known.get(tag)
         is_evident = evident is not None and (evident.artifact, tag_in(evident)) == self.build
-        if not is_evident or (before is not None and before.artifact == self._artifact):
+        is_repeated = before is not None and before.artifact == self._artifact
+        left = state.history.left
+        if not is_evident or is_repeated or (left is not None and left.leaving):
             await self._save_with_mark(lambda now: now, out)
 
     async def _save_with_mark(self, change: Change, out: Listener) -> None:
