@@ -76,10 +76,12 @@ class Trail:
 
 def _is_cached(fd: int) -> bool:
     """Whether a file can be read at several places without waiting for its disk."""
+    if not hasattr(os, "RWF_NOWAIT"):  # this Python was built with old headers
+        return False
     size_bytes = os.fstat(fd).st_size
     try:
         for probe in range(_PROBES, 0, -1):
             os.preadv(fd, [bytearray(1)], size_bytes * probe // (_PROBES + 1), os.RWF_NOWAIT)
-    except (OSError, AttributeError):  # also if the kernel or this Python cannot tell
+    except OSError:  # also if the kernel cannot tell
         return False
     return True
