@@ -58,3 +58,21 @@ def test_a_canary_that_died_before_a_rollback_has_not_failed_in_it(gone_s: float
     deployment = Deployment(layout="releases", releases=(release,))
     machine = replace(node(PEERS[0], "2"), deployment=deployment, away_s=200.0 - gone_s)
     assert not list(lost_in_activations([machine], names, 200.0))
+
+
+@pytest.mark.parametrize(("gone_s", "is_lost"), [(60.0, False), (100.5, True)])
+def test_a_failure_in_an_earlier_activation_does_not_count(gone_s, is_lost, monkeypatch):
+    """The machine has not reported the rollback in between."""
+    good, bad = named("1", "1", 1), named("2", "2", 2)
+    names = NameIndex()
+    names.load([good, bad, replace(named("current", "2", 5), published_s=100.0)])
+    activations = (
+        Activation(artifact=bad.artifact, activated_s=10, tag="2", rolled_back=True),
+        Activation(artifact=good.artifact, activated_s=50, tag="1"),
+        Activation(artifact=bad.artifact, activated_s=100, tag="2"),
+    )
+    monkeypatch.setattr(vanished, "history_of", lambda *_: History(activations=activations))
+    release = Release(name="app", tag="2", artifact=bad.artifact, version=3, state="failed")
+    deployment = Deployment(layout="releases", releases=(release,))
+    machine = replace(node(PEERS[0], "2"), deployment=deployment, away_s=200.0 - gone_s)
+    assert bool(list(lost_in_activations([machine], names, 200.0))) == is_lost

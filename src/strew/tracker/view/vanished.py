@@ -34,6 +34,8 @@ def lost_in_activations(
         is_repeated = bool(before) and is_only and not before[-1].partial
         was_told = row.state != "pending" or wanted.published_s <= gone_s or is_repeated
         has_moved_on = any(e.activated_s > gone_s and not e.is_of(*build) for e in entries)
+        # its last report may be of an earlier activation of the version
+        has_moved_on |= any(e.is_of(*build) for e in before) and entries[-1].activated_s > gone_s
         is_in_wave = wanted.reference.startswith(f"{row.name}:{CURRENT}.")
         if was_told and (row.state != "done" or is_in_wave) and not has_moved_on:
             known = lost.get(node.id) or replace(node, follows=())
