@@ -58,7 +58,8 @@ FAMILIES = {
     # In 94026 a version is removed twice with a key. In 94030 one is activated whose files are
     # gone. In 94036 a machine freezes before it has reported.
     # In 98006 a version is activated again, whose failure is the last report of a lost machine.
-    "tests.fleets.releasing": ("1-42,81006,82067,94026,94030,94036,98006", 12),
+    # In 99028 a rollout is repeated that a rollback to an earlier build of its tag has aborted.
+    "tests.fleets.releasing": ("1-42,81006,82067,94026,94030,94036,98006,99028", 12),
     "tests.fleets.lasting": ("1-12", 4),
 }
 """For each family: the fixed seeds that must reach its minimums, and the number of fresh seeds."""

@@ -342,14 +342,21 @@ class Course:
         self._record(build, is_partial=False)
         self.settle(self._followers())
 
-    def _remembered(self, tag: str) -> Activation | None:
-        """The last activation of a tag, unless it has left the history."""
+    def _remembered(self, version: str | Build) -> Activation | None:
+        """The last activation of a tag or of a build, unless it has left the history."""
         history = self.state.history
-        own = [place for place, entry in enumerate(history) if entry.build.tag == tag]
+        own = [n for n, entry in enumerate(history) if version in (entry.build.tag, entry.build)]
         if not own:
             return None
         is_old = len(history) > HISTORY_LENGTH and own[-1] < len(history) - HISTORY_LENGTH // 2
         return None if is_old and self.maybe() else history[own[-1]]
+
+    def _was_aborted(self, build: Build, last_of_tag: Activation | None) -> bool:
+        """The rollback may have led to an earlier build of the same tag."""
+        if last_of_tag is None:
+            return False
+        own = last_of_tag if last_of_tag.build == build else self._remembered(build)
+        return last_of_tag.is_aborted or (own is not None and own.is_aborted)
 
     def push(
         self, build: Build, *, stages=False, waits=False, fails_if_away=False, expects=0
@@ -357,7 +364,7 @@ class Course:
         """With `expects`, that many machines must succeed, and none may fail."""
         state, tag = self.state, build.tag
         listed = followers = self._followers(tag)
-        if not stages and (before := self._remembered(tag)) and before.is_aborted:
+        if not stages and self._was_aborted(build, self._remembered(tag)):
             return ABORTED
         if stages and any(m.is_flat for m in followers + self._followers(tag, away=True)):
             return Result(REFUSED, words=("would install",))
@@ -409,7 +416,8 @@ class Course:
         state, build = self.state, self.state.tags.get(tag)
         if build is None:
             return Result(NOT_FOUND)
-        if (before := self._remembered(tag)) and before.is_aborted and not forces:
+        before = self._remembered(tag)
+        if not forces and self._was_aborted(build, before):
             return ABORTED
         if self._are_files_gone(build):
             return Result(NOT_FOUND)
