@@ -59,7 +59,8 @@ FAMILIES = {
     # gone. In 94036 a machine freezes before it has reported.
     # In 98006 a version is activated again, whose failure is the last report of a lost machine.
     # In 99028 a rollout is repeated that a rollback to an earlier build of its tag has aborted.
-    "tests.fleets.releasing": ("1-42,81006,82067,94026,94030,94036,98006,99028", 12),
+    # In 99082 a push is repeated, and another tracker is late with the new result of a hook.
+    "tests.fleets.releasing": ("1-42,81006,82067,94026,94030,94036,98006,99028,99082", 12),
     "tests.fleets.lasting": ("1-12", 4),
 }
 """For each family: the fixed seeds that must reach its minimums, and the number of fresh seeds."""

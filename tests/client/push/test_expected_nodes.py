@@ -17,8 +17,11 @@ from strew.client.fleet.waiting import (
     START_S,
 )
 from strew.client.push.expected_nodes import ExpectedNodes
-from strew.protocol.releases import HOOK_RUNS
+from strew.client.release.wave_progress import WAIT_FOR_ALL, WaveProgress
+from strew.protocol.releases import HOOK_FAILED, HOOK_RUNS
 from strew.tracker.view.summaries import summary_of
+from tests.api.formats.test_releases import named
+from tests.api.formats.test_releases import node as machine
 from tests.telemetry.boards import ARTIFACT, peer
 
 NOW_S = 100.0
@@ -209,3 +212,23 @@ def test_a_follower_that_was_away_is_waited_for_when_it_returns() -> None:
     nodes.update(report(node(1)), NOW_S)
     nodes.update(report(node(1, "seeding"), node(2), node(3)), NOW_S + 1.0)
     assert (nodes.done, nodes.total, nodes.is_over(NOW_S + 1.0)) == (1, 2, False)
+
+
+@pytest.mark.parametrize("layout", ["releases", "flat"])
+@pytest.mark.parametrize("result", ["done", "failed"])
+def test_the_failure_of_an_earlier_push_does_not_count(layout: str, result: str) -> None:
+    """Another tracker may take some seconds to pass on that the hook has run again."""
+    pushed, pointer = named("2", "2", 10), named("current", "2", 11)
+    activation = WaveProgress(pointer, (), NOW_S, WAIT_FOR_ALL, pushed=pushed)
+    nodes = ExpectedNodes(NOW_S, NOW_S, activation=activation)
+    failed = report(node(1, "failed", reason=f"{HOOK_FAILED}: exit code 1", have_chunks=10))
+    earlier = machine(peer(1), "2", "failed", layout=layout)
+    for now in (NOW_S, NOW_S + RETRY_S + 1.0):
+        nodes.update(failed, now)
+        nodes.update_rows([earlier], [], now)
+        assert not nodes.is_over(now)
+
+    release = msgspec.structs.replace(earlier.deployment.releases[0], version=11, state=result)
+    deployment = msgspec.structs.replace(earlier.deployment, releases=(release,))
+    nodes.update_rows([msgspec.structs.replace(earlier, deployment=deployment)], [], now)
+    assert (nodes.is_over(now), nodes.done) == (True, int(result == "done"))

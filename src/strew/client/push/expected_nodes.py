@@ -225,7 +225,9 @@ class ExpectedNodes(Roster[ExpectedNode]):
                 and (node.is_silent or not node.deployment)
             )
             has_row = activation.row_of(node) is not None
-            is_due = expected.has_all and (has_row or self._is_behind(node, now))
+            # the hook runs again, and its row tells the new result from the old one
+            is_retried = expected.failed_before and activation.has_failed_on(node)
+            is_due = expected.has_all and (has_row or is_retried or self._is_behind(node, now))
             if is_due and node.id not in activation.machines:
                 activation.add(node, now)
             elif node.deployment and not (is_due or has_row or node.id in by_pointer):

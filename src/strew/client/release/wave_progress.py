@@ -176,6 +176,10 @@ class WaveProgress(Roster[WaveMachine]):
             return None
         return row if row.state == "running" or row.active_number >= row.wanted_number else None
 
+    def has_failed_on(self, node: NodeReport) -> bool:
+        """Whether a machine reports a failed hook of these files, in whichever activation."""
+        return hook_results([node], self._name, self._artifact)[0] > 0
+
     def has_under_other_name(self, node: NodeReport) -> bool:
         """Whether a machine reports the files of the version as active under another NAME."""
         releases = node.deployment.releases if node.deployment is not None else ()
