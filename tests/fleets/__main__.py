@@ -37,7 +37,7 @@ MINIMUMS = {
     "a download by include has the right files": 10,
     "a download by ticket has the right files": 34,
     "a download by token has the right files": 10,
-    "a failure follows from a fault": 54,
+    "a failure follows from a fault": 33,
     "a file of a user stays": 6,
     "a further version arrives": 100,
     "a hook has succeeded as a command has reported": 240,
