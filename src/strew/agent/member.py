@@ -132,6 +132,7 @@ class MemberProcess(OriginProcess, ABC):
             network.gossiping.port.cipher,
             lambda: self.trackers.fleet_size,
         )
+        self.fleet.followers.on_vacated = self.gate.callers.forget_node
         self._locking = Locking(
             core.peer,
             protection,

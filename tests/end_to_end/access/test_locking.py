@@ -233,6 +233,27 @@ def test_a_lock_lists_what_it_would_shut_out_and_refuses(virtual: World) -> None
     assert tracker.result("lock")["state"] == "locked"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_ephemeral", [False, True])
+def test_a_machine_that_is_gone_is_no_client_that_a_lock_would_shut_out(
+    virtual: World, is_ephemeral: bool
+) -> None:
+    tracker = with_key(virtual, "first").start("serve")
+    token = tracker.token("join", *["--ephemeral"] * is_ephemeral)
+    gone = Host(virtual, "gone", STREW_JOIN_TOKEN=token).join()
+    time.sleep(5)
+    gone.stop()
+    time.sleep(5)
+    if not is_ephemeral:
+        tracker.result("forget", "gone")
+    assert tracker.result("lock", "--dry-run")["shut_out"] == []
+
+    with_key(virtual, "laptop").result("ls")
+    gone.result("ls", STREW_FLEET_KEY=KEY.text, STREW_JOIN_TOKEN="")
+    listed = tracker.result("lock", "--dry-run")["shut_out"]
+    assert {client["host"] for client in listed} == {"10.1.0.2", "10.1.0.3"}
+
+
 def test_a_fleet_without_a_tracker_cannot_be_locked(virtual: World) -> None:
     first = with_key(virtual, "first").start("node")
     refused = first.run("lock", "--force")

@@ -49,7 +49,7 @@ from strew.protocol.history_changes import Author
 from strew.protocol.name_index import NameIndex
 from strew.protocol.records import Forgetting
 from strew.security.access.budgets import Budgets
-from strew.security.access.callers import AccessMethod, Callers
+from strew.security.access.callers import OWN_PROGRAM, AccessMethod, Callers
 from strew.security.access.confinement import OPERATIONS, Confinement
 from strew.security.access.node_tokens import DOWNLOADING, TOKEN_SALT
 from strew.security.access.reading import Limit
@@ -489,7 +489,7 @@ class Gate:
         if way in ("key", "publishes") and reached and is_same_machine(source, reached[0]):
             return
         agent = request.headers.get(hdrs.USER_AGENT, "")
-        match = _PROGRAM.match("strew" if "aiohttp/" in agent else agent)
+        match = _PROGRAM.match(OWN_PROGRAM if "aiohttp/" in agent else agent)
         self.callers.note(source, (match and match[0]) or "unknown", way, clocks.monotonic_s())
 
     def _checked(self, request: web.Request) -> Shown | Fault:

@@ -14,6 +14,9 @@ higher: one that is gone is listed for longer."""
 
 CALLERS_MAX: Final = 8192
 
+OWN_PROGRAM: Final = "strew"
+"""Nodes and commands cannot be told apart by their requests."""
+
 AccessMethod = Literal["plain", "key", "publishes", "token"]
 """How a client has come: without TLS; over TLS with the fleet key; the same, to publish; over TLS
 with a token."""
@@ -29,6 +32,11 @@ class Callers:
         """Note a request that was admitted."""
         self._last_s.pop((host, program, method), None)
         self._last_s[host, program, method] = now
+
+    def forget_node(self, host: str) -> None:
+        """Forget the requests that may have been those of a node which has left this address."""
+        self._last_s.pop((host, OWN_PROGRAM, "key"), None)
+        self._last_s.pop((host, OWN_PROGRAM, "plain"), None)
 
     def shut_out(
         self, now: float, nodes_up_s: Mapping[str, float]

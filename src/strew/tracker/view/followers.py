@@ -134,6 +134,8 @@ class Followers:
         """Called with an id that is gone for good: evicted, forgotten, or replaced by another."""
         self.on_absent: Callable[[PeerId], None] = lambda _: None
         """Called with each machine that has ceased to be here."""
+        self.on_vacated: Callable[[str], None] = lambda _: None
+        """Called with the host of a machine that is not at its address any more."""
         self._read()
         self._expected = set(self._returning)
         """The machines that were here before the start, and have not reported since."""
@@ -365,6 +367,7 @@ class Followers:
     def _vacate(self, peer: PeerId, follower: KnownFollower) -> None:
         """Note that a machine is not at its address any more."""
         self._replaced.discard(peer)
+        self.on_vacated(follower.host)
         if self._last_at.get((follower.host, follower.port)) == peer:
             del self._last_at[follower.host, follower.port]
 
