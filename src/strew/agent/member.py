@@ -244,7 +244,8 @@ class MemberProcess(OriginProcess, ABC):
             self.fleet.followers.forget(machine)
 
     def _on_tracker_stream(self, tracker: Address) -> None:
-        if self._key_rotation.shared is not None and self.gossiping is not None:
+        is_new = self.trackers.streams_opened == 1 and self._key_rotation.shared is None
+        if not is_new and self.gossiping is not None:  # a new node has its first exchange anyway
             self.gossiping.seed_returned(tracker)
 
     def _on_failed_handshake(self, host: str, error: StrewError) -> None:

@@ -30,6 +30,17 @@ FOUND: dict[str, list[Scenario]] = {
         *(step("restart_in_push", after_s=0.1 + 0.03 * late, for_s=0.5) for late in range(10)),
         disk_call_s=0.02,
     ),
+    "a revocation reaches the nodes just after the tracker of an open fleet has restarted": [
+        Scenario(
+            800034,
+            Founding(1, 2, joins_by_key=("node1", "node2"), wrong_by_s=7200),
+            {
+                0: step("back_up", machine=FIRST),
+                1: step("revoke", at=FIRST),
+                2: step("restore", machine=FIRST),
+            },
+        )
+    ],
 }
 
 if __name__ == "__main__":

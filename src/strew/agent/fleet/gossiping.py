@@ -172,9 +172,9 @@ class Gossiping:
                 self._driver.tell(SeedsResolved(found))
 
     def seed_returned(self, seed: Address) -> None:
-        """Handle the return of a tracker in a locked fleet. If it was restored from a backup, it
-        lacks the newer evictions and cannot read datagrams, so a few nodes begin an exchange with
-        it."""
+        """Have a few nodes begin an exchange with a tracker that has returned. Until then it knows
+        no members, so its revocations reach nobody. If it was restored from a backup in a locked
+        fleet, it also lacks the newer evictions, and cannot read datagrams."""
         node, host = self._driver.node, self._hosts.get(seed)
         living = node.gossip.living if node is not None and node.gossip is not None else 0
         if host is not None and random.random() * living < TELLING_NODES:
