@@ -48,6 +48,14 @@ class Checker:
         """What the last service of a machine has printed."""
         return self._said.get(host.service.pid, [])
 
+    def wait_for_start(self, host: Host) -> None:
+        """Wait until a service listens or has ended. It may first wait for a silent tracker."""
+
+        def has_started() -> bool:
+            return not host.service.is_alive or '"listening"' in "".join(self.said(host))
+
+        self._soon(has_started, NOTICES_S)
+
     def _last_words(self, host: Host) -> str:
         lines = [line for line in self.said(host) if '"info"' not in line]
         return "".join(lines[-2:]).strip()

@@ -32,6 +32,7 @@ class Episodes:
         """For each tracker its copy, and the token that the build server had then."""
         self._spare: Token | None = None
         """A token that is in the last backup, and that the next revocation ends."""
+        self._evicted_trackers: set[str] = set()
         tokens.TOKENS_MAX = tokens.ENDED_MAX = TOKENS_MAX  # each run has a process of its own
 
     def _check(self, after: str) -> None:
@@ -95,6 +96,10 @@ class Episodes:
     def replace_authority(self, at: str, off: list[str]) -> None:
         if not self._people.is_locked:
             return
+        for name in self._fleet.shape.tracker_names:
+            if self._fleet.hosts[name].is_retired and name not in self._evicted_trackers:
+                self._people.insist(self._fleet.hosts[at], "evict", name)  # as the refusal says
+                self._evicted_trackers.add(name)
         with contextlib.ExitStack() as stack:
             for machine in off:
                 stack.enter_context(self._days.off(machine))
@@ -213,6 +218,7 @@ class Episodes:
                 path.write_bytes(saved[: len(saved) // 2 * (damage == "cut")])
             self._days.run(days)
             people.restart(host)
+            checker.wait_for_start(host)
             if not host.service.is_alive:
                 if Path(file).name not in (said := "".join(checker.said(host)[-1:])):
                     people.fail("named", f"{machine} ends after {after}, and says: {said}")
