@@ -376,6 +376,15 @@ async def _carry_out(
     return reports
 
 
+async def _has_missed_join(client: NodeClient, named: _Named, report: EvictionReport) -> bool:
+    """Whether a tracker knows an evicted machine at most from its certificate, which does not name
+    the maker of the join token."""
+    if report.unknown:
+        return not named.is_bare
+    tokens = {m.token for m in report.machines if m.token and not (m.token_maker or m.ephemeral)}
+    return bool(tokens and tokens - {token.id for token in await client.tokens()})
+
+
 async def _print_what_remains(
     client: NodeClient, shown: str, named: _Named, reports: Sequence[EvictionReport], out: Output
 ) -> None:
@@ -409,8 +418,12 @@ async def _print_what_remains(
             f"{one_line(machine_label(tracker))} still has the authority, the signing key and the "
             "tokens, with which it can let itself in again: run 'strew lock --new-authority'"
         )
-    if last.turns and not last.renews:
-        out.warn("this process has no authority: evict it at another tracker too, for its tokens")
+    if last.turns and (not last.renews or await _has_missed_join(client, named, last)):
+        lacks = "no record of how it joined" if last.renews else "no authority"
+        out.warn(
+            f"this process has {lacks}, so its tokens may still be valid: revoke them, or run "
+            f"'strew evict {named.peers[-1]} --off' at another tracker"
+        )
     elif not last.renews:
         out.note(
             "this process does not renew certificates; the one that does will refuse to "
