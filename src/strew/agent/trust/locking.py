@@ -221,7 +221,10 @@ def _cannot_follow(nodes: list[NodeReport], holders: list[Holder], own: str) -> 
     present = {own, *(node.id for node in nodes if node.machine is not None and not node.away_s)}
     for holder in holders:
         if holder.is_tracker and holder.node not in present:
-            reason = "is a tracker that is away, and would keep the old one: start or evict it"
+            reason = (
+                "is a tracker that is away, and would keep the old one: start it, or run "
+                f"'strew evict {holder.node[:12]}'"  # a new installation may have its name
+            )
             yield ShutOut("machine", holder.name or holder.node[:12], holder.source, reason)
 
 
