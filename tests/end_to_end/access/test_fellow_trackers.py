@@ -1,6 +1,7 @@
 """A tracker joins with one token and can carry its fleet alone, and the authority can be replaced.
 All processes start from strew's entry point, in the virtual world."""
 
+import re
 import shutil
 import time
 
@@ -123,6 +124,43 @@ def test_a_tracker_gets_lost_secrets_back_from_another(computers: list[Computer]
     assert (second.data / "authority.key").read_bytes() == (
         first.data / "authority.key"
     ).read_bytes()
+
+
+def test_a_tracker_names_the_signing_key_that_it_cannot_get_back(computers: list[Computer]) -> None:
+    first, second, *_ = computers
+    lock(first)
+    join(second, first)
+    token = first.token("--tracker")
+    first.stop()
+    second.stop()
+    (second.data / "publisher.key").unlink()
+    said = second.run(
+        "serve", f"--data={second.data}", f"--join={TRACKER}", STREW_JOIN_TOKEN=token, code=5
+    )
+    assert f"has lost '{second.data / 'publisher.key'}'" in said
+
+
+def test_a_tracker_that_has_missed_a_join_says_that_an_eviction_leaves_the_token(
+    computers: list[Computer],
+) -> None:
+    first, second, one, *_ = computers
+    lock(first)
+    join(second, first)
+    second.stop()
+    token = first.token("--uses=2")
+    one.service = one.start(*one.node_words(f"--join={BOTH}"), STREW_JOIN_TOKEN=token)
+    time.sleep(5)
+    first.stop()
+    second.serve(f"--join={TRACKER}")
+    time.sleep(35)
+    said = second.admin("evict", one.machine.host)
+    advice = re.search(r"may still be valid: .* run 'strew (.*)' at another tracker", said)
+    assert advice, said
+    first.serve()
+    time.sleep(5)
+    assert token[:16] in first.admin("access")
+    assert "may still be valid" not in first.admin(*advice[1].split())
+    assert token[:16] not in first.admin("access")
 
 
 @pytest.mark.parametrize("locker", [0, 1])

@@ -114,6 +114,11 @@ async def join_as_tracker(found: Configuration) -> None:
         if isinstance(error, NotFoundError) and not can_sign:
             hint = "upgrade that tracker first; one with a database needs the same --state instead"
             raise NotFoundError("no tracker of --join shares its secrets", hint=hint) from None
+        if not can_sign and has_lost and isinstance(error, UnavailableError):
+            raise UnavailableError(
+                f"this tracker has lost {str(folder / PUBLISHER_FILE)!r}, and {error.message}",
+                hint="restore it from a backup, or start another tracker that has it",
+            ) from None
         if not can_sign:
             raise
         _log.warning("starting without the secrets of the other trackers", reason=error.message)
