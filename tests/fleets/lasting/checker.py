@@ -44,20 +44,16 @@ class Checker:
         """The lines of each process."""
         fleet.on_line.append(lambda p, line: self._said.setdefault(p.pid, []).append(line))
 
-    def said(self, host: Host) -> list[str]:
-        """What the last service of a machine has printed."""
-        return self._said.get(host.service.pid, [])
-
-    def wait_for_start(self, host: Host) -> None:
-        """Wait until a service listens or has ended. It may first wait for a silent tracker."""
-
-        def has_started() -> bool:
-            return not host.service.is_alive or '"listening"' in "".join(self.said(host))
-
-        self._soon(has_started, NOTICES_S)
+    def refusal_to_start(self, host: Host) -> str | None:
+        """Wait until a service listens, or return its last line. It may first wait for a silent
+        tracker, and its successor is started soon after its end."""
+        service = host.service
+        lines = self._said.setdefault(service.pid, [])
+        self._soon(lambda: not service.is_alive or '"listening"' in "".join(lines), RECOVERS_S)
+        return None if service.is_alive else "".join(lines[-1:])
 
     def _last_words(self, host: Host) -> str:
-        lines = [line for line in self.said(host) if '"info"' not in line]
+        lines = [line for line in self._said.get(host.service.pid, []) if '"info"' not in line]
         return "".join(lines[-2:]).strip()
 
     @staticmethod

@@ -32,7 +32,6 @@ class Episodes:
         """For each tracker its copy, and the token that the build server had then."""
         self._spare: Token | None = None
         """A token that is in the last backup, and that the next revocation ends."""
-        self._evicted_trackers: set[str] = set()
         tokens.TOKENS_MAX = tokens.ENDED_MAX = TOKENS_MAX  # each run has a process of its own
 
     def _check(self, after: str) -> None:
@@ -77,7 +76,9 @@ class Episodes:
         checker.have_newest("its join", [host])
         with self._faults.disturbing("evicted", host.name), self._days.wrong([at], wrong_by_s):
             time.sleep(AWAKE_S * bool(wrong_by_s))
-            people.insist(self._fleet.hosts[at], "evict", host.name)
+            evicted = people.insist(self._fleet.hosts[at], "evict", host.name)
+        for other in (tracker for tracker in people.trackers if tracker.name != at):
+            people.follow_advice(evicted, other)
         checker.is_shut_out(host)
 
     def revoke(self, at: str, wrong_by_s: int = 0) -> None:
@@ -96,14 +97,12 @@ class Episodes:
     def replace_authority(self, at: str, off: list[str]) -> None:
         if not self._people.is_locked:
             return
-        for name in self._fleet.shape.tracker_names:
-            if self._fleet.hosts[name].is_retired and name not in self._evicted_trackers:
-                self._people.insist(self._fleet.hosts[at], "evict", name)  # as the refusal says
-                self._evicted_trackers.add(name)
+        tracker, words = self._fleet.hosts[at], ("lock", "--new-authority")
+        self._people.follow_advice(self._people.type_at(tracker, *words, "--dry-run"), tracker)
         with contextlib.ExitStack() as stack:
             for machine in off:
                 stack.enter_context(self._days.off(machine))
-            self._people.insist(self._fleet.hosts[at], "lock", "--new-authority")
+            self._people.insist(tracker, *words)
             self._checker.all_work("a new authority")
             self._days.run(2)  # the old one counts for a minute
         self._backups.clear()  # "make a new backup of the tracker"
@@ -218,9 +217,8 @@ class Episodes:
                 path.write_bytes(saved[: len(saved) // 2 * (damage == "cut")])
             self._days.run(days)
             people.restart(host)
-            checker.wait_for_start(host)
-            if not host.service.is_alive:
-                if Path(file).name not in (said := "".join(checker.said(host)[-1:])):
+            if (said := checker.refusal_to_start(host)) is not None:
+                if Path(file).name not in said:
                     people.fail("named", f"{machine} ends after {after}, and says: {said}")
                 self._fleet.judged("a process that refuses to start names its lost file")
                 put_back()

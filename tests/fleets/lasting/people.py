@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import re
 import threading
 import time
 from dataclasses import dataclass
@@ -21,6 +22,8 @@ STARTS_S = 2.0
 PAUSES_S = (2.0, 5.0, 15.0, 40.0, 120.0, 180.0)
 """A command that fails is typed again after each of these. A process tries to renew its
 certificate at least every 5 minutes."""
+
+_EVICT = re.compile(r"run 'strew (evict [0-9a-f]+(?: --off)?)'")
 
 
 @dataclass(frozen=True)
@@ -82,6 +85,12 @@ class People:
                 self._fleet.judged("a command works on a tracker's machine")
                 return command
         self.fail("owner", f"'strew {' '.join(words)}' fails on {host.name}: {command.last}")
+
+    def follow_advice(self, command: Command, host: Host) -> None:
+        """Run the evictions that a command has asked for."""
+        for event in command.events:
+            if found := _EVICT.search(event.get("message") or event.get("reason") or ""):
+                self.insist(host, *found[1].split())
 
     def new_token(self, host: Host, role: str, *flags: str) -> Token:
         made = self.insist(host, "token", "new", f"--role={role}", *flags).last
