@@ -148,7 +148,7 @@ class Merging:
         is_flushed = staging.flush(self._target, (), self._changed)
         if self._survey.is_tree and (changes.actions or changes.leaving):
             self._touch_root()
-        if not changes.is_marked:
+        if not (changes.is_marked or self._was_overtaken()):
             try:
                 self._place.write_mark(final_mark(changes, self._place.root))
             except OSError as error:
@@ -156,6 +156,14 @@ class Merging:
                     self._notes.append(messages.of_lost_mark(error, self._place))
         self.settle_root()
         return is_flushed
+
+    def _was_overtaken(self) -> bool:
+        """Whether another copy has brought the files since the survey read the mark. The survey
+        then took them for the user's, and the other copy's mark is right."""
+        changes = self._changes
+        if changes.has_new_entries or changes.leaving:
+            return False
+        return self._place.occupant() != self._survey.occupant
 
     def settle_root(self) -> None:
         """Give the folder itself its permissions and time, after the hidden files in it."""

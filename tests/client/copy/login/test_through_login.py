@@ -109,6 +109,19 @@ def test_hosts_that_share_a_disk_take_turns(hosts):
         assert picture(target / "m") == picture(hosts.folder / "m") and os.listdir(target) == ["m"]
 
 
+def test_a_copy_that_finds_the_files_of_a_quicker_one_leaves_their_mark(hosts, monkeypatch):
+    entries, quicker = Answers.entries, []
+
+    def after_another_copy(*given, **named):
+        quicker.append(quicker or hosts.cp("m", "a:").code)
+        return entries(*given, **named)
+
+    monkeypatch.setattr(Answers, "entries", after_another_copy)
+    assert in_process(hosts, "m", "a:").code == 0 and quicker[0] == 0
+    write(hosts.folder / "m", {"sub/notes": "second"})
+    assert hosts.cp("m", "a:").code == 0 and os.listdir(hosts.folder / "hosts/a") == ["m"]
+
+
 def test_the_next_copy_deletes_the_stage_of_a_killed_host(hosts):
     assert hosts.cp("m", "a:").code == 0
     stage = f".strew-m-{os.geteuid():x}"
