@@ -419,10 +419,10 @@ async def _print_what_remains(
             "tokens, with which it can let itself in again: run 'strew lock --new-authority'"
         )
     if last.turns and (not last.renews or await _has_missed_join(client, named, last)):
-        lacks = "no record of how it joined" if last.renews else "no authority"
+        lacks = "no record of the join" if last.renews else "no authority"
         out.warn(
-            f"this process has {lacks}, so its tokens may still be valid: revoke them, or run "
-            f"'strew evict {named.peers[-1]} --off' at another tracker"
+            f"this process has {lacks}, so the tokens of {one_line(shown)} may still be valid: "
+            f"revoke them, or run 'strew evict {named.peers[-1]} --off' at another tracker"
         )
     elif not last.renews:
         out.note(

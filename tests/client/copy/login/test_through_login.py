@@ -113,11 +113,12 @@ def test_a_copy_that_finds_the_files_of_a_quicker_one_leaves_their_mark(hosts, m
     entries, quicker = Answers.entries, []
 
     def after_another_copy(*given, **named):
-        quicker.append(quicker or hosts.cp("m", "a:").code)
+        if not quicker:
+            quicker.append(hosts.cp("m", "a:").code)
         return entries(*given, **named)
 
     monkeypatch.setattr(Answers, "entries", after_another_copy)
-    assert in_process(hosts, "m", "a:").code == 0 and quicker[0] == 0
+    assert in_process(hosts, "m", "a:").code == 0 and quicker == [0]
     write(hosts.folder / "m", {"sub/notes": "second"})
     assert hosts.cp("m", "a:").code == 0 and os.listdir(hosts.folder / "hosts/a") == ["m"]
 
