@@ -137,6 +137,34 @@ async def test_calls_are_made_in_order_also_after_one_that_fails() -> None:
     assert made == list(range(100)) and len(failed) == 1
 
 
+async def test_a_loop_does_its_other_work_while_calls_keep_coming() -> None:
+    made: list[int] = []
+    made_before_other_work: list[int] = []
+    loop = asyncio.get_running_loop()
+    calls = Calls(loop)
+
+    def call(number: int) -> None:
+        made.append(number)
+        if number == 10:
+            loop.call_soon(lambda: made_before_other_work.append(len(made)))
+        if number < 99:
+            calls.put(call, number + 1)
+
+    calls.put(call, 0)
+    await until(lambda: len(made) == 100 and bool(made_before_other_work))
+    assert made == list(range(100)) and made_before_other_work == [11]
+
+
+async def test_a_call_may_catch_up_with_the_calls_behind_it() -> None:
+    made: list[int] = []
+    calls = Calls(asyncio.get_running_loop())
+    calls.put(calls.run_waiting)
+    for number in range(3):
+        calls.put(made.append, number)
+    calls.run_waiting()
+    assert made == [0, 1, 2]
+
+
 def send(station: Station, index: int, size: int = 1000) -> bytes:
     """Send a chunk on a station's only link; returns its data."""
     data = random.Random(index).randbytes(size)

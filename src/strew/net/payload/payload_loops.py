@@ -145,14 +145,17 @@ class Calls:
         self.run_waiting()
 
     def run_waiting(self) -> None:
-        """Make all queued calls now. Called on the loop that they are for."""
+        """Make the calls that are queued now. Called on the loop that they are for. Calls that come
+        meanwhile wake it again: to make them too would keep it from its sockets and timers for as
+        long as other threads are busy."""
         try:
-            while self._waiting:
-                call, args = self._waiting.popleft()
-                call(*args)
-        finally:
-            if self._waiting:  # a call raised an exception: run the others later
-                self._loop.call_soon(self._run_all)
+            for _ in range(len(self._waiting)):
+                if self._waiting:  # an earlier call may have made the rest
+                    call, args = self._waiting.popleft()
+                    call(*args)
+        except BaseException:
+            self._loop.call_soon(self._run_all)
+            raise
 
 
 class DataLoop(Protocol):
