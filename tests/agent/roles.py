@@ -25,7 +25,7 @@ async def running_tracker(settings, store, key, trusting=None, **more):
     folder, trusting = settings.data_folder, trusting or trusting_of(settings, key)
     custody = Custody(settings, peer_id_in(folder), CertificateHolders(folder))
     async with (
-        open_guard(settings, pin=custody.issuer.pin if custody.issuer else b"") as guard,
+        open_guard(settings, pins=custody.issuer.pins if custody.issuer else (b"",)) as guard,
         open_tracker(folder, key, guard, trusting) as tracker,
         open_tracker_process(settings, store, key, trusting, tracker, custody, **more) as process,
     ):

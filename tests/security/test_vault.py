@@ -63,7 +63,7 @@ def test_the_version_is_raised_while_a_valid_token_needs_it(
 ) -> None:
     now = [1000.0]
     vault = Vault(tmp_path, lambda: now[0])
-    vault.pin = vault.owners_pin = bytes(16)
+    vault.use_authority([bytes(16)])
     vault.owner = "a" * 32
     record, _ = vault.make("join", **fields)
     vault.keep()

@@ -7,7 +7,7 @@ import contextlib
 import random
 import re
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -47,15 +47,15 @@ _log = Logger(__name__)
 
 @asynccontextmanager
 async def open_guard(
-    settings: Settings, database: Database | None = None, pin: bytes = b""
+    settings: Settings, database: Database | None = None, pins: Sequence[bytes] = (b"",)
 ) -> AsyncIterator[Guard]:
     """The access control of a long-running process, with the tokens and the audit log in its data
     folder, and in the `database` of a tracker that has one. The first start creates the admin
-    token, or else strew.agent.trust.token_keeping does as soon as it can. New tokens have the `pin`
-    of the tracker's authority."""
+    token, or else strew.agent.trust.token_keeping does as soon as it can. A tracker gives the `pins`
+    of its authority."""
     folder = settings.data_folder
     vault, audit = await in_thread(_access_files, folder, database)
-    vault.pin = vault.owners_pin = pin
+    vault.use_authority(pins)
     try:
         await in_thread(_keep_tokens, settings, vault)
         rule = host_rule(NODE_HOST, TRACKER_HOST, *settings.allow_host)

@@ -82,12 +82,17 @@ class Vault:
         """Whether the tokens are saved as those of a locked fleet. It never becomes false."""
         self.owner = ""
         """The id of this process."""
-        self.owners_pin = b""
-        """The pin of the token in `admin.token`."""
+        self._owners_pins: Sequence[bytes] = (b"",)
+        """The pins that the token in `admin.token` may have. A new one gets the first."""
         self.pin = b""
         """The pin of this process's authority for new tokens, if it has an authority."""
         self._shown: set[str] = set()
         """The tokens that requests have come with. `keep` records them, so no request waits."""
+
+    def use_authority(self, pins: Sequence[bytes]) -> None:
+        """Give new tokens the first pin. The others are those of the authorities that it has
+        replaced, with which `admin.token` stays valid."""
+        self.pin, self._owners_pins = pins[0], (*pins, b"")
 
     def records(self) -> list[Record]:
         """All records, oldest first."""
@@ -240,7 +245,7 @@ class Vault:
 
     def own_admin_token(self) -> None:
         """Make sure that `admin.token` has a valid token, and revoke those that it had before. One
-        with the pin of another authority is replaced too. Raises DiskError if the file cannot be
+        with the pin of a foreign authority is replaced too. Raises DiskError if the file cannot be
         read, because its holder would lose it, or if a file cannot be written."""
         with self._lock:  # a lost token ends now, even if that cannot be saved yet
             own = self._own_record()
@@ -262,7 +267,7 @@ class Vault:
     def _own_record(self) -> Record | None:
         """The record of the token in `admin.token`, if that is valid."""
         token = self._own_token()
-        is_valid = isinstance(self.check(token), Grant) and pin_of(token) in (b"", self.owners_pin)
+        is_valid = isinstance(self.check(token), Grant) and pin_of(token) in self._owners_pins
         return self.record(id_of(token)) if is_valid else None
 
     def _own_token(self) -> str:
@@ -286,7 +291,7 @@ class Vault:
                 self._tokens.revoke(replaced.id, now)
             random_bytes = secrets.token_bytes(ID_BYTES + SECRET_BYTES)
             own, text = self._tokens.make(
-                "admin", now, random_bytes, life_s=0.0, pin=self.owners_pin, is_owners=True
+                "admin", now, random_bytes, life_s=0.0, pin=self._owners_pins[0], is_owners=True
             )
             _write(self._folder / ADMIN_FILE, (text + "\n").encode())
         self._tokens.own(own.id, self.owner)

@@ -8,6 +8,7 @@ import time
 import pytest
 
 from strew.security.access.joining import COPY_HELD_S
+from strew.security.access.tokens import pin_of
 from strew.security.certificates import copying
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.key_files import new_signing_key, publisher_key
@@ -47,6 +48,10 @@ def join(second: Computer, first: Computer) -> None:
 
 def authority_of(computer: Computer) -> bytes:
     return (computer.data / "tls/ca.pem").read_bytes()
+
+
+def admin_token_of(tracker: Computer) -> str:
+    return (tracker.data / "admin.token").read_text().strip()
 
 
 def test_a_second_tracker_carries_a_locked_fleet_after_the_first_has_died(
@@ -154,7 +159,7 @@ def test_a_tracker_that_has_missed_a_join_says_that_an_eviction_leaves_the_token
     second.serve(f"--join={TRACKER}")
     time.sleep(35)
     said = second.admin("evict", one.machine.host)
-    advice = re.search(r"may still be valid: .* run 'strew (.*)' at another tracker", said)
+    advice = re.search(r"may still be valid: at another tracker, .* run 'strew (.*)'", said)
     assert advice, said
     first.serve()
     time.sleep(5)
@@ -204,7 +209,7 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     assert old != authority_of(first) == authority_of(second) == authority_of(one)
 
     stolen, key = authority_of(second), shared_key(one)
-    theirs = (second.data / "admin.token").read_text().strip()
+    theirs = admin_token_of(second)
     assert f"admin.token of {second.certified.digits[:12]}" in first.admin("access")
     first.admin("evict", second.certified.digits, "--off")
     assert "revoked" in ci.run("token", "ls", f"--at={TRACKER}", STREW_TOKEN=theirs, code=6)
@@ -230,6 +235,38 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     assert HeldCertificate(second.data).is_valid()
     from_node = f"--from={one.machine.host}:7301"
     ci.run("get", "app:3", f"--at={TRACKER}", from_node, STREW_TOKEN=reader)
+
+
+def test_admin_tokens_outlast_new_authorities_and_a_restart(computers: list[Computer]) -> None:
+    trackers = first, second = computers[:2]
+    lock(first)
+    join(second, first)
+    before = [admin_token_of(tracker) for tracker in trackers]
+    for _ in range(2):
+        first.admin("lock", "--new-authority")
+        time.sleep(70)
+    for tracker in trackers:
+        tracker.stop()
+    first.serve()
+    second.serve(f"--join={TRACKER}")
+    time.sleep(30)
+    assert [admin_token_of(tracker) for tracker in trackers] == before
+    computers[-1].run("token", "ls", f"--at={TRACKER}", STREW_TOKEN=before[0])
+
+
+def test_a_new_admin_token_pins_the_new_authority(computers: list[Computer]) -> None:
+    """With the old pin, its holder would trust whoever has stolen the old authority."""
+    trackers = first, second = computers[:2]
+    lock(first)
+    join(second, first)
+    old_pin = pin_of(first.token())
+    first.admin("lock", "--new-authority")
+    time.sleep(70)
+    for tracker in trackers:
+        (tracker.data / "admin.token").unlink()
+    time.sleep(70)
+    pins = {pin_of(admin_token_of(tracker)) for tracker in trackers}
+    assert pins == {pin_of(first.token())} != {old_pin}
 
 
 def test_a_tracker_that_misses_a_new_authority_is_named_before_and_says_so_afterwards(

@@ -231,7 +231,7 @@ class TrackerProcess(MemberProcess):
     def _on_authority(self, issuer: Issuer) -> None:
         """Begin to use the authority that this tracker has got, or a new one."""
         issuer.evictions, self.keeper.source = self.protection.evictions, self.custody
-        self._vault.pin = issuer.pin
+        self._vault.use_authority(issuer.pins)
         self._key_rotation.make_with(issuer)
         self.spawn(self._show_authority())
 

@@ -422,7 +422,7 @@ async def _print_what_remains(
         lacks = "no record of the join" if last.renews else "no authority"
         out.warn(
             f"this process has {lacks}, so the tokens of {one_line(shown)} may still be valid: "
-            f"revoke them, or run 'strew evict {named.peers[-1]} --off' at another tracker"
+            f"at another tracker, revoke them or run 'strew evict {named.peers[-1]} --off'"
         )
     elif not last.renews:
         out.note(

@@ -153,7 +153,7 @@ async def _run(
     custody = await in_thread(_custody, settings, database)
     issuer = custody.issuer
     async with (
-        open_guard(settings, database, issuer.pin if issuer is not None else b"") as guard,
+        open_guard(settings, database, issuer.pins if issuer is not None else (b"",)) as guard,
         open_tracker(
             folder,
             key,

@@ -76,6 +76,11 @@ class Issuer:
         """The pin by which tokens identify the authority."""
         return pin_of_authority(self.authority.certificate)
 
+    @property
+    def pins(self) -> list[bytes]:
+        """That pin, and then those of the authorities that this one has replaced."""
+        return [self.pin, *map(pin_of_authority, self.authority.lineage[1:])]
+
     # --- certificates ----------------------------------------------------------------------------
 
     def for_itself(
