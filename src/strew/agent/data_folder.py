@@ -51,8 +51,8 @@ async def open_guard(
 ) -> AsyncIterator[Guard]:
     """The access control of a long-running process, with the tokens and the audit log in its data
     folder, and in the `database` of a tracker that has one. The first start creates the admin
-    token, or else strew.agent.trust.token_keeping does as soon as it can. A tracker gives the `pins`
-    of its authority."""
+    token, or else strew.agent.trust.token_keeping does as soon as it can. A tracker gives the
+    `pins` of its authority."""
     folder = settings.data_folder
     vault, audit = await in_thread(_access_files, folder, database)
     vault.use_authority(pins)
