@@ -75,8 +75,8 @@ def test_an_origin_that_dies_is_not_missed_once_it_gave_all(fleet: Fleet, file: 
     manifest = fleet.push(file, "app:1")
     until(lambda: not fleet.owed(manifest), "a copy to be out", WITHIN_S)
     fleet.serve.kill()
-    done = [fleet.machines[name].claimed(manifest) for name in names]
-    assert min(map(len, done)) < manifest.chunk_count  # or this would show nothing
+    has_it = [(fleet.machines[name].into / file.name).exists() for name in names]
+    assert not all(has_it)  # or this would show nothing
     all_have(fleet, file, manifest, *names)
 
 

@@ -246,8 +246,11 @@ class Fleet:
         until(joined, f"{names} to join")
 
     def owed(self, manifest: Manifest) -> set[int]:
-        """Chunks that no machine has yet; once empty, the origin is not needed any more."""
+        """Chunks of a first version that no machine has yet; once empty, the origin is not needed
+        any more. A machine that has installed the file has no list of its chunks."""
         claimed = set[int]().union(*(m.claimed(manifest) for m in self.machines.values()))
+        if any((machine.into / manifest.name).exists() for machine in self.machines.values()):
+            return set()
         return set(range(manifest.chunk_count)) - claimed
 
 

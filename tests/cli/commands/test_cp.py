@@ -208,7 +208,8 @@ def test_only_the_parts_remain_after_a_signal(hosts: Hosts, number: int) -> None
     hosts.without_forks()
     named = "slow[1-2]" if number == signal.SIGKILL else "slow[1-2],mute"
     words = ("cp", "m", f"{named}:new/folder", *hosts.flags)
-    running = Running(*words, env=hosts.env, cwd=hosts.folder)
+    unignored = ("env", "--default-signal=HUP")  # the tests may run under nohup
+    running = Running(*words, env=hosts.env, cwd=hosts.folder, wrapped=unignored)
     try:
         until(lambda: len(claimed(hosts)) == 2 and all(claimed(hosts)), "downloads")
         assert not [line for line in hosts.processes() if "ticket" in line]

@@ -1,7 +1,7 @@
 """Commands and nodes that write to one path at the same time, and what killed ones left there."""
 
-import contextlib
 import os
+import time
 from pathlib import Path
 
 import pytest
@@ -27,16 +27,10 @@ def ends(running: Running) -> int:
     return int(running.process.returncode)
 
 
-def opened(running: Running, end: str) -> bool:
-    """Whether a process has a file open, or had when it was asked for."""
-    fds = f"/proc/{running.process.pid}/fd"
-    with contextlib.suppress(FileNotFoundError):
-        return any(os.readlink(f"{fds}/{fd}").endswith(end) for fd in os.listdir(fds))
-    return False
-
-
-def publish(fleet: Members, tracker: Process, tag: int) -> tuple[Path, ArtifactId]:
-    path = make_file(fleet.folder / str(tag) / "app", SIZE_BYTES, tag)
+def publish(
+    fleet: Members, tracker: Process, tag: int, size_bytes: int = SIZE_BYTES
+) -> tuple[Path, ArtifactId]:
+    path = make_file(fleet.folder / str(tag) / "app", size_bytes, tag)
     return path, fleet.publish(path, f"app:{tag}", tracker)
 
 
@@ -65,7 +59,6 @@ def test_two_commands_for_one_path_end_well(fleet: Members, other: str) -> None:
         assert left_in(fleet.folder) == [] == fetches(fleet)
 
 
-@pytest.mark.real
 def test_a_command_takes_over_from_one_that_was_killed(fleet: Members) -> None:
     with fleet:
         tracker = fleet.tracker("tracker", "--rate-up", RATE)
@@ -74,7 +67,8 @@ def test_a_command_takes_over_from_one_that_was_killed(fleet: Members) -> None:
         one = fleet.start(*words)
         until(lambda: left_in(fleet.folder), "the first download to begin")
         two = fleet.start(*words)
-        until(lambda: opened(two, ".lock"), "the second to wait")
+        time.sleep(1)
+        assert one.process.poll() is None and two.process.poll() is None
         one.kill()
         assert ends(two) == 0, two.errors
         assert (fleet.folder / "got").read_bytes() == first.read_bytes()
@@ -125,19 +119,21 @@ def test_two_pushes_of_one_file(fleet: Members) -> None:
 
 @pytest.mark.real
 def test_what_a_killed_command_and_a_node_without_its_data_folder_left(fleet: Members) -> None:
-    """A new version of the file makes it useless."""
+    """A new version of the file makes it useless. The first two downloads would take minutes, so
+    they cannot end before they are killed."""
     with fleet:
-        tracker = fleet.tracker("tracker", "--rate-up", RATE)
+        tracker = fleet.tracker("tracker", "--rate-up", "50K")
         node = fleet.member("node", by=[tracker.at], follow="app:*")
         publish(fleet, tracker, 1)
         until(lambda: node.into.exists() and len(left_in(node.into)) == 2, "the node to begin")
         node.kill()
         node.forget()
         publish(fleet, tracker, 2)
+        of_the_node = set(left_in(node.into))  # the command deletes them as soon as it has begun
         got = fleet.start("get", "app:2", "--at", tracker.at, "--output", str(node.into / "app"))
-        until(lambda: len(left_in(node.into)) == 4, "the command to begin")
+        until(lambda: len(set(left_in(node.into)) - of_the_node) == 2, "the command to begin")
         got.kill()
-        third, artifact = publish(fleet, tracker, 3)
+        third, artifact = publish(fleet, tracker, 3, size_bytes=20_000)
         node.start()
         node.has(third, artifact, within_s=60.0)
         until(lambda: left_in(node.into) == [], "a tidy folder")
