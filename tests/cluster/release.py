@@ -115,6 +115,18 @@ class Release:
         listed = self.cluster.get("pods", "-n", "strew")["items"]
         return {pod["metadata"]["name"]: pod for pod in listed}
 
+    def delete_pods(self, *selection: str) -> None:
+        """Delete pods, and wait until they are gone. kubectl's own wait can take the next pod of a
+        StatefulSet for the deleted one, because it has the same name."""
+
+        def uids(*words: str) -> set[str]:
+            found = self.cluster.get("pods", "-n", "strew", *words)
+            return {pod["metadata"]["uid"] for pod in found.get("items", [found])}
+
+        deleted = uids(*selection)
+        self.kubectl("delete", "pods", *(selection or ["--all"]), "--wait=false")
+        eventually(lambda: not deleted & uids(), "the end of the deleted pods")
+
     def strew(self, *words: object, given: bytes = b"") -> str:
         """Run a command of strew in the pod of serve."""
         return self.kubectl("exec", "-i", SERVE, "--", "strew", *words, given=given)

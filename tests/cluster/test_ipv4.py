@@ -93,7 +93,7 @@ def test_deleted_pods_come_back_with_their_data(cluster: Cluster, release: Relea
     release.start_example("tool", cluster.machines[1], "tool:1", access=with_key)
     assert release.pod_has("tool", "/models/tool", V8)
 
-    release.kubectl("delete", "pods", "--all", TIMEOUT)
+    release.delete_pods()
     release.wait_until_ready()
     assert all_have(cluster, "model", V7)
     release.push("model:v8", V8, EVERYWHERE)
@@ -162,7 +162,7 @@ def test_images_come_through_the_mirror_until_it_is_uninstalled(
         pod, placed = f"app-{machine.name}", f'{{"spec": {{"nodeName": "{machine.name}"}}}}'
         release.kubectl("run", pod, f"--image={REGISTRY}/app:1", f"--overrides={placed}")
         assert release.pod_has(pod, "/content", V7, namespace="strew")
-        release.kubectl("delete", "pod", pod)
+        release.delete_pods(pod)
     reads = re.findall(r'"GET /v2/app/blobs/.*" 20\d (\d+) (.*)', cluster.registry_log.read_text())
     assert not [agent for _, agent in reads if "containerd" in agent]
     assert len(V7) < sum(int(size) for size, _ in reads) < 2 * len(V7), "once for both machines"
@@ -194,7 +194,7 @@ def test_a_release_is_upgraded(
     release.kubectl("rollout", "status", "statefulset/strew-serve", TIMEOUT)
     assert "the fleet is encrypted" in release.kubectl("logs", SERVE, "--container=access")
     on_m1 = ("--field-selector=spec.nodeName=m1", "--selector=app.kubernetes.io/component=node")
-    release.kubectl("delete", "pods", *on_m1, TIMEOUT)
+    release.delete_pods(*on_m1)
     release.push("tool:1", V8, EVERYWHERE)
     assert all_have(cluster, "tool", V8) and "in clear" in release.strew("status")
     update_nodes("RollingUpdate")
@@ -428,7 +428,7 @@ def test_a_node_with_another_key_is_not_ready(cluster: Cluster, release: Release
     release.kubectl(
         "patch", "secret", "strew", f'--patch={{"stringData": {{"fleet.key": "{"ab" * 32}"}}}}'
     )
-    release.kubectl("delete", "pod", SERVE, TIMEOUT)
+    release.delete_pods(SERVE)
     events = ("get", "events", "--field-selector=reason=Unhealthy")
     eventually(lambda: "statuscode: 503" in release.kubectl(*events), "a failed probe")
     ready = ("get", "daemonset", "-o=jsonpath={..status.numberReady}")
@@ -452,7 +452,7 @@ def test_a_second_tracker_is_added_and_stands_in(cluster: Cluster, release: Rele
 
     cluster.kubectl("cordon", "m1")
     try:
-        release.kubectl("delete", "pod", SERVE, TIMEOUT)
+        release.delete_pods(SERVE)
         release.kubectl(*second, "push", "-", "model:v8", f"--size={len(V8)}", given=V8)
         for tag, content in (("v7", V7), ("v8", V8)):
             start_pod(cluster, tag, cluster.machines[0], f"model:{tag}")
@@ -492,11 +492,11 @@ def test_one_value_locks_the_fleet_and_reverting_it_shuts_nobody_out(
 
     # A new machine joins. Then all nodes restart, and need no tracker for that.
     shutil.rmtree(machine.path("/var/lib/strew/data"))
-    release.kubectl("delete", "pods", "--field-selector=spec.nodeName=m2", TIMEOUT)
+    release.delete_pods("--field-selector=spec.nodeName=m2")
     release.wait_until_ready()
     start_pod(cluster, "first", machine, "model:v8")
     assert release.pod_has("first", "/model/model", file.read_bytes())
     release.kubectl("scale", "statefulset/strew-serve", "--replicas=0")
-    release.kubectl("delete", "pods", "--all", TIMEOUT)
+    release.delete_pods()
     start_pod(cluster, "second", machine, "model:v8")
     assert release.pod_has("second", "/model/model", file.read_bytes())
