@@ -151,12 +151,13 @@ class Machine:
         return transfer
 
     def claimed(self, manifest: Manifest) -> set[int]:
-        """Chunks that lie verified beside its target, by the file that outlives a kill."""
+        """Chunks of a first version that lie verified on its disk, by the file that outlives a
+        kill. A machine that has installed the version has all chunks, and no such file."""
         with contextlib.suppress(FileNotFoundError):
             path = Path(claims_path(str(self.into / manifest.name), manifest.id))
             claims = path.read_bytes()[CLAIMS_HEADER_BYTES:]
             return {index for index, claim in enumerate(claims) if claim}
-        return set()
+        return set(range(manifest.chunk_count)) if (self.into / manifest.name).exists() else set()
 
 
 class Fleet:
@@ -247,10 +248,8 @@ class Fleet:
 
     def owed(self, manifest: Manifest) -> set[int]:
         """Chunks of a first version that no machine has yet; once empty, the origin is not needed
-        any more. A machine that has installed the file has no list of its chunks."""
+        any more."""
         claimed = set[int]().union(*(m.claimed(manifest) for m in self.machines.values()))
-        if any((machine.into / manifest.name).exists() for machine in self.machines.values()):
-            return set()
         return set(range(manifest.chunk_count)) - claimed
 
 
