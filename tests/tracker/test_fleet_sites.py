@@ -3,17 +3,26 @@
 from types import SimpleNamespace
 
 import msgspec
+import pytest
 
 from strew.cli.commands import status
 from strew.client.fleet.addresses import label_of
 from strew.client.fleet.status import fleet_status, transfer_status
 from strew.discovery.announce.protocol import Announce, Holding
 from strew.telemetry.site_map import SiteLinks
+from strew.tracker.boards import observer
 from strew.tracker.fleet_sites import APART_S_PER_MACHINE, FleetSites
 from tests.discovery.announce.makers import announce, peer_id
 from tests.tracker.served import manifest, served
 
 ZONES = {1: "eu/fra/rack1", 2: "eu/fra/rack2", 3: "us"}
+
+
+@pytest.fixture(autouse=True)
+def no_regular_updates(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A regular update between two announces would make a map of only some nodes, and the test's
+    own update would then come too soon for a new one."""
+    monkeypatch.setattr(observer, "TICK_S", 1e9)
 
 
 def in_site(number: int, *holdings: Holding, far: bool = True) -> Announce:
