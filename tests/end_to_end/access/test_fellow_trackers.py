@@ -7,10 +7,12 @@ import time
 
 import pytest
 
+from strew.agent.trust.enrolment import CUT_OFF
 from strew.security.access.joining import COPY_HELD_S
 from strew.security.access.tokens import pin_of
 from strew.security.certificates import copying
 from strew.security.certificates.holding import HeldCertificate
+from strew.security.certificates.issuing import Issuer
 from strew.security.key_files import new_signing_key, publisher_key
 from tests.end_to_end.access.test_enrolling import (
     DAY_S,
@@ -48,6 +50,13 @@ def join(second: Computer, first: Computer) -> None:
 
 def authority_of(computer: Computer) -> bytes:
     return (computer.data / "tls/ca.pem").read_bytes()
+
+
+def await_authority(node: Computer, tracker: Computer, within_s: float) -> None:
+    deadline_s = time.monotonic() + within_s
+    while authority_of(node) != authority_of(tracker):
+        assert time.monotonic() < deadline_s, "\n".join(node.lines[-10:])
+        time.sleep(0.5)
 
 
 def admin_token_of(tracker: Computer) -> str:
@@ -235,6 +244,41 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     assert HeldCertificate(second.data).is_valid()
     from_node = f"--from={one.machine.host}:7301"
     ci.run("get", "app:3", f"--at={TRACKER}", from_node, STREW_TOKEN=reader)
+
+
+def test_a_node_follows_new_authorities_that_come_before_it_can_listen_again(
+    computers: list[Computer],
+) -> None:
+    tracker, one, *_ = computers
+    lock(tracker, one)
+    for _ in range(4):
+        tracker.admin("lock", "--new-authority")
+        tracker.stop()
+        tracker.serve()
+        await_authority(one, tracker, 20)
+    time.sleep(20)
+    push(tracker, 1, one)
+
+
+def test_a_node_without_a_stream_asks_rarely_and_follows_a_new_authority(
+    computers: list[Computer], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tracker, one, two, *_ = computers
+    lock(tracker, one, two)
+    two.stop()
+    words = [word for word in two.node_words() if not word.startswith("--join")]
+    two.service = two.start(*words, f"--join={one.machine.host}:7301")
+    time.sleep(CUT_OFF.max_s)
+    asked, renew = [], Issuer.renew
+    monkeypatch.setattr(Issuer, "renew", lambda *given: asked.append(1) or renew(*given))
+    time.sleep(2 * CUT_OFF.max_s)
+    assert len(asked) <= 3
+    old = shared_key(two)
+    tracker.admin("lock", "--new-authority")
+    await_authority(two, tracker, CUT_OFF.max_s + 5)
+    time.sleep(60)
+    assert hears(shared_key(one), two) and not hears(old, two)
+    push(tracker, 1, one, two)
 
 
 def test_admin_tokens_outlast_new_authorities_and_a_restart(computers: list[Computer]) -> None:

@@ -2,8 +2,8 @@
 
 A node without a certificate asks for one with the fleet key, until the fleet is locked. A node with
 one shows it whenever it reaches a tracker anew, which may have been restored from a backup or have
-a new authority, and when it is due for renewal. It also shows it when no tracker lets it listen, as
-only that tells it of its own eviction.
+a new authority, and when it is due for renewal. It also shows it from time to time while no tracker
+lets it listen, as only that tells it of its own eviction, or of an authority that it has missed.
 
 It asks the trackers of its settings, and then those that the fleet has recorded as issuers.
 """
@@ -26,6 +26,7 @@ from strew.api.client.enrolling import enrol, renew, telling, without_certificat
 from strew.content.reference import Address
 from strew.errors import DeniedError, NotFoundError, StrewError
 from strew.fleet_key import FleetKey
+from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.security.certificates.authority import request_of
 from strew.security.certificates.holding import HeldCertificate
@@ -33,8 +34,9 @@ from strew.security.certificates.pem import TlsBytes
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
-CUT_OFF_S = 10.0
-"""After this long without an event stream, a node asks whether it is still a member."""
+CUT_OFF = Backoff(10.0, 300.0)
+"""Pauses after which a node without an event stream asks whether it is still a member. They start
+anew with a stream or a new certificate."""
 
 _log = Logger(__name__)
 
@@ -65,8 +67,12 @@ class Enrolled:
         self._is_locked = is_locked
         self._streams = 0
         """How many event streams had been opened at the last request."""
-        self._listened_s: float | None = clocks.monotonic_s()
-        """When a stream was last open; None if it has asked since then."""
+        self._pause_start_s = clocks.monotonic_s()
+        """When a stream was last open, or a request was last made."""
+        self._pauses = 1
+        """The number of the present pause of CUT_OFF."""
+        self._certificate = holding.certificate
+        """The certificate at the start of the first pause."""
         if holding.certified and holding.certified.zone != settings.zone and is_locked():
             _log.warning(
                 "the other machines believe the zone in this node's certificate, not its setting",
@@ -94,11 +100,10 @@ class Enrolled:
         if self._holding.pem is None and not self._knows_issuer and self._recorded():
             self._knows_issuer = True
             return True
-        if self._trackers.hears_others:
-            self._listened_s = clocks.monotonic_s()
-        since_s = self._listened_s if self._holding.has_key else None
-        if since_s is not None and clocks.monotonic_s() >= since_s + CUT_OFF_S:
-            self._listened_s = None
+        now_s, certificate = clocks.monotonic_s(), self._holding.certificate
+        if self._trackers.hears_others or certificate != self._certificate:
+            self._pause_start_s, self._pauses, self._certificate = now_s, 1, certificate
+        if self._holding.has_key and now_s >= self._pause_start_s + CUT_OFF.pause_s(self._pauses):
             return True
         return self._streams != self._trackers.streams_opened
 
@@ -109,6 +114,7 @@ class Enrolled:
         """Ask the trackers for a certificate. Raises the most telling error if none gives one."""
         await asyncio.sleep(random.uniform(0, SPREAD_PER_NODE_S * self._trackers.fleet_size))
         self._streams = self._trackers.streams_opened
+        self._pause_start_s, self._pauses = clocks.monotonic_s(), self._pauses + 1
         holding, is_locked = self._holding, self._is_locked()
         certified = holding.certified
         is_own = holding.has_key and (certified is None or certified.digits == self._node)

@@ -111,6 +111,9 @@ class KeyRotation:
     def _is_behind(self) -> bool:
         if self.shared is None or (self._issuer and self._issuer.pin != self.shared.authority):
             return True
+        holding = self._protection.holding
+        if self._issuer is None and holding and holding.is_replaced(self.shared.authority):
+            return True
         return self.shared.number < self._protection.evictions.newest_ms
 
     def _reasons(self) -> tuple[Publication, ...]:

@@ -19,6 +19,7 @@ from strew.security.certificates.authority import (
     is_signed_by,
     new_key,
     pem_of,
+    pin_of_authority,
     succeeds,
 )
 from strew.security.certificates.files import is_there, private_bytes
@@ -72,6 +73,10 @@ class HeldCertificate:
         """Whether the authority, or one that it has replaced, has signed a statement."""
         signers = (self.authority, *self.lineage) if self.authority is not None else ()
         return any(is_signed_by(signer, statement, signature) for signer in signers)
+
+    def is_replaced(self, pin: bytes) -> bool:
+        """Whether the authority has replaced the one with this pin."""
+        return pin in map(pin_of_authority, self.lineage[1:])
 
     def is_valid(self) -> bool:
         """Whether there is a certificate that is valid now."""
