@@ -49,7 +49,8 @@ app = command_app(
     "only missing chunks are downloaded. Files appear at the target once all of them are verified. "
     "In a folder that exists, your other files stay. Unedited files that this version lacks are "
     "deleted if they came with another version of the same name, and are moved to .before-strew "
-    "if strew brought them in another way. Nothing is deleted for a source without files.",
+    "if strew brought them in another way. A source without files deletes nothing, unless you give "
+    "--delete.",
 )
 
 
