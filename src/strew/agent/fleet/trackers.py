@@ -50,6 +50,7 @@ from strew.protocol.envelope import is_name
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import CURRENT, is_active_name, is_pointer
+from strew.security.certificates.refusals import UNKNOWN_CA
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.tasks import Tasks, in_thread, next_beat
@@ -92,6 +93,11 @@ JOINED_FILE = "joined"
 _NEW_KEY = (
     "if the fleet key was replaced, install the new one, or set join-token to a new token "
     "('strew token new --role join'); then restart"
+)
+
+_NEW_AUTHORITY = (
+    "after 'strew lock --new-authority' this node gets a new certificate by itself; if this "
+    "warning repeats, run 'strew doctor'"
 )
 
 DENIAL_LOG_INTERVAL_S = 60.0
@@ -170,6 +176,8 @@ class Trackers:
         """Counts up when a tracker is reached, also again after its restart."""
         self.on_stream: Callable[[Address], None] = lambda tracker: None
         """Called with the address of a tracker whenever `streams_opened` counts up."""
+        self.denials_begun = 0
+        """Counts up when an event stream is denied, unless the attempt before was denied too."""
         self._groups: dict[str, str] = {}
         """The group that each tracker named last (strew.api.server.events.Opened), if its stream
         opens."""
@@ -320,9 +328,8 @@ class Trackers:
         fleet may get its key back. A key that all trackers refuse at the first join is a mistake,
         which ends the process."""
         self.is_denied = True
-        cause = self._obstacle()
-        self._warn_of_denial(tracker, cause or error)
-        if self._admitted or self.refused.done() or isinstance(cause, UnavailableError):
+        self._warn_of_denial(tracker, error)
+        if self._admitted or self.refused.done() or isinstance(self._obstacle(), UnavailableError):
             return
         try:
             await self.client(tracker).names()
@@ -337,13 +344,16 @@ class Trackers:
             self.refused.set_result(error)
 
     def _warn_of_denial(self, tracker: str, error: StrewError) -> None:
-        """Log a denial with its remedy, unless one was logged recently."""
+        """Log a denial with its cause and remedy, unless one was logged recently."""
         now = self._driver.now()
         if now - self._denial_logged_s < DENIAL_LOG_INTERVAL_S:
             return
         self._denial_logged_s = now
+        error = self._obstacle() or error
         may_be_key = isinstance(error, DeniedError) and not error.message.endswith(LIVES_THERE)
         remedy = _NEW_KEY if may_be_key and self._settings.profile != "strict" else error.hint
+        if error.message.endswith(UNKNOWN_CA) and self._settings.tls_cert is None:
+            remedy = _NEW_AUTHORITY
         _log.warning(
             "access denied, trying again", tracker=tracker, reason=error.message, remedy=remedy
         )
@@ -364,9 +374,9 @@ class Trackers:
     async def _listen(self, name: str) -> None:
         """Follow the event stream of a tracker; runs until cancelled."""
         failures, rng = 0, random.Random()
-        last_id = ""
+        last_id, is_denied = "", False
         while True:
-            has_received = False
+            has_received, was_denied, is_denied = False, is_denied, False
             failures += 1
             try:
                 client = self.client(name)
@@ -391,6 +401,9 @@ class Trackers:
                 _log.info("event stream ended", tracker=name, reason=error.message)
                 if isinstance(error, DeniedError):  # the only sign of it, if --join names a node
                     self._warn_of_denial(name, error)
+                    is_denied = True
+                    if not was_denied:
+                        self.denials_begun += 1
                 if has_received and len(self.names) > 1:
                     self._driver.tell(Nudge(MOVE_WITHIN_S))
                 if has_received and not isinstance(error, ProtocolError):

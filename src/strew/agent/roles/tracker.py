@@ -226,6 +226,7 @@ class TrackerProcess(MemberProcess):
     async def _establish_authority(self) -> None:
         if self._fellows is not None and self.issuer is None:
             await self._fellows.establish()
+        if self.issuer is not None:
             await self.keeper.look()
 
     def _on_authority(self, issuer: Issuer) -> None:

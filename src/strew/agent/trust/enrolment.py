@@ -65,8 +65,8 @@ class Enrolled:
         self._recorded = recorded
         self._knows_issuer = False
         self._is_locked = is_locked
-        self._streams = 0
-        """How many event streams had been opened at the last request."""
+        self._contacts = 0
+        """The value of `_count_contacts` at the last request."""
         self._pause_start_s = clocks.monotonic_s()
         """When a stream was last open, or a request was last made."""
         self._pauses = 1
@@ -105,7 +105,12 @@ class Enrolled:
             self._pause_start_s, self._pauses, self._certificate = now_s, 1, certificate
         if self._holding.has_key and now_s >= self._pause_start_s + CUT_OFF.pause_s(self._pauses):
             return True
-        return self._streams != self._trackers.streams_opened
+        return self._contacts != self._count_contacts()
+
+    def _count_contacts(self) -> int:
+        """How often a tracker was reached anew. A denial counts if there is something to renew."""
+        trackers = self._trackers
+        return trackers.streams_opened + (trackers.denials_begun if self._holding.has_key else 0)
 
     def wants(self) -> bool:
         return self._holding.has_key and self._holding.is_due()
@@ -113,7 +118,7 @@ class Enrolled:
     async def ask(self) -> None:
         """Ask the trackers for a certificate. Raises the most telling error if none gives one."""
         await asyncio.sleep(random.uniform(0, SPREAD_PER_NODE_S * self._trackers.fleet_size))
-        self._streams = self._trackers.streams_opened
+        self._contacts = self._count_contacts()
         self._pause_start_s, self._pauses = clocks.monotonic_s(), self._pauses + 1
         holding, is_locked = self._holding, self._is_locked()
         certified = holding.certified

@@ -63,7 +63,8 @@ class Locking:
         custody: Custody | None,
         establish: Callable[[], Awaitable[None]],
     ) -> None:
-        """`establish` makes an authority where the fleet has none."""
+        """`establish` makes an authority where the fleet has none, and returns when this process
+        has saved and presents a certificate of the present one."""
         self._peer = peer
         self._protection = protection
         self._driver = driver
@@ -144,6 +145,7 @@ class Locking:
         is_replaced = not request.dry_run and (request.force or not shut_out)
         if is_replaced:
             await self._custody.replace()
+            await self._establish()  # the caller may copy tls/ca.pem at once
         return StateReport(state="locked", shut_out=shut_out, is_replaced=is_replaced)
 
     async def tell_of_lock(self) -> None:

@@ -15,11 +15,10 @@ from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError, PeerError, UnavailableError
 from strew.security.access.tokens import id_of, is_token, pin_of
 
+UNKNOWN_CA = "it does not know the CA of this certificate"
+
 _ALERTS = {
-    "ALERT_UNKNOWN_CA": (
-        "it does not know the CA of this certificate",
-        "check that both certificates are from the same CA",
-    ),
+    "ALERT_UNKNOWN_CA": (UNKNOWN_CA, "check that both certificates are from the same CA"),
     "ALERT_CERTIFICATE_EXPIRED": ("this certificate has expired", "renew it: strew key issue"),
     "ALERT_CERTIFICATE_REQUIRED": (
         "it requires a certificate",
