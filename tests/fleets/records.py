@@ -127,6 +127,12 @@ class Records:
             if machine is None or machine in fault.machines
         )
 
+    def has_lost_volume(self, pod: Pod) -> bool:
+        """Whether a pod's node has lost its data folder, which has the files and the record of the
+        pod's volume."""
+        losses = (fault for fault in self.disturbances if fault.kind == "lose_data")
+        return any(pod.machine in f.machines and pod.began_s < f.ended_s for f in losses)
+
     def has_happened(self, kinds: tuple[str, ...], machines: list[str]) -> bool:
         return any(f.kind in kinds and {*f.machines} & {*machines} for f in self.disturbances)
 

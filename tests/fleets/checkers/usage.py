@@ -22,6 +22,8 @@ class Usage:
 
     def _is_known(self, pod: Pod) -> bool:
         """Whether a pod runs, and its node has had the time to tell the trackers."""
+        if self._records.has_lost_volume(pod):
+            return False
         now = self._fleet.now
         is_running = pod.root and not pod.is_deleted and pod.mounted_s + SPREADS_S <= now
         return bool(is_running) and not any(

@@ -86,12 +86,8 @@ class Volumes:
 
     def _read(self, pod: Pod) -> None:
         fleet, records = self._fleet, self._records
-        if any(
-            pod.machine in fault.machines
-            and (fault.kind == "rot" or (fault.kind == "lose_data" and pod.began_s < fault.ended_s))
-            for fault in records.disturbances
-        ):
-            return  # a mount does not hash its files, and is part of the data folder
+        if records.has_lost_volume(pod) or records.has_happened(("rot",), [pod.machine]):
+            return  # a mount does not hash its files
         found = dict(fleet.reader.files(pod.root, with_others=True))
         is_calm = records.is_calm(
             pod.began_s, pod.mounted_s
