@@ -267,7 +267,12 @@ class Victims:
         log = self.fleet.folder / f"{name}.log"
         paths = self.places(name).get(point.place, ())
         node = self.start(name, strace(log, *killing(point.calls, point.number), paths=paths))
-        until(lambda: node.process.poll() is not None or is_idle(node, data), "it to die", WITHIN_S)
+        try:
+            until(lambda: node.process.poll() is not None or is_idle(node, data), "it", WITHIN_S)
+        except AssertionError:
+            status = Path(f"/proc/{node.process.pid}/status").read_text()
+            said = (status, node.events, node.errors, log.read_text(errors="replace")[-2000:])
+            pytest.fail("\n".join(map(str, (f"{point}: the node neither dies nor ends", *said))))
         if node.process.poll() is None:
             outcome.not_reached.append(point)
         node.kill()
