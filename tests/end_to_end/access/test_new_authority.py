@@ -155,7 +155,7 @@ def test_a_node_without_a_stream_asks_rarely_and_follows_a_new_authority(
     asked, renew = [], Issuer.renew
     monkeypatch.setattr(Issuer, "renew", lambda *given: asked.append(1) or renew(*given))
     time.sleep(2 * CUT_OFF.max_s)
-    assert len(asked) <= 3
+    assert 1 <= len(asked) <= 3
     old = shared_key(two)
     tracker.admin("lock", "--new-authority")
     await_authority(two, tracker, OVERLAP_S + STREAM_RETRY.max_s + 5)
