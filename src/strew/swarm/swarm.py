@@ -86,7 +86,7 @@ from strew.swarm.state.incoming import Incoming
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.slots import UploadSlots
 from strew.swarm.state.state import SwarmState
-from strew.swarm.state.timing import TICK_MAX_S, TICK_S
+from strew.swarm.state.timing import PAUSE_S, TICK_MAX_S, TICK_S
 from strew.telemetry.protocol import Downlink, Uplink
 from strew.telemetry.timeline import LinkStates
 
@@ -206,6 +206,8 @@ class Swarm:
     def handle(self, event: Event, now: float) -> list[Action]:
         """Apply an event. Returns what must be done at once, in order. `decide` must follow, once
         for all events that came together."""
+        if self._tick_s is not None and now - self._tick_s > PAUSE_S:
+            self._leave_out_lateness(now)
         self._on_event[type(event)](event, now)
         return self._state.take_actions()
 
@@ -450,7 +452,8 @@ class Swarm:
             return min(max(STREAM_TICK_S, every_s), STREAM_TICK_MAX_S)
         return TICK_S if self._pull.readers.positions else state.tick_s
 
-    def _on_tick(self, event: Tick, now: float) -> None:
+    def _leave_out_lateness(self, now: float) -> None:
+        """Let the time by which the tick is late count towards no timeout. The tick stays due."""
         state = self._state
         late_s = now - self._tick_s if self._tick_s is not None else 0.0
         state.hop.on_tick(late_s, now)
@@ -459,6 +462,11 @@ class Swarm:
             self._push.parents.shift_times(late_s)
             self._border.importing.shift_times(late_s)
             self._planning.election.shift_times(late_s)
+        self._tick_s = now
+
+    def _on_tick(self, event: Tick, now: float) -> None:
+        state = self._state
+        self._leave_out_lateness(now)
         self._tick_s = now + self._tick_every_s(now) if self._active() else None
         state.detach_slow_receivers(now)
         self._push.tick(now)

@@ -16,7 +16,7 @@ from strew.protocol.streams import (
     Unsubscribe,
 )
 from strew.swarm.push.parents import BEGINS_S, ORPHANED_S, SILENT_S
-from strew.swarm.state.timing import TICK_S
+from strew.swarm.state.timing import TICK_S, UNTIMED_S
 from tests.swarm.board import (
     ALL,
     KEY,
@@ -42,6 +42,15 @@ def test_chunks_are_requested_only_when_their_stream_stands_still() -> None:
     board.joins("a", {2})
     assert not board.offers("a") + board.wait(SILENT_S / 2)
     assert "a: Request 2" in board.wait(SILENT_S)
+
+
+def test_a_run_that_comes_before_a_pause_is_noticed_does_not_repeat_the_pause() -> None:
+    board = fed()
+    board.joins("a", {2})
+    board.offers("a")
+    board.now += 3600.0
+    board.streams("p", 0)
+    assert "a: Request 2" in board.wait(2 * UNTIMED_S)
 
 
 def test_a_dismissed_node_says_that_it_is_alive_and_soon_requests() -> None:

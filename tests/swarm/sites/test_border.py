@@ -259,6 +259,21 @@ def test_no_sender_is_late_for_the_time_in_which_this_process_did_not_run():
     assert not containing(board.play(Tick()) + board.wait(1.0), "Cancel")
 
 
+def test_chunks_that_come_before_a_pause_is_noticed_do_not_repeat_the_pause():
+    board, at_x, at_w = two_senders()
+    board.now += 3600.0
+    board.brings("x", at_x[0]), board.brings("w", at_w[0])
+    assert containing(board.wait(60.0), "x: Cancel")
+
+
+def test_a_pause_is_no_part_of_the_time_that_a_chunk_takes():
+    board, at_x, at_w = two_senders()
+    board.begins("x", at_x[0])
+    board.now += 3600.0
+    board.stores("x", at_x[0]), board.brings("w", at_w[0])
+    assert containing(board.wait(60.0), "x: Cancel")
+
+
 def test_senders_that_all_stay_silent_are_late_in_the_end():
     board, at_x, at_w = two_senders()
     board.brings("x", at_x[0]), board.brings("w", at_w[0])

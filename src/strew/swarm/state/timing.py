@@ -86,6 +86,11 @@ LATE_MAX_S, LATE_HALVES_S = 1.0, 5.0
 it is late again and again. That halves in the second time (local health, as in Dadgar, Phillips and
 Currey, "Lifeguard", DSN 2018)."""
 
+PAUSE_S = 1.0
+"""A process whose tick is later than this was paused, and leaves the pause out before it handles
+anything. Otherwise a chunk would seem to take as long as the pause, and the tick would move the
+times of new events into the future. Lower: an overload no longer shows in the times of chunks."""
+
 
 def tick_every_s(chunk_s: float) -> float:
     """The time between two looks, if a chunk usually takes this long."""
