@@ -16,6 +16,9 @@ ROOT = Path(__file__).parents[2]
 
 def python(folder, *words):
     env = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    # pytest makes its shared temporary folder private when it starts. That would lock out the
+    # tests that act as another user at that moment.
+    env["PYTEST_DEBUG_TEMPROOT"] = str(folder)
     command = [sys.executable, "-B", *words]
     return subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True)
 
@@ -55,6 +58,13 @@ def test_the_quick_tier_imports_a_slow_module_only_for_its_story(tmp_path):
     )
     assert run_pytest(tmp_path, "--tier=quick") == (0, {"quick", "story"})
     assert run_pytest(tmp_path, "--tier=rest", "test_a.py", "test_c.py") == (0, {"slow"})
+
+
+@pytest.mark.slow
+def test_an_inner_run_has_its_own_temporary_folders(tmp_path):
+    (tmp_path / "test_a.py").write_text("def test_writes(tmp_path): (tmp_path / 'made').touch()")
+    assert run_pytest(tmp_path) == (0, {"writes"})
+    assert list(tmp_path.rglob("made"))
 
 
 FAILING_ONCE = """
