@@ -6,6 +6,7 @@ node fills. No process may grow meanwhile.
 """
 
 import contextlib
+import errno
 import http.client
 import os
 import random
@@ -28,6 +29,7 @@ from typing import NamedTuple
 import pytest
 
 from strew.content.reference import parse_address
+from strew.store.install import installing
 from strew.store.system.pool import OPEN_FILES_MAX
 from tests.faults.followed_folder import PATHS, Files, FollowedFolder
 from tests.faults.injection import strace
@@ -240,6 +242,38 @@ def test_no_file_of_a_user_is_lost(tmp_path: Path) -> None:
         while story.names:
             story.take_back()
         assert len(story.into.users) == 5
+
+
+@pytest.mark.virtual
+@pytest.mark.parametrize("end", ["error", "kill"])
+def test_a_name_goes_back_while_an_update_ends_after_its_swap(tmp_path: Path, monkeypatch, end):
+    with told(tmp_path, seed=1) as story:
+        story.push_files("app/a", "app/b")
+        story.settle()
+        [first] = story.names.values()
+        has_swapped, may_fail = threading.Event(), threading.Event()
+        flush_folder = installing._flush_folder
+
+        def fail_once(copy):
+            if has_swapped.is_set() or not copy.root.startswith(str(story.node.into)):
+                return flush_folder(copy)
+            has_swapped.set()
+            may_fail.wait()
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+        monkeypatch.setattr(installing, "_flush_folder", fail_once)
+        story.into.untidy = True
+        monkeypatch.setattr(story.rng, "choice", lambda _: "app:next")
+        story.push_files("app/a", "app/c")
+        assert has_swapped.wait(SETTLES_WITHIN_S)
+        if end == "kill":
+            story.node.kill()
+        story.name(*first)
+        if end == "kill":
+            story.start(story.node)
+        else:
+            until(lambda: "download cancelled" in story.node.running.errors, "the cancellation")
+            may_fail.set()
 
 
 @pytest.mark.parametrize("seed", range(12))

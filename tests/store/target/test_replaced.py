@@ -1,5 +1,6 @@
 """A replaced version that is left beside its target, until its owner deletes it."""
 
+import contextlib
 import errno
 import os
 from unittest import mock
@@ -114,6 +115,17 @@ def test_after_a_failed_update_it_does_not_count_as_installed(
     with monkeypatch.context() as patch, pytest.raises(DiskError):
         patch.setattr(installing, "sync_folder", mock.Mock(side_effect=OSError(errno.EIO, "")))
         update(store, origin, versions[1], into / "app")
+    assert store.find(versions[0].id) is None
+
+
+def test_it_is_judged_by_its_files_if_the_index_fails_too(
+    store, origin, versions, into, monkeypatch
+):
+    fetch(store, origin, versions[0], into / "app")
+    with monkeypatch.context() as patch, pytest.raises(DiskError):
+        patch.setattr(installing, "sync_folder", mock.Mock(side_effect=OSError(errno.EIO, "")))
+        patch.setattr(catalogue.Catalogue, "forget", mock.Mock(side_effect=DiskError("")))
+        update(store, origin, versions[1], into / "app")
     assert store.verify(versions[0].id)
 
 
@@ -152,3 +164,30 @@ def test_it_stays_at_its_target_if_the_index_cannot_hide_it(store, origin, versi
         store.hide(versions[0].id)
     assert os.listdir(into) == ["app"] and is_readable(store, origin, versions[0])
     assert store.uninstall(versions[0].id) == () and not os.listdir(into)
+
+
+class Killed(BaseException):
+    """Ends a call as the end of its process would."""
+
+
+@pytest.mark.parametrize("error", [OSError(errno.EIO, "I/O error"), Killed()], ids=repr)
+@pytest.mark.parametrize("order", [(0, 1, 0), (2, 1), (1, 0)], ids=str)
+def test_any_version_can_follow_an_update_that_ended_after_its_swap(
+    origin, versions, into, tmp_path, monkeypatch, error, order
+):
+    store, target = DiskStore(tmp_path / "data"), into / "app"
+    fetch(store, origin, versions[0], target)
+    with monkeypatch.context() as patch, pytest.raises((DiskError, Killed)):
+        patch.setattr(installing, "sync_folder", mock.Mock(side_effect=error))
+        update(store, origin, versions[1], target)
+    if isinstance(error, Killed):
+        store.close()
+        store = DiskStore(tmp_path / "data")
+    with contextlib.closing(store):
+        assert not [stored for stored in store.artifacts() if stored.state == "complete"]
+        for number in order:
+            fetch(store, origin, versions[number], target)
+            assert portrait(target) == portrait(tmp_path / str(number))
+            assert store.ids() == {versions[number].id}
+    DiskStore(tmp_path / "data").close()
+    assert not [name for name in os.listdir(into) if "before-strew" in name]

@@ -370,12 +370,7 @@ class Catalogue:
             self._record_cached(copy)
             return
         artifact = copy.artifact
-        for row in self.index.rooted_at(copy.root):
-            if row.artifact != artifact and row.state == "complete" and not row.kept_name:
-                if (download := self.downloads.get(row.artifact)) is not None:
-                    self._save_as_only_place(download)
-                else:
-                    self.forget(row, keep_files=True)
+        self.forget_others_at(copy.root, artifact)
         self.drop_replaced(copy.root, artifact)
         self.serve(copy)
         earlier = self.index.get(artifact)
@@ -425,6 +420,19 @@ class Catalogue:
         known = {parts.part_name(row.root, row.artifact) for row in self.index.unfinished()}
         known |= {replaced.old.name for replaced in self.replaced.copy().values()}
         self.leftovers.clean(root, known | {parts.part_name(root, artifact)})
+
+    def forget_others_at(self, root: str, artifact: ArtifactId) -> None:
+        """Give up the entries of the versions that were at a path which an artifact has taken,
+        also of those whose installation ended after the swap."""
+        for row in self.index.rooted_at(root):
+            copy = self.copies.get(row.artifact)
+            is_placed = copy is not None and copy.state is CopyState.PLACED and copy.root == root
+            was_there = row.state == "complete" or is_placed
+            if row.artifact != artifact and was_there and not row.kept_name:
+                if (download := self.downloads.get(row.artifact)) is not None:
+                    self._save_as_only_place(download)
+                else:
+                    self.forget(row, keep_files=True)
 
     def drop_replaced(self, root: str, artifact: ArtifactId) -> bool:
         """Delete partial downloads of other artifacts to that path, left by an earlier process.

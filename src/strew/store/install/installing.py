@@ -177,11 +177,15 @@ def _swap(catalogue: Catalogue, copy: LocalCopy, *, keeps_owners: bool) -> None:
 
 @contextlib.contextmanager
 def _replacing(catalogue: Catalogue, copy: LocalCopy) -> Iterator[None]:
-    """From the swap on, the old version is read under its hidden name. If an error leaves it in the
-    index at the target, it must be judged by the files there again."""
+    """From the swap on, the old version is read under its hidden name. After an error it must not
+    count as installed, because the call may never be repeated. If the index still has it at the
+    target, it must be judged by the files there again."""
     try:
         yield
     except StrewError:
+        if copy.state is CopyState.PLACED:
+            with contextlib.suppress(StrewError):  # otherwise at the next start
+                catalogue.forget_others_at(copy.root, copy.artifact)
         for former in catalogue.copies.copy().values():
             if former.root == copy.root and former is not copy:
                 former.files.root = former.root

@@ -22,6 +22,7 @@ from strew.store.system.folders import kind_at
 from strew.store.system.posix import as_disk_errors
 from strew.store.system.signatures import SIGNATURE_WORDS
 from strew.store.target import hidden, parts
+from strew.store.target.mark import mark_at
 from strew.store.target.swap import restore_old
 
 _log = Logger(__name__)
@@ -32,6 +33,7 @@ def recover(catalogue: Catalogue) -> None:
     cannot be read."""
     _resolve_roots(catalogue)
     _find_own(catalogue)
+    _forget_swapped_out(catalogue)
     ended = _delete_replaced(catalogue)
     targets = defaultdict(set)
     for row in catalogue.index.all():
@@ -82,6 +84,16 @@ def clean_up(catalogue: Catalogue) -> list[DiskError]:
     for folder in folders:
         catalogue.deletion.find(folder, kept)
     return errors
+
+
+def _forget_swapped_out(catalogue: Catalogue) -> None:
+    """Forget the versions that a download had replaced, without recording it, when its process
+    ended. They would count as installed if their names came back."""
+    for row in catalogue.index.unfinished():
+        if row.kind == "installed" and collection.vanished(row):
+            with contextlib.suppress(OSError, StrewError):
+                if (mark := mark_at(row.root)) and mark.is_of(row.artifact):
+                    catalogue.forget_others_at(row.root, row.artifact)
 
 
 def _delete_replaced(catalogue: Catalogue) -> set[str]:
