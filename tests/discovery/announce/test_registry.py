@@ -93,6 +93,19 @@ def test_nodes_of_a_large_fleet_announce_less_often(
     assert board.announce(announce(2, wants=(APP,))).interval_s == fetching_s
 
 
+@pytest.mark.parametrize(
+    ("have", "wants", "interval_s"),
+    [(0, (), 30.0), (1, (), 30.0), (1, (APP,), 30.0), (0, (APP,), FETCHING_INTERVAL_S)],
+)
+def test_announces_give_way_to_payload_unless_a_node_waits_for_its_first_peers(
+    board: Board, have: int, wants: tuple[str, ...], interval_s: float
+) -> None:
+    board.with_origin()
+    message = announce(2, holding("app", have), wants=wants)
+    handout = board.do(AnnounceReceived(message, "10.0.0.2", least_interval_s=30.0))
+    assert handout.interval_s == interval_s
+
+
 def test_a_downloading_node_gets_holders_and_other_downloading_nodes(board: Board) -> None:
     board.with_origin()
     board.announce(announce(2, holding("app", 1), wants=(APP,)))

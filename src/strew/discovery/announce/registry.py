@@ -193,7 +193,7 @@ class Registry:
         if not more:
             is_busy = bool(news or announce.wants) or is_fetching(announce)
             interval_s = _interval_of(nodes, is_busy=is_busy, listens=event.listens)
-            if is_busy and not announce.wants and is_fetching(announce):
+            if is_fetching(announce) and _has_found_peers(announce):
                 interval_s = max(interval_s, event.least_interval_s)
             if event.listens and not is_busy and _is_at_rest(announce, known, view, now):
                 interval_s = LISTENING_INTERVAL_MAX_S
@@ -375,6 +375,13 @@ def _is_at_rest(
         return True
     has_site = announce.zone or is_behind_nat(known.peer.host, known.addresses)
     return not (has_site and now < known.since_s + LINKED_WITHIN_S and view.nearby(known))
+
+
+def _has_found_peers(announce: Announce) -> bool:
+    """Whether a node has chunks of all artifacts for which it wants peers. It then gives way to
+    payload too: the lists for a whole fleet can take most of the origin's link."""
+    begun = {holding.artifact for holding in announce.holdings if holding.have_chunks}
+    return begun.issuperset(announce.wants)
 
 
 def _interval_of(nodes: int, *, is_busy: bool, listens: bool) -> float:
