@@ -1,15 +1,20 @@
-"""Paths that drop full packets and tell nobody, as many tunnels do, and routes that change."""
+"""Paths that drop full packets and tell nobody, as many tunnels do, routes that change, and queues
+that make a path seem long."""
 
 from __future__ import annotations
 
+import asyncio
+import socket
 from pathlib import Path
 
 import pytest
 
+from strew.protocol.sites import NEAR_S
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.network import CARD
 from tests.experiments.lab.root import needs_root
 from tests.faults.hosts import Machines, bench_of
+from tests.net import ends
 from tests.support.members import Process, make_file
 from tests.support.processes import until
 
@@ -78,3 +83,42 @@ def test_a_node_leaves_its_modem_when_the_cable_is_back(tmp_path: Path, monkeypa
         dialled = f"ss -N {shop.namespace} -Htn state established src {modem} dst {tracker.at}"
         until(lambda: not namespaces.run(dialled.split()), "the event stream to move", WITHIN_S)
         assert copies_over_modem(2) < 0.01
+
+
+async def fill_queue() -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 10_000)
+        sock.setblocking(False)
+        sock.bind(("127.0.0.1", 0))
+        while True:
+            await asyncio.get_running_loop().sock_sendto(sock, bytes(1400), sock.getsockname())
+
+
+async def linked_through_a_queue() -> tuple[ends.Station, ends.Station]:
+    """A busy machine may let the queue run empty, so this can take several tries."""
+    filling = asyncio.create_task(fill_queue())
+    while True:
+        await ends.loop_turns()
+        stations = await ends.two_linked()
+        if min(station.link.rtt_s for station in stations) > NEAR_S:
+            filling.cancel()
+            return stations
+        for station in stations:
+            await station.port.close()
+
+
+@needs_root
+def test_an_idle_link_that_began_in_a_queue_finds_its_short_round_trip(tmp_path: Path) -> None:
+    async def link_and_wait() -> None:
+        async with asyncio.timeout(ends.WITHIN_S):
+            stations = await linked_through_a_queue()
+        await ends.until(lambda: all(station.link.rtt_s < NEAR_S for station in stations))
+        for station in stations:
+            assert station.owner.messages == []
+            await station.port.close()
+
+    with bench_of(2, tmp_path / "bench") as bench:
+        slow = "qdisc add dev lo root tbf rate 1mbit burst 2k limit 100k"
+        namespaces.run_batch("tc", [slow], bench.origin.namespace)
+        with namespaces.within(bench.origin.namespace):
+            asyncio.run(link_and_wait())

@@ -41,7 +41,7 @@ from strew.protocol.messages import (
 )
 from strew.protocol.pacing import Claims, Echo, Pace, Priority, SubflowOffer
 from strew.protocol.packing import Unpacks
-from strew.protocol.paths import Attached, Stretched
+from strew.protocol.paths import Attached, Filler, Stretched
 from strew.protocol.resting import Rest
 from strew.protocol.streams import Report, Route, Subscribe, Unroute, Unsubscribe
 
@@ -115,6 +115,7 @@ _TYPES: dict[int, type[Wire]] = {
     0x34: Report,
     0x38: Attached,
     0x39: Stretched,
+    0x3A: Filler,
 }
 _NUMBERS = {kind: number for number, kind in _TYPES.items()}
 _DECODERS = {number: msgspec.msgpack.Decoder(kind) for number, kind in _TYPES.items()}

@@ -36,3 +36,7 @@ class Stretched(Wire, frozen=True, array_like=True, gc=False):
     sends what it has measured, and the listener answers with the verdict of both."""
 
     is_stretched: bool
+
+
+class Filler(Wire, frozen=True, array_like=True, gc=False):
+    """The receiver ignores it. The sender's kernel measures a round trip with it."""

@@ -51,7 +51,8 @@ from strew.protocol.codec import (
 )
 from strew.protocol.hidden import NarrowPath
 from strew.protocol.messages import PeerFault, PeerId, Wire
-from strew.protocol.sites import EVEN_MAX_S
+from strew.protocol.paths import Filler
+from strew.protocol.sites import EVEN_MAX_S, NEAR_S
 from strew.security.access.wire import on_link
 
 CONTROL_BACKLOG_BYTES_MAX = 4 << 20
@@ -60,6 +61,10 @@ CONTROL_BACKLOG_BYTES_MAX = 4 << 20
 RTT_FELL_RATIO, RTT_SHORT_S = 0.8, 0.001
 """A round trip is reported again when it has fallen to this share, unless it was shorter than this
 time already."""
+
+FILLER_AFTER_S, FILLER_AGE_RATIO = 0.5, 1.5
+"""A link that seems to leave the site gets a `Filler` at this age, and again whenever its age has
+grown by this factor: 30 of them in its first day."""
 
 TUNNEL_RTT_MIN_S = 2 * EVEN_MAX_S
 """The round trip that a link through a tunnel has at least. That makes it far, so one machine
@@ -129,6 +134,8 @@ class ControlConnection(asyncio.Protocol):
                 message = decode(kind, body)
                 if type(message) is NarrowPath:
                     self._link.is_narrow = True
+                elif type(message) is Filler:
+                    pass
                 elif message is not None and on_link(message) and not self._link.closed:
                     self._link.owner.on_message(self._link, message)
         except ProtocolError as error:
@@ -181,6 +188,7 @@ class PeerLink:
         self.is_filling = False
         self.rtt_s = 0.0
         """The shortest round trip, as last reported to the owner; 0 if the kernel tells none."""
+        self._filler_age_s = FILLER_AFTER_S
         self.tunnel_rtt_s: float | None = None
         """The tunnel's round trip, set before `attach` if the link leads through a tunnel, of which
         the kernel sees only the beginning."""
@@ -275,9 +283,10 @@ class PeerLink:
         """The kernel's last measure of the data connection's rate in bytes/s, or 0."""
         return delivery_rate(self.sockets[1]) if self.sockets and not self.closed else 0
 
-    def measure_round_trip(self) -> None:
+    def measure_round_trip(self, now: float) -> None:
         """Tell the owner if the link's round trip has fallen. To be called repeatedly: the first
-        packets of a link may have waited in a queue."""
+        packets of a link may have waited in a queue. The kernel measures only with what is sent,
+        so an idle link would stay far, and one far link makes a fleet act as several sites."""
         is_final = self.rtt_s < RTT_SHORT_S or self.tunnel_rtt_s is not None
         if is_final or self.sockets is None or self.closed:
             return
@@ -285,6 +294,9 @@ class PeerLink:
         if 0.0 < rtt_s < RTT_FELL_RATIO * self.rtt_s:
             self.rtt_s = rtt_s
             self.owner.round_trip_fell(self)
+        if self.rtt_s > NEAR_S and now - self.since_s >= self._filler_age_s:
+            self._filler_age_s = FILLER_AGE_RATIO * (now - self.since_s)
+            self.send(Filler(0))
 
     def set_resting(self, is_resting: bool) -> None:
         """Send few keep-alive probes, or as many as usual."""

@@ -482,7 +482,7 @@ class Port:
         loop = asyncio.get_running_loop()
         self._path_timer = loop.call_later(until_beat_s(PATH_CHECK_S), self._check_paths)
         for link in list(self.links.values()):
-            link.measure_round_trip()
+            link.measure_round_trip(loop.time())
             self.subflow_policy.check(link)
         for link in self._narrow_links():
             if not self._paths.are_narrow(link.host, loop.time()):

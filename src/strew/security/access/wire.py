@@ -74,6 +74,7 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
     packing.Unpacks: Proof.LINK,
     paths.Attached: Proof.LINK,
     paths.Stretched: Proof.LINK,
+    paths.Filler: Proof.LINK,
     **dict.fromkeys(PACING_MESSAGES, Proof.LINK),
 }
 """Messages on a control connection."""
