@@ -6,6 +6,7 @@ import pytest
 
 from strew.discovery.gossip.protocol import Member
 from strew.node.mesh import Mesh
+from strew.protocol.gateways import Gateway
 from strew.protocol.messages import (
     Distance,
     DistanceChanged,
@@ -18,7 +19,7 @@ from strew.protocol.messages import (
 )
 from strew.protocol.sites import APART_S, Sites
 from strew.protocol.zones import canonical
-from tests.node.test_node import HIGHER, KEY, LOWER, Play, peer, planned
+from tests.node.test_node import HIGHER, KEY, LOWER, Play, peer, planned, route_to
 
 LAN_S, WAN_S = 0.0002, 0.06
 
@@ -147,6 +148,28 @@ def test_an_origin_plans_for_its_own_site_and_for_a_peer_that_turns_out_near():
     assert planned(play.joins(LOWER) + play.joins(HIGHER) + play.wait(0.5)) == {LOWER}
     assert planned(play.do(RoundTripFell(HIGHER, LAN_S)) + play.wait(0.5)) == {LOWER, HIGHER}
     assert not play.node.participations[KEY].swarm.neighbours[HIGHER].is_far
+
+
+@pytest.mark.parametrize(
+    ("is_with_origin", "has_far_link", "wants_peers"),
+    [(True, False, False), (True, True, True), (False, False, True)],
+)
+def test_another_site_does_not_make_all_of_the_origins_site_look_for_peers(
+    is_with_origin, has_far_link, wants_peers
+):
+    play = Play()
+    play.opens()
+    play.links(LOWER)
+    play.joins(LOWER)
+    play.do(MessageReceived(LOWER, Gateway(KEY, 1, is_with_origin, HIGHER)))
+    play.do(MessageReceived(LOWER, route_to()))
+    if has_far_link:
+        play.links(peer(7).id)
+        play.do(MessageReceived(peer(7).id, Distance(0, True, streams=True)))
+        play.joins(peer(7).id)
+    part = play.node.participations[KEY]
+    assert part.swarm.is_pushed_to and part.swarm.spans_sites
+    assert part.wants_peers(play.now) == wants_peers
 
 
 @pytest.mark.slow

@@ -161,7 +161,7 @@ class Participation:
         """Whether a plan brings this node its chunks, or may soon do so. A plan connects only its
         own site: with few other links, sites would not find their gateways and each other."""
         swarm = self.swarm
-        if self.origin or swarm.spans_sites:
+        if self.origin or swarm.links_sites:
             return False
         is_pushed = swarm.is_pushed_to or self.is_selective
         begins_s = self.opened_s + (PLANNED_BEGINS_S if is_pushed else BEGINS_S)

@@ -390,6 +390,13 @@ class Swarm:
         """Whether this node knows that machines of another site take part."""
         return bool(self._state.far or self._planning.election.gateway.node)
 
+    @property
+    def links_sites(self) -> bool:
+        """Whether this node may have to link its site with others. It need not if it is in the
+        origin's site and has only heard of them."""
+        gateway = self._planning.election.gateway
+        return bool(self._state.far or (gateway.node and not gateway.is_origin))
+
     def needs(self, peer: PeerId) -> bool:
         """Whether something is missing here that no reliable neighbour but this peer has."""
         state = self._state
