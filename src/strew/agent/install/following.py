@@ -60,6 +60,9 @@ check calls `lstat` on all versions."""
 ALL_EVERY_S = 60.0
 """How often all places are compared with the store's index although nothing has changed."""
 
+INFORMED_WITHIN_S = 3.0
+"""After a start the saved names may be outdated, so their refusal is not reported for this long."""
+
 BEGUN_MAX, BEGUN_FOR_S = 32, 5.0
 """At most this many downloads run that began within this time, so that those that are stuck hold up
 no others. Higher: a new machine with a thousand small files to get spends its time on timers and
@@ -100,6 +103,7 @@ class Follower:
         self._trusting = trusting
         self._versions = versions
         self.early = EarlyDownloads(patterns, places, driver, artifacts, names, trusting)
+        hooks.outdate(places.has_other)
         hooks.on_success = versions.succeeded
         hooks.meaning = lambda record, replaced: self._followed().meaning(record, replaced)
         self._tags_revision: int | None = None
@@ -134,6 +138,7 @@ class Follower:
         come for them."""
         self._damaged: set[ArtifactId] = set()
         """Artifacts in the folder that lost chunks by a disk fault."""
+        self._informed_s = driver.now() + INFORMED_WITHIN_S
         self._has_earlier = False
         """Whether the versions that an earlier process put in place have been read."""
         self._is_idle = not patterns
@@ -234,9 +239,9 @@ class Follower:
             return None
         return self._artifacts.transfers.get(artifact)
 
-    def installed(self, publication: Publication, path: Path) -> bool:
+    def installed(self, publication: Publication, path: Path, *, urgent: bool = False) -> bool:
         """Handle an artifact that was put into the folder. Returns True if the follower reports its
-        state."""
+        state. `urgent`: no download has ended, whose report would tell the fleet."""
         if self._activator is not None:
             self._due.set()  # it may have to be activated
             return False
@@ -251,6 +256,7 @@ class Follower:
             publication,
             path,
             pushed=pushed[-1] if pushed else publication,
+            urgent=urgent,
         )
 
     def keeps(self, stored: StoredArtifact) -> bool:
@@ -357,7 +363,8 @@ class Follower:
         self._cancel_replaced()
         if self._names.index().revision == revision:  # else the next check knows better
             self._report_passed_over()
-        self._report_refused(names)
+        if self._driver.now() >= self._informed_s:
+            self._report_refused(names)
 
     async def _look(self, lost: Collection[ArtifactId], seen_s: float) -> list[Publication]:
         """What is missing at the open places; `lost` artifacts were deleted there at `seen_s`.
@@ -458,7 +465,7 @@ class Follower:
                 transfer.version = max(transfer.version, publication.version)
                 path = transfer.finished.result()
                 if path is not None and self._activator is None:
-                    self.installed(publication, path)
+                    self.installed(publication, path, urgent=True)
             return True
         # it was there before this process started, or its download was cancelled at the last moment
         try:
@@ -473,7 +480,7 @@ class Follower:
             return True  # it has begun meanwhile, and the next look at all places reports it
         self._artifacts.serve(manifest, origin=False)
         self._artifacts.report_found(publication, manifest, path)
-        self.installed(publication, path)
+        self.installed(publication, path, urgent=True)
         return True
 
     def _lost(self, publication: Publication, seen_s: float) -> None:

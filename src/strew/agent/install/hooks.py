@@ -17,7 +17,7 @@ A version is a tag, so another tag with the same files has a hook of its own. A 
 tag is in doubt (strew.protocol.tags).
 
 The last hook that ended is saved for each place. So a restart continues in the same state, and a
-hook that was running then runs again; if the version before is back by then, its hook runs.
+hook that was running or waiting then runs again; if the version before comes back, its hook runs.
 Nothing else runs a failed hook again. Starts are counted on disk, because a hook that
 restarts its own node never ends.
 """
@@ -105,8 +105,8 @@ _log = Logger(__name__)
 class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
     """The last hook that ended at a place. `problem` is empty if it succeeded, `line` is the
     gist of its output. `version`, `published_s` and `name` are those of the record for which it
-    ran; empty if an earlier release saved this. `is_outdated`: the hook of another version has
-    begun since. `previous` is the other version that ran its hook there last. `tag` is the
+    ran; empty if an earlier release saved this. `is_outdated`: another version may have been
+    started since. `previous` is the other version that ran its hook there last. `tag` is the
     one that the hook got, from the record with the version `tagged`; earlier releases save none."""
 
     artifact: ArtifactText
@@ -227,6 +227,18 @@ class Hooks:
             if self._releases[place].state == "failed" and not hook_for(settings.run, str(name)):
                 self._tell(record, "seeding", "")
             self.installed(place, name, record, path, pushed=pushed, urgent=True)
+
+    def outdate(self, has_other: Callable[[str, ArtifactId], bool]) -> None:
+        """Let hooks run again at the places that have another version when the process starts. The
+        service may have started with that one, although its hook has not run."""
+        outdated = {
+            place: msgspec.structs.replace(ended, is_outdated=True)
+            for place, ended in self._ended.items()
+            if not ended.is_outdated and has_other(place, ended.artifact)
+        }
+        if outdated:
+            self._ended |= outdated
+            self._file.save(self._ended)
 
     def at(self, place: str) -> ArtifactId | None:
         """The artifact that is known to be installed at a place."""

@@ -47,6 +47,10 @@ class Places(Protocol):
     def has(self, path: Path) -> bool:
         """Whether an installed artifact is where it belongs."""
 
+    def has_other(self, name: str, artifact: ArtifactId) -> bool:
+        """Whether programs find another version than this one under a file name, or under a NAME
+        if versions stay beside each other."""
+
     def targets(
         self, publications: Collection[Publication], under_way: Collection[str]
     ) -> list[Followed]:
@@ -81,6 +85,13 @@ class FlatPlaces:
 
     def has(self, path: Path) -> bool:
         return str(path.parent) == os.path.realpath(self._into) and not hidden.is_old(path.name)
+
+    def has_other(self, name: str, artifact: ArtifactId) -> bool:
+        try:
+            mark = mark_at(os.path.realpath(self._into / name))
+        except OSError:
+            return False
+        return mark is not None and mark.is_of(artifact) is False
 
     def targets(
         self, publications: Collection[Publication], under_way: Collection[str]
@@ -119,6 +130,13 @@ class VersionPlaces:
 
     def has(self, path: Path) -> bool:
         return release_folder(path, self._into) is not None
+
+    def has_other(self, name: str, artifact: ArtifactId) -> bool:
+        active = Path(os.path.realpath(self._into / name / CURRENT_LINK))
+        try:
+            return _has_version(active, artifact) is False
+        except OSError:
+            return False
 
     def targets(
         self, publications: Collection[Publication], under_way: Collection[str]
