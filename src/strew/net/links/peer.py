@@ -294,7 +294,8 @@ class PeerLink:
         if 0.0 < rtt_s < RTT_FELL_RATIO * self.rtt_s:
             self.rtt_s = rtt_s
             self.owner.round_trip_fell(self)
-        if self.rtt_s > NEAR_S and now - self.since_s >= self._filler_age_s:
+        is_resting = self._probe_after_s == RESTING_PROBE_AFTER_S  # its heartbeats measure
+        if self.rtt_s > NEAR_S and now - self.since_s >= self._filler_age_s and not is_resting:
             self._filler_age_s = FILLER_AGE_RATIO * (now - self.since_s)
             self.send(Filler(0))
 
