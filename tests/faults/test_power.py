@@ -18,7 +18,7 @@ from strew.security.signed_records import SignedRecords
 from tests.faults.disks import cut_power, make_image, mounted
 from tests.store.makers import portrait, write_file
 from tests.support.machines import Api, Fleet, remove
-from tests.support.processes import Running
+from tests.support.processes import Running, until
 from tests.support.promises import Measured
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
@@ -104,7 +104,7 @@ def recover(fleet: Fleet, cut: Cut, portraits: list[object], newest: str) -> flo
         try:
             node.event("transfer", artifact=newest, within_s=WITHIN_S)
             assert portraits[-1] == portrait(target)
-            assert os.listdir(target.parent) == ["app"]
+            until(lambda: os.listdir(target.parent) == ["app"], "the deletion in the background")
             assert "Traceback" not in node.errors, node.errors
             assert floor_in(disk / "data") >= cut.floor
         finally:
