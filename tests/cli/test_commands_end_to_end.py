@@ -437,7 +437,7 @@ def test_get_stays_until_it_is_told_to_end(fleet: Fleet, published: dict[str, An
         (("show", "nobody:1"), 3, "not-found"),
         (("status", "nobody:1"), 3, "not-found"),
         (("verify", "nowhere/at-all"), 3, "not-found"),
-        (("node", "--follow", "app:*", "--listen", "192.0.2.1:7"), 5, "unavailable"),
+        (("node", "--listen", "192.0.2.1:7"), 5, "unavailable"),
         (("gc", "blake3:" + "0" * 64), 3, "not-found"),
     ],
 )

@@ -18,7 +18,7 @@ from strew.cli.inputs.flags import FlagGroup, own_configuration
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.streams import write_in_background
-from strew.client.machine.systemd import record_settings
+from strew.client.machine.systemd import record_settings, with_unit_folder
 from strew.errors import StrewError
 from strew.logs import Logger
 from strew.settings.changes import refuse_emptied_file, reloaded
@@ -102,7 +102,9 @@ class SettingsSource:
         found = own_configuration(self._role, *self._groups)
         if self._role == "serve":  # a file that it shares with a node may have patterns
             return replace(found, settings=structs.replace(found.settings, follow=()))
-        return found
+        settings = with_unit_folder(found.settings)
+        _ = settings.followed_folder  # raises if it is missing
+        return replace(found, settings=settings)
 
     def reloading(
         self, agent: MemberProcess, prepare: Callable[[Settings], None] | None = None

@@ -5,6 +5,8 @@ file and its help text. Its flag is listed by hand in strew.cli.inputs.flags. Th
 everywhere: `rate-up` in the file, `--rate-up`, `STREW_RATE_UP`. strew.settings.config decides which
 source takes precedence."""
 
+import shlex
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Literal, get_args
 
@@ -138,12 +140,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         ),
     ]
     into: Annotated[
-        Path,
+        Path | None,
         Setting(
             "into",
             parse_folder,
-            "folder in which followed versions are installed",
-            default=".",
+            "folder in which followed versions are installed; --follow needs it",
             unit="folder",
         ),
     ]
@@ -730,3 +731,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
                 hint="give --data DIR or set STREW_DATA",
             )
         return self.data
+
+    @property
+    def followed_folder(self) -> Path | None:
+        """The folder for followed names; None if no name is followed. Raises ConfigurationError if
+        it is not set. It has no default, because a publisher chooses the file names in it."""
+        if self.follow and self.into is None:
+            hint = "give --into DIR, or set 'into' or STREW_INTO"
+            with suppress(FileNotFoundError):  # the working folder was deleted
+                hint += f"; to use the working folder: --into {shlex.quote(str(Path.cwd()))}"
+            raise ConfigurationError("a node that follows names needs --into", hint=hint)
+        return self.into if self.follow else None

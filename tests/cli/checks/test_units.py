@@ -1,5 +1,6 @@
 """`strew doctor` checks the folders of a systemd unit if it is given the unit's settings."""
 
+import asyncio
 import json
 import re
 from pathlib import Path
@@ -7,8 +8,10 @@ from pathlib import Path
 import pytest
 
 from strew.cli.main import main
+from strew.cli.service import SettingsSource
 from strew.client.machine import systemd
 from strew.client.machine.systemd import UNITS, Unit
+from strew.errors import ConfigurationError
 
 SYSTEMD = Path(__file__).parents[3] / "deploy/systemd"
 JOIN_TOKEN = "76219c9df36e1ccd." + "3" * 43
@@ -22,6 +25,19 @@ def test_the_folders_are_those_of_the_unit(role: str) -> None:
     assert variables["STREW_DATA"] == str(UNITS[role].data)
     if role == "node":
         assert f"\nWorkingDirectory={UNITS[role].into}\n" in text
+
+
+def test_the_node_of_a_unit_installs_into_the_folder_of_the_unit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unit = Unit(tmp_path / "node.toml", tmp_path / "node/data", tmp_path / "node/files")
+    monkeypatch.setattr(systemd, "UNITS", {"node": unit})
+    monkeypatch.setenv("STREW_FOLLOW", "app:*")
+    monkeypatch.setenv("STREW_DATA", str(unit.data))
+    assert SettingsSource("node", (), asyncio.Event()).first.settings.into == unit.into
+    monkeypatch.setenv("STREW_DATA", str(tmp_path / "other"))
+    with pytest.raises(ConfigurationError, match="needs --into"):
+        SettingsSource("node", (), asyncio.Event())
 
 
 def test_a_machine_is_checked_before_its_first_start(

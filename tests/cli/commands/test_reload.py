@@ -62,6 +62,33 @@ def test_a_reload_says_what_it_has_applied_and_what_not(role: str, tmp_path: Pat
         assert process.stop() == 0
 
 
+@pytest.mark.guard("lost data")
+def test_a_node_follows_names_only_with_a_folder_for_them(tmp_path: Path) -> None:
+    env, file = environment(tmp_path), tmp_path / "settings.toml"
+    words = ("node", "--config", str(file), "--listen", "127.0.0.1:0")
+
+    def reload(text: str) -> tuple[int, str]:
+        file.write_text(text)
+        done = call("config", "reload", env=env, cwd=tmp_path)
+        return done.code, done.err
+
+    file.write_text('follow = ["*"]\n')
+    for command, code in ((words, 9), (("doctor", *words[1:]), 1)):
+        refused = call(*command, env=env, cwd=tmp_path)
+        assert refused.code == code and f"--into {tmp_path}" in refused.err + refused.out
+
+    file.write_text("keep = 2\n")
+    process = Running(*words, env=env, cwd=tmp_path)
+    try:
+        process.event("listening")
+        code, said = reload('follow = ["*"]\n')
+        assert code == 9 and "needs --into" in said
+        code, said = reload('follow = ["*"]\ninto = "srv"\n')
+        assert code == 9 and "restart it" in said
+    finally:
+        assert process.stop() == 0
+
+
 HANGUP_AT_FIRST_IMPORT = """
 import os, signal, subprocess, sys
 from strew.cli.main import main

@@ -79,7 +79,9 @@ class NodeStorage(OriginStorage):
 
 def _follower(core: Core, hooks: Hooks, versions: Versions) -> Follower:
     """Build the keeper of the folder of followed names, for the layout of the settings."""
-    driver, store, into = core.driver, core.store, core.settings.into.absolute()
+    driver, store = core.driver, core.store
+    # a node without `into` follows nothing, so it has no use for the folder
+    into = (core.settings.into or core.settings.data_folder / "files").absolute()
     places: Places = FlatPlaces(into)
     activator = None
     if core.settings.layout == "releases":

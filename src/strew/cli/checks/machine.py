@@ -209,9 +209,14 @@ def _store_folder(settings: Settings) -> Iterator[Finding]:
 
 
 def _target_folder(settings: Settings) -> Iterator[Finding]:
-    if settings.follow:
-        yield _folder("target", settings.into)
-        yield from _group(settings.into)
+    try:
+        into = settings.followed_folder
+    except ConfigurationError as error:
+        yield Finding("target", "failed", error.message, error.hint)
+        return
+    if into is not None:
+        yield _folder("target", into)
+        yield from _group(into)
 
 
 def _group(folder: Path) -> Iterator[Finding]:
@@ -239,7 +244,7 @@ def _disk_speed(settings: Settings) -> Iterator[Finding]:
     """Write speed of the disk for installed artifacts, including fsync."""
     folder = settings.into if settings.follow else settings.data
     if folder is None:
-        return  # reported by _store_folder
+        return  # reported by _store_folder or _target_folder
     try:
         speed_bytes_per_s = _timed_write(_nearest(folder))
     except OSError as error:

@@ -37,7 +37,7 @@ from strew.client.machine.key_lookup import serving_key
 from strew.client.machine.running_node import telling_settings
 from strew.content.reference import Address
 from strew.dashboard import assets as dashboard
-from strew.errors import DiskError
+from strew.errors import ConfigurationError, DiskError
 from strew.mirrors.service import Mirrors
 from strew.security.access.links import link_token
 from strew.settings.settings import Settings
@@ -139,18 +139,26 @@ async def _run(source: SettingsSource, out: Output) -> int:
 
 def _prepare_folder(disk: DiskStore, out: Output, settings: Settings) -> None:
     """Create the folder for installed artifacts. If its disk is not mounted, the node waits for it
-    instead of filling the disk below. Raises DiskError if the folder cannot be created."""
-    problem = disk.disk_problem(settings.into.absolute()) if settings.follow else ""
-    if problem:
-        out.warn(f"cannot install into {str(settings.into)!r} yet: {problem}")
-    elif settings.follow:
-        try:
-            settings.into.mkdir(parents=True, exist_ok=True)
-        except OSError as error:
-            raise DiskError(
-                f"cannot create folder {str(settings.into)!r}: {error.strerror}",
-                hint="choose another with --into",
-            ) from None
+    instead of filling the disk below. Raises DiskError if the folder cannot be created, and
+    ConfigurationError if a reload brings the first pattern to a node that was started without
+    one."""
+    if not settings.follow:
+        return
+    if (into := settings.into) is None:
+        raise ConfigurationError(
+            "this node was started without 'into', so it cannot follow names",
+            hint="restart it, which applies both settings",
+        )
+    if problem := disk.disk_problem(into.absolute()):
+        out.warn(f"cannot install into {str(into)!r} yet: {problem}")
+        return
+    try:
+        into.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise DiskError(
+            f"cannot create folder {str(into)!r}: {error.strerror}",
+            hint="choose another with --into",
+        ) from None
 
 
 def _warn_of_loopback(settings: Settings, out: Output) -> None:

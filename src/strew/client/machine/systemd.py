@@ -19,6 +19,7 @@ from strew.settings.config import (
     Role,
     load,
 )
+from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 
 STARTED_FILE = "settings-started.toml"
@@ -50,6 +51,14 @@ def unit_of(data: Path) -> Role | None:
     """Which unit has this data folder."""
     real = os.path.realpath(data)
     return next((role for role, unit in UNITS.items() if os.path.realpath(unit.data) == real), None)
+
+
+def with_unit_folder(settings: Settings) -> Settings:
+    """Complete `into` for a unit, which has a folder for the files that it installs."""
+    role = unit_of(settings.data) if settings.data is not None else None
+    if role is None:
+        return settings
+    return structs.replace(settings, into=UNITS[role].into / (settings.into or ""))
 
 
 def is_set_up(role: Role) -> bool:
@@ -108,6 +117,6 @@ def _loaded(role: Role, file: Path | None) -> Configuration:
     unit = UNITS[role]
     environ = {CREDENTIALS: str(unit.settings.parent)} if role == "node" else {}
     found = load(environ=environ, config_path=file, role=role)
-    settings = structs.replace(found.settings, data=unit.data, into=unit.into / found.settings.into)
+    settings = with_unit_folder(structs.replace(found.settings, data=unit.data))
     origins = {**found.origins, "data": Origin(Precedence.DEFAULT, "default")}
     return Configuration(settings, origins, file)
